@@ -155,10 +155,12 @@ fn echo(clients: &[UdpSocket], server: &UdpSocket, time: Duration) -> Result<Str
 }
 
 /// Returns the datagrams that each cut of the owner costs, at one each way every 2 ms.
-fn cut_off(without_quorum: &str, cuts: usize) -> Result<Vec<u64>> {
+fn cut_off(program: &str, settings: &str, cuts: usize) -> Result<Vec<u64>> {
     let mut trio = Trio::with_defaults()?;
-    let table = format!("[cluster]\nwithout_quorum = '{without_quorum}'");
-    (trio.members.iter()).try_for_each(|member| member.reconfigure("[cluster]", &table))?;
+    for member in &mut trio.members {
+        member.use_program(program);
+        member.reconfigure("[cluster]", &format!("[cluster]\n{settings}"))?;
+    }
     trio.start_members(&[])?;
     trio.up(G)?;
     let mut losses = Vec::new();
@@ -190,7 +192,12 @@ fn main() -> Result<()> {
         ),
         ("one strongSwan", thread::spawn(move || outage.of_one_box())),
     ];
+    let mut cuts = vec![
+        ("this build", binary()?, ""),
+        ("with \"stop\"", binary()?, "without_quorum = 'stop'"),
+    ];
     if let Ok(program) = std::env::var("EARLIER_BIN") {
+        cuts.push(("the earlier build", program.clone(), ""));
         runs.push((
             "the earlier build",
             thread::spawn(move || outage.of_cluster(&program)),
@@ -202,9 +209,9 @@ fn main() -> Result<()> {
         let figures = figures.unwrap_or_else(|e| format!("failed: {e:#}"));
         writeln!(out, "{name}: {figures}")?;
     }
-    for mode in ["forward", "stop"] {
-        let lost = cut_off(mode, setting("CUTS", 5)?)?;
-        writeln!(out, "owner cut off, {mode:?}: {lost:?} datagrams lost")?;
+    for (name, program, settings) in cuts {
+        let lost = cut_off(&program, settings, setting("CUTS", 5)?)?;
+        writeln!(out, "owner cut off, {name}: {lost:?} datagrams lost")?;
     }
     Ok(())
 }

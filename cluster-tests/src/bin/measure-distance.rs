@@ -1,9 +1,9 @@
 //! Measures the gap after the death of the owner's host, for distant members and slow disks.
 //!
-//! `ROUND_TRIPS` and `SYNCS` list the milliseconds, and `LAYOUTS` who is distant.
-//! `EVERGATE_BIN` names the binary. Needs root.
+//! `cluster-tests/measure-distance` describes the settings.
 
 use evergate_cluster_tests::cluster::Conditions;
+use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::{Result, millis, setting};
 use std::{io::Write, time::Duration};
 
@@ -14,7 +14,42 @@ fn times(name: &str, default: &str) -> Result<Vec<Duration>> {
         .collect()
 }
 
+fn gap(conditions: &Conditions, program: &str) -> Result<String> {
+    let cluster = conditions.start_program(program)?;
+    Ok(format!(
+        "{} ms",
+        cluster.gap_after_death(conditions)?.as_millis()
+    ))
+}
+
+/// Another build, and the conditions under which it has failed.
+struct EarlierBuild {
+    program: String,
+    failures: Vec<Conditions>,
+}
+
+impl EarlierBuild {
+    /// A failure takes minutes to show, so worse conditions are not tried after one.
+    fn gap(&mut self, conditions: &Conditions) -> String {
+        let is_milder =
+            |c: &Conditions| c.round_trip <= conditions.round_trip && c.sync <= conditions.sync;
+        if self.failures.iter().any(is_milder) {
+            return "not tried".to_owned();
+        }
+        gap(conditions, &self.program).unwrap_or_else(|e| {
+            self.failures.push(*conditions);
+            format!("failed: {e}")
+        })
+    }
+}
+
 fn main() -> Result<()> {
+    let mut earlier = std::env::var("EARLIER_BIN")
+        .ok()
+        .map(|program| EarlierBuild {
+            program,
+            failures: Vec::new(),
+        });
     let (round_trips, syncs) = (
         times("ROUND_TRIPS", "0 30 80 150")?,
         times("SYNCS", "0 100 1000")?,
@@ -38,17 +73,14 @@ fn main() -> Result<()> {
                     arbiter,
                     sync,
                 };
-                let gap = conditions
-                    .start()
-                    .and_then(|c| c.gap_after_death(&conditions));
-                let gap = gap.map_or_else(
-                    |e| format!("failed: {e:#}"),
-                    |gap| format!("{} ms", gap.as_millis()),
-                );
+                let gap = gap(&conditions, &binary()?).unwrap_or_else(|e| format!("failed: {e:#}"));
+                let earlier = earlier.as_mut().filter(|_| layout == "all");
+                let before = earlier.map(|e| format!("; earlier build: {}", e.gap(&conditions)));
+                let before = before.unwrap_or_default();
                 let target = conditions.longest_gap().as_millis();
                 writeln!(
                     std::io::stdout(),
-                    "round trip {round_trip:?} {who}, sync {sync:?}: {gap} (target {target} ms)"
+                    "round trip {round_trip:?} {who}, sync {sync:?}: {gap} (target {target} ms){before}"
                 )?;
             }
         }

@@ -3,6 +3,7 @@
 use super::{MEMBERS, Pace, Trio, host, place};
 use crate::duo::C1;
 use crate::lab::Family::V4;
+use crate::member::binary;
 use crate::process::{Process, run};
 use crate::sa::Endpoint;
 use crate::{Result, secs, until};
@@ -42,7 +43,13 @@ impl Conditions {
 
     /// Starts a cluster, which has these conditions from the beginning.
     pub fn start(&self) -> Result<Strained> {
+        self.start_program(&binary()?)
+    }
+
+    /// The same with members that run this program.
+    pub fn start_program(&self, program: &str) -> Result<Strained> {
         let mut trio = Trio::with_defaults()?;
+        (trio.members.iter_mut()).for_each(|member| member.use_program(program));
         if self.arbiter {
             trio.make_arbiter(true)?;
         }
@@ -93,8 +100,9 @@ impl Conditions {
         Process::start(&command, &[], &log)
     }
 
-    /// Compiles the library that slows the disks, and returns its path.
-    fn library(&self, trio: &Trio) -> Result<String> {
+    /// Compiles the library that slows the disks, and returns its path, for `LD_PRELOAD`. The disk
+    /// of a member hangs while the file exists that its variable `SYNC_HANGS` names.
+    pub fn library(&self, trio: &Trio) -> Result<String> {
         let source = trio.lab.dir().join("slow_sync.c");
         fs::write(&source, include_str!("slow_sync.c"))?;
         let source = source.to_str().context("path")?;
