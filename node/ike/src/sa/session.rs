@@ -412,12 +412,13 @@ impl IkeSa {
         if record.revision > self.record.revision {
             self.outbound_committed(record.outbound.accounted());
         }
-        let is_pending = |id: &u32| record.outbound.get(*id).is_some();
-        self.session
-            .requests
-            .retransmits
-            .retain(|id, _| is_pending(id));
-        self.session.requests.answers.retain(|id, _| is_pending(id));
+        // A response without a commit must leave the timer of a request that awaits its commit.
+        if record.revision > self.record.revision || record.outbound != self.record.outbound {
+            let is_pending = |id: &u32| record.outbound.get(*id).is_some();
+            let requests = &mut self.session.requests;
+            requests.retransmits.retain(|id, _| is_pending(id));
+            requests.answers.retain(|id, _| is_pending(id));
+        }
         if record.path.wants_keepalives() && self.session.pacing.keepalive_at.is_none() {
             self.session.pacing.keepalive_at = Some(self.session.heard);
         }

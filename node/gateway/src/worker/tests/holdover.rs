@@ -62,7 +62,12 @@ async fn liveness_checks_are_answered_while_a_request_of_ours_awaits_its_commit(
     b.set_majority(false);
     command(&a, SaCommand::ConfirmChild).await;
     until_answered(&net, ExchangeType::INFORMATIONAL).await;
+    // The first transmission is lost, as it is if the commit returns before the lease.
+    let (sent, is_rekey) = (net.sent_by(B).len(), ExchangeType::CREATE_CHILD_SA);
+    net.lose(move |header| header.exchange == is_rekey);
     b.set_majority(true);
+    until("the request is sent", || net.sent_by(B).len() > sent).await;
+    net.lose(|_| false);
     until("the Child SA is rekeyed", || b.sending()[0].0 != before.1).await;
     agree(&a, &b).await;
     // The peer's next Message ID is still the expected one.
