@@ -2,7 +2,7 @@
 //! deadline already, so neither this task's delay nor a takeover moves the end. An SA whose address
 //! is contested ends only if its peer does not answer.
 
-use crate::{service::GatewayService, sessions};
+use crate::{children, service::GatewayService, sessions};
 use evergate_ike::{
     record::{AnyPhase, ChildRecord, Deadline, Record},
     sa::SaCommand,
@@ -75,6 +75,22 @@ fn untold(service: &GatewayService, state: &State) -> Vec<(SaKey, SaId, Deadline
     own.map(|(key, sa, _, deadline)| (key, sa, deadline))
         .filter(|(key, sa, deadline)| recorded(*key, *sa).is_none_or(|r| r.at > deadline.at))
         .collect()
+}
+
+/// Stops the packets of all Child SAs that have reached their deadline. For a gateway that still
+/// forwards while its workers end, and so run no timers.
+pub fn stop_overdue(service: &GatewayService) {
+    let now = service.local.clock.now();
+    let overdue: Vec<u32> = service.log.read(|state| {
+        let sas = state.sas_of(service.gateway);
+        let all = sas.flat_map(|sa| sa.children().iter().map(move |child| (sa, child)));
+        let overdue = all.filter(|(sa, child)| is_overdue(state, sa, child, now));
+        overdue.map(|(_, child)| child.spi_in).collect()
+    });
+    for spi_in in overdue {
+        // It may be gone already.
+        let _ = children::remove(service, spi_in, Duration::ZERO);
+    }
 }
 
 /// Whether a Child SA must no longer carry packets, by its record or by a decision that the record

@@ -15,7 +15,7 @@ pub mod counters;
 pub mod cover;
 pub mod destinations;
 pub mod dhcp;
-mod endings;
+pub mod endings;
 pub mod events;
 pub mod exchanges;
 pub mod half_open;

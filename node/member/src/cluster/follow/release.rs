@@ -9,7 +9,9 @@ use crate::cluster::{
 };
 use evergate_cluster::Replica;
 use evergate_cluster::leadership::HandOver;
-use evergate_gateway::{children::uninstall, service::GatewayService, sessions::last_report};
+use evergate_gateway::{
+    children::uninstall, endings, service::GatewayService, sessions::last_report,
+};
 use evergate_model::GatewayId;
 use evergate_state::{Command, Outcome};
 use std::{
@@ -34,6 +36,9 @@ const LEAVING: Duration = Duration::from_secs(1);
 
 /// Polling interval during that wait.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
+
+/// The time by which an SA can outlast its deadline while workers wait for their last commits.
+const DEADLINE_SLACK: Duration = Duration::from_millis(50);
 
 impl GatewaySupervisor {
     fn serves_any(&self) -> bool {
@@ -136,7 +141,12 @@ impl GatewaySupervisor {
         held.ike(&service);
         assignment.stop.cancel();
         tasks.close();
-        if self.while_leased(&service, tasks.wait()).await.is_none() {
+        let ended = async {
+            while timeout(DEADLINE_SLACK, tasks.wait()).await.is_err() {
+                endings::stop_overdue(&service);
+            }
+        };
+        if self.while_leased(&service, ended).await.is_none() {
             warn!(
                 event = "drain-incomplete",
                 gateway = gateway.0,
