@@ -14,7 +14,7 @@ use crate::{
         election,
         generation_guard::{GenerationGuard, from_proto},
         log::LogStore,
-        member_list::KnownMembers,
+        member_list::{KnownMembers, MemberList},
         meta::{candidacy, vote_parts},
         proposer::log_batches,
         pulse::Pulses,
@@ -158,6 +158,18 @@ impl RpcHandler {
             .into_iter()
             .find(|name| names(certificate, name))
             .ok_or_else(refused)
+    }
+
+    fn join_reply(
+        &self,
+        admitted: bool,
+        members: &MemberList,
+    ) -> Result<Response<JoinReply>, Status> {
+        Ok(Response::new(JoinReply {
+            admitted,
+            members: encode(members)?,
+            generation: self.generation_guard.own.to_proto(),
+        }))
     }
 
     /// Builds the refusal for an unknown caller, which may be a member unaware of its removal.
@@ -479,6 +491,10 @@ impl Member for RpcHandler {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+        // An arbiter admits nobody, but may be the only one left in a member's configuration.
+        if self.ring.is_none() && self.known_caller(&request).is_ok() {
+            return self.join_reply(false, &self.known.latest());
+        }
         self.ensure_serving()?;
         let from_arbiter = is_arbiters(certificate(&request)?);
         let named = names(certificate(&request)?, &request.get_ref().name);
@@ -507,17 +523,10 @@ impl Member for RpcHandler {
                 .copies()
                 .note(&name, CopyKind::Clone, id);
         }
-        let (admitted, member_list) = match decision? {
-            JoinDecision::Admitted(member_list) => (true, member_list),
-            JoinDecision::AskLeader(member_list) => (false, member_list),
-        };
-        let members = encode(&member_list)?;
-        let generation = self.generation_guard.own.to_proto();
-        Ok(Response::new(JoinReply {
-            admitted,
-            members,
-            generation,
-        }))
+        match decision? {
+            JoinDecision::Admitted(members) => self.join_reply(true, &members),
+            JoinDecision::AskLeader(members) => self.join_reply(false, &members),
+        }
     }
 }
 
