@@ -80,10 +80,13 @@ impl MembershipView<'_> {
             EnrolmentStage::Admitted { node } => Some((name, node, enrolment)),
             EnrolmentStage::Invited { .. } | EnrolmentStage::Stopped { .. } => None,
         });
-        if let Some((name, node, enrolment)) = coming
-            && let Some(step) = self.add_member(name, node, enrolment)
+        let adding = coming.and_then(|(name, node, e)| self.add_member(name, node, e));
+        // The only member that can take the lead may have to regain its vote first.
+        if adding
+            .as_ref()
+            .is_some_and(|step| *step != MembershipStep::Transfer)
         {
-            return Some(step);
+            return adding;
         }
         if let Some(clone) = self.abandoned() {
             return Some(MembershipStep::Change {
@@ -95,6 +98,9 @@ impl MembershipView<'_> {
             && let Some(step) = self.add_member(&name, node, &enrolment)
         {
             return Some(step);
+        }
+        if adding.is_some() {
+            return adding;
         }
         if coming.is_none()
             && let Some(step) = self.members.iter().find_map(|m| self.planned_stop(m))

@@ -2,7 +2,7 @@
 
 use super::{
     lab::{Lab, epoch, kill, leader, same, take, within},
-    membership::settled,
+    membership::{invite, settled},
 };
 use evergate_cluster::{
     Replica,
@@ -13,9 +13,11 @@ use std::time::Duration;
 use tonic::Code;
 
 async fn two_and_an_arbiter() -> (Lab, [Replica; 3]) {
-    let mut lab = Lab::new(3);
+    let mut lab = Lab::new(4);
     (lab.arbiters, lab.snapshot_entries) = (["m2".to_owned()].into(), 10);
+    let spare = lab.members.pop();
     let all: [Replica; 3] = lab.start_all().await.try_into().unwrap();
+    lab.members.extend(spare);
     settled(&all.each_ref(), &[0, 1, 2], &[]).await;
     (lab, all)
 }
@@ -75,6 +77,38 @@ async fn an_arbiters_certificate_permits_no_call_beyond_voting() {
     // On a slow machine, a connection may time out.
     until(async || denials("m2").await == 5).await;
     assert_eq!(denials("m1").await, 0);
+}
+
+/// Starts `m3` in the place of the member `old`.
+async fn replace(lab: &mut Lab, old: usize, asked: &Replica) -> Replica {
+    let token = invite(asked, lab, 3, |e| e.replaces = Some(format!("m{old}"))).await;
+    let config = lab.joiner(3, &[0, 1], Some(token));
+    within(Replica::join(config)).await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_its_disk_finds_a_newer_member_through_the_arbiter() {
+    let (mut lab, [first, second, arbiter]) = two_and_an_arbiter().await;
+    kill(second).await;
+    let new = replace(&mut lab, 1, &first).await;
+    settled(&[&first, &new, &arbiter], &[0, 2, 3], &[]).await;
+    kill(first).await;
+    lab.wipe(0);
+    let mut config = lab.config(0);
+    config.members.truncate(3);
+    let first = within(Replica::join(config)).await.unwrap();
+    take(&first, 1, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_is_replaced_while_the_other_member_has_lost_its_disk() {
+    let (mut lab, [first, second, arbiter]) = two_and_an_arbiter().await;
+    kill(second).await;
+    lab.wipe(1);
+    let new = replace(&mut lab, 0, &first).await;
+    take(&new, 1, 1).await;
+    let second = within(lab.start(1)).await.unwrap();
+    settled(&[&second, &new, &arbiter], &[1, 2, 3], &[]).await;
 }
 
 pub(super) async fn register(replica: &Replica, incarnation: u128) -> Owner {
