@@ -83,7 +83,12 @@ impl Trial {
             Self::LostSwitch | Self::OthersOff => {
                 (layout.holds_over, layout.is_routed) = (true, false)
             }
-            Self::OwnerCut | Self::HungDisks | Self::FullDisks => layout.holds_over = true,
+            Self::OwnerCut => layout.holds_over = true,
+            Self::HungDisks | Self::FullDisks => {
+                layout.holds_over = true;
+                // The pledges of a voter with a longer lease end too late for its promises.
+                layout.changes_lease &= !layout.is_routed;
+            }
         }
     }
 

@@ -348,9 +348,10 @@ impl World {
         if datagram.esp.is_none()
             && let Some(member) = &member
         {
-            let is_promised = || !member.replica.cluster().promised_members().is_empty();
             let is_watching = self.scene().claims.is_watching(datagram.host);
-            let holds_over = is_watching || member.health.has_failed() || is_promised();
+            let holds_over = is_watching
+                || member.health.has_failed()
+                || !*member.coordinator.can_commit().borrow();
             if holds_over
                 && member
                     .replica

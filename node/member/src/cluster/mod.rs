@@ -235,7 +235,7 @@ impl Coordinator {
     }
 
     /// False while this process forwards although it can commit nothing.
-    pub(crate) fn can_commit(&self) -> watch::Receiver<bool> {
+    pub fn can_commit(&self) -> watch::Receiver<bool> {
         self.leases.can_commit()
     }
 
