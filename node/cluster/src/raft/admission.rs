@@ -77,7 +77,8 @@ impl JoinAdmission {
         }
     }
 
-    /// Answers a joiner whose certificate has this name.
+    /// Answers a joiner whose certificate has this name. `hears_leader` says whether the leader's
+    /// pulses arrive here.
     ///
     /// # Errors
     /// Why not: for good ([`EnrolmentError::Denied`]), or not now.
@@ -86,6 +87,7 @@ impl JoinAdmission {
         name: &str,
         node: NodeId,
         token: &[u8],
+        hears_leader: bool,
     ) -> Result<JoinDecision, EnrolmentError> {
         let starting =
             || EnrolmentError::Unavailable("this member is still starting or joining".into());
@@ -106,6 +108,11 @@ impl JoinAdmission {
             if former.keys().any(|id| is_arbiter(*id) != is_arbiter(node)) {
                 let why = format!("{name:?} has another role: remove it, and add it again");
                 return Err(self.refuse(name, &why));
+            }
+            // A clone of the leader never asks the leader, whose name it has.
+            let leader = raft.server_metrics().borrow_watched().current_leader;
+            if hears_leader && leader.is_some_and(|id| id != node && former.contains_key(&id)) {
+                return Err(self.turn_away(name));
             }
             let is_gone = |id: &NodeId| *id != node && !answers(&raft, *id);
             if former.keys().all(is_gone) && is_indispensable(&membership, &former) {

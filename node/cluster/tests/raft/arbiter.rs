@@ -22,7 +22,7 @@ async fn two_and_an_arbiter() -> (Lab, [Replica; 3]) {
     (lab, all)
 }
 
-async fn until(is_so: impl AsyncFn() -> bool) {
+pub(super) async fn until(is_so: impl AsyncFn() -> bool) {
     within(async {
         while !is_so().await {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -1,8 +1,8 @@
 //! Restored disks and clones in a cluster of two members.
 
 use super::{
-    arbiter::register,
-    lab::{Lab, epoch, kill, same, take, within},
+    arbiter::{register, until},
+    lab::{Lab, epoch, kill, leader, same, take, within},
     membership::settled,
 };
 use evergate_cluster::{
@@ -98,4 +98,21 @@ async fn a_clone_with_the_disk_of_a_running_member_does_not_start() {
     );
     take(&first, 1, 2).await;
     same(&[&first, &second]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_clone_of_the_leader_is_named_by_a_follower() {
+    let mut lab = Lab::patient(3);
+    let spare = lab.members.pop();
+    let all = lab.start_all().await;
+    lab.members.extend(spare);
+    let leads = leader(&[&all[0], &all[1]]).await;
+    let name = format!("m{leads}");
+    let mut clone = lab.config(2);
+    (clone.credentials, clone.name) = (Some(lab.credentials(&name)), name.clone());
+    clone.members.truncate(2);
+    let clone = tokio::spawn(Replica::join(clone));
+    let named = [(name, CopyKind::Clone)];
+    until(async || all[1 - leads].cluster().copies() == named).await;
+    clone.abort();
 }

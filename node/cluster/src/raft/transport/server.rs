@@ -516,7 +516,8 @@ impl Member for RpcHandler {
         }
         self.check_key(&key_check, from_arbiter)?;
         let token = Zeroizing::new(Vec::from(token));
-        let decision = self.admission.join(&name, id, &token).await;
+        let hears_leader = self.pulses.is_bound();
+        let decision = self.admission.join(&name, id, &token, hears_leader).await;
         if matches!(decision, Err(EnrolmentError::StillAnswers(_))) {
             self.log
                 .measurements()
