@@ -111,7 +111,9 @@ impl RunningMember {
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             warn!(event = "stop-incomplete", "some tasks did not end in time");
         }
-        if self.coordinator.quorum.lost_for().is_none() {
+        // A member that has failed keeps its vote at once, and says what that means.
+        if self.coordinator.quorum.lost_for().is_none() || self.replica.failed().borrow().is_some()
+        {
             self.replica.give_up_vote(&self.coordinator.me).await;
         }
         self.hooks.finish().await;

@@ -468,7 +468,7 @@ fn disks(facts: &ClusterFacts, found: &mut FindingList) {
 pub(super) fn nearly_full((free, total): (u64, u64)) -> Option<String> {
     (free < total / LEAST_FREE).then(|| {
         format!(
-            "the disk with its state has {} MiB left: a member whose disk is full stops serving",
+            "the disk with its state has {} MiB left: a member whose disk is full commits nothing",
             free >> 20
         )
     })

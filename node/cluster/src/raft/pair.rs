@@ -53,15 +53,15 @@ impl Replica {
         let cluster = self.cluster();
         let members = cluster.members();
         let own = members.iter().find(|m| m.voter && m.id == cluster.id());
-        let Some(own) = own.filter(|_| is_pair(&members) && self.failed().borrow().is_none())
-        else {
+        let Some(own) = own.filter(|_| is_pair(&members)) else {
             return;
         };
-        let done = timeout(
-            DEMOTION + cluster.time_for_change(),
-            self.become_learner(me, own),
-        )
-        .await;
+        let failure = self.failed().borrow().as_ref().map(ToString::to_string);
+        let limit = DEMOTION + cluster.time_for_change();
+        let done = match failure {
+            Some(why) => Ok(Err(ClusterError::Failed(why))),
+            None => timeout(limit, self.become_learner(me, own)).await,
+        };
         match done.unwrap_or(Err(ClusterError::Failed("no quorum".into()))) {
             Ok(()) => info!(
                 event = "vote-given-up",
