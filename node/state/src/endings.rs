@@ -65,7 +65,7 @@ impl State {
         if self.body.endings.is_empty() {
             return inherited;
         }
-        // A batch is one step of one IKE SA, so that SA has created the new ones, or undoes a rekey.
+        // A batch is one step of one IKE SA, which has created the new ones, or undoes a rekey.
         let of_creator = batch.keys().find_map(|id| self.ending(SaKey::Ike(*id)));
         for record in batch.values() {
             let before = self.sa(record.id);

@@ -3,8 +3,8 @@
 //!
 //! The owner must see a successor's announcement, so it watches the gateway's links from before the
 //! end of the lease. It is allowed one lease duration at a time, so the dead-man switch still
-//! silences a process that is stopped. An owner that cannot watch goes on only for as long as voters
-//! [promise](crate::Promises) that it has no successor.
+//! silences a process that is stopped. An owner that cannot watch goes on only for as long as
+//! voters [promise](crate::Promises) that it has no successor.
 
 use super::{BootTime, LeaseTiming};
 use std::time::Duration;
