@@ -494,7 +494,7 @@ fn labels(path: &str, macro_call: &str) -> Result<BTreeSet<String>> {
 fn every_reason_for_a_drop_is_listed() -> Result<()> {
     let text = read("docs/operations/reference.md")?;
     let packets = labels("node/dataplane/src/contract/drops.rs", "\ndrop_reasons! {")?;
-    let messages = labels("node/gateway/src/counters.rs", "\nike_drops! {")?;
+    let messages = labels("node/gateway/src/admission/counters.rs", "\nike_drops! {")?;
     let all: BTreeSet<String> = packets.union(&messages).cloned().collect();
     ensure!(all.len() > 20, "only {all:?} were found");
     let listed = listed(&text, &["reason", "what"]);

@@ -4,7 +4,7 @@
 //! Only the work that grows with a list runs there: making its items, encoding them, TLS and the
 //! socket. A call itself runs on the member's runtime, and so does every task that it starts.
 
-use evergate_gateway::exchanges::spawn_low_priority;
+use evergate_gateway::admission::exchanges::spawn_low_priority;
 use futures::stream;
 use http_body_util::StreamBody;
 use std::{future::pending, io, pin::Pin, sync::mpsc, time::Duration};

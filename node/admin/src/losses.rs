@@ -1,6 +1,6 @@
 //! The SAs that lose their access under a policy, as the owners of their gateways will find.
 
-use evergate_gateway::{authenticator::Authenticator, clock::calendar};
+use evergate_gateway::{clock::calendar, service::authenticator::Authenticator};
 use evergate_ike::{
     certificate::KnownCrls,
     policy::{Policy, User},

@@ -4,7 +4,7 @@ use crate::log_queue::LogQueue;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use evergate_admin::LogFilter;
-use evergate_gateway::trace;
+use evergate_gateway::events::trace;
 use evergate_telemetry::Telemetry;
 use std::{
     fmt::Display,

@@ -1,58 +1,35 @@
 //! Serves one virtual gateway: its IKE SAs, their Child SAs, and peers that have none yet.
 //!
-//! A [`GatewayService`](service::GatewayService) serves one gateway in one epoch. It is built from
-//! process-wide components ([`ServiceParts`](service::ServiceParts)), including the replicated log
-//! and the authenticator, both behind traits. [`serve`] takes over its SAs and starts its workers,
-//! [`routing`] delivers messages to them, [`operations`] delivers operator commands, and [`events`]
-//! reports what happens.
+//! A [`GatewayService`](service::GatewayService) serves one gateway in one epoch. [`serve`] takes
+//! over the gateway's SAs and starts its tasks; begin reading there.
 
-pub mod acquire;
-pub mod admission;
-pub mod authenticator;
-pub mod children;
+// The service, and what it needs from its process.
 pub mod clock;
-pub mod counters;
-pub mod cover;
-pub mod destinations;
-pub mod dhcp;
-pub mod endings;
-pub mod events;
-pub mod exchanges;
-pub mod half_open;
-pub mod hooks;
-mod inactivity;
-mod initiation;
-mod initiator;
-mod inits;
-pub mod local;
 pub mod log;
-mod logins;
-mod mailbox;
-pub mod missing;
-mod narrowed;
-mod one_sided;
-pub mod operations;
-mod outer;
-pub mod protection;
-pub mod rate;
-pub mod redirect;
-mod replay_edges;
-mod replay_sync;
-pub mod reservations;
-pub mod responder;
-mod resumption;
-pub mod routing;
 pub mod serve;
 pub mod service;
-pub mod sessions;
-pub mod standby;
-mod standing;
-mod strays;
-pub mod trace;
-mod transport;
-pub mod uncovered;
-pub mod unresponsive;
-mod volume;
-mod walk;
-pub mod wireshark;
+
+// The path of an IKE message: to the responder if it has no SA yet, or else to the SA's worker.
+pub mod admission;
+pub mod redirect;
+pub mod responder;
+pub mod routing;
 mod worker;
+
+// Exchanges that we start: for the policy, and for an operator.
+pub mod initiator;
+pub mod operations;
+
+// Established SAs.
+pub mod children;
+pub mod cover;
+pub mod dhcp;
+pub mod lifetimes;
+pub mod sessions;
+pub mod takeover;
+mod walk;
+
+// Reports to operators.
+pub mod events;
+pub mod hooks;
+pub mod wireshark;

@@ -1,8 +1,10 @@
 //! Operator commands on SAs, and waiting for their completion.
 
 use crate::{
-    destinations::RedirectCandidate, events::OutcomeWatcher, initiation, mailbox::WorkerMessage,
-    service::GatewayService,
+    events::OutcomeWatcher,
+    initiator::initiation,
+    redirect::destinations::RedirectCandidate,
+    service::{GatewayService, mailbox::WorkerMessage},
 };
 use evergate_ike::{
     policy::{ChildConfig, Policy, RedirectPolicy},

@@ -1,10 +1,9 @@
 //! Routes IKE messages within a gateway service.
 
 use crate::{
-    counters::IkeDrop,
-    mailbox::WorkerMessage,
+    admission::counters::IkeDrop,
     responder::{IncomingInit, InitResponder},
-    service::GatewayService,
+    service::{GatewayService, mailbox::WorkerMessage},
 };
 use evergate_ike::{
     sa::{Failure, reported_spi},

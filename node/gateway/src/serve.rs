@@ -1,13 +1,15 @@
 //! Starts serving a virtual gateway: installs its SAs, then starts its workers and other tasks.
 
 use crate::{
-    dhcp, endings, inactivity, initiator,
-    mailbox::{WorkerMessage, worker_of},
-    one_sided, replay_edges, replay_sync,
-    service::GatewayService,
+    dhcp, initiator,
+    lifetimes::{endings, inactivity, one_sided, standing, volume},
+    service::{
+        GatewayService,
+        mailbox::{WorkerMessage, worker_of},
+        strays,
+    },
     sessions,
-    standby::Preinstalled,
-    standing, strays, volume,
+    takeover::{replay_edges, replay_sync, standby::Preinstalled},
     worker::Worker,
 };
 use evergate_ike::record::Record;

@@ -4,7 +4,8 @@
 use crate::{gateways::Gateways, health::Health};
 use evergate_dataplane::PlaneEvent;
 use evergate_gateway::{
-    acquire, counters::IkeDrop, reservations, responder::InitResponder, routing,
+    admission::counters::IkeDrop, children::reservations, initiator::acquire,
+    responder::InitResponder, routing,
 };
 use evergate_model::{Endpoints, Transport};
 use std::{net::SocketAddr, sync::Arc};

@@ -38,17 +38,17 @@ use evergate_confinement::HookLauncher;
 use evergate_dataplane::DataPlane;
 use evergate_dataplane::random_bits;
 use evergate_gateway::{
-    admission::AdmissionControl,
+    admission::{AdmissionControl, exchanges::KeyExchangePool, half_open::HalfOpenConfig},
+    children::protection::PrefixTracker,
     clock::ClusterClock,
     events::EventBus,
-    exchanges::KeyExchangePool,
-    half_open::HalfOpenConfig,
     hooks::Hooks,
-    local::{IkePorts, LocalContext},
     log::Log,
-    protection::PrefixTracker,
     responder::InitResponder,
-    service::{GatewayService, ServiceParts},
+    service::{
+        GatewayService, ServiceParts,
+        local::{IkePorts, LocalContext},
+    },
 };
 use evergate_host::upkeep::Upkeep;
 use evergate_ike::sa::IvCounter;

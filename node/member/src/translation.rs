@@ -3,7 +3,7 @@
 
 use crate::machine::Outsiders;
 use evergate_config::{DataplaneTable, MemberTable};
-use evergate_gateway::local::IkePorts;
+use evergate_gateway::service::local::IkePorts;
 use evergate_host::{
     HostError, forward_in_container,
     nat::{Forwarding, Nat},

@@ -16,7 +16,7 @@ pub(crate) use tls::ApiTls;
 
 use crate::{AdminError, audit, background};
 use connection::ApiClient;
-use evergate_gateway::rate::PerSecondLimit;
+use evergate_gateway::admission::rate::PerSecondLimit;
 use evergate_member::running::RunningMember;
 use evergate_state::ApiRole;
 use futures::{FutureExt, future::BoxFuture};

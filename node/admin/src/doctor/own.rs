@@ -150,7 +150,7 @@ fn missing(node: &RunningMember) -> Vec<(Severity, String)> {
     let failures: BTreeMap<_, _> = failures.into_iter().collect();
     let lacking = services.iter().flat_map(|s| s.missing.all());
     let long = lacking.filter(|lack| lack.since.elapsed() >= TUNNEL_GRACE);
-    let say = |lack: evergate_gateway::missing::MissingChild| {
+    let say = |lack: evergate_gateway::initiator::missing::MissingChild| {
         let (connection, child) = &lack.target;
         let why = lack.why.as_deref();
         let why = why.unwrap_or("see the log for failed attempts");

@@ -2,7 +2,7 @@
 //! tell of every retry.
 
 use super::failures::REPEAT_AFTER;
-use crate::rate::{TruncatedText, truncated_detail};
+use crate::admission::rate::{TruncatedText, truncated_detail};
 use evergate_ike::{
     record::Role,
     sa::{Diagnosis, Failure, FailureReason},

@@ -1,7 +1,7 @@
 //! Counts failures by reason, and logs each cause once, however often a peer tries again.
 
 use super::connections::ConnectionFailures;
-use crate::rate::{PerSecondLimit, TruncatedText, truncated_detail};
+use crate::admission::rate::{PerSecondLimit, TruncatedText, truncated_detail};
 use evergate_ike::{
     policy::Policy,
     record::{Record, Role},

@@ -17,6 +17,7 @@ mod log;
 mod notices;
 #[cfg(test)]
 pub(crate) mod samples;
+pub mod trace;
 mod watchers;
 
 pub use connections::{ConnectionFailures, LastFailure};
@@ -26,7 +27,10 @@ pub use log::reason_name;
 pub use notices::{Notice, NoticeListener};
 pub(crate) use watchers::OutcomeWatcher;
 
-use crate::{admission::AdmissionControl, rate::PerSecondLimit, trace::HandshakeSampler};
+use crate::{
+    admission::{AdmissionControl, rate::PerSecondLimit},
+    events::trace::HandshakeSampler,
+};
 use evergate_ike::{record::Record, sa};
 use evergate_model::{GatewayId, SaId};
 use notices::Notices;

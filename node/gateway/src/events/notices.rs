@@ -122,7 +122,7 @@ impl EventBus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rate::PerSecondLimit;
+    use crate::admission::rate::PerSecondLimit;
     use std::sync::Arc;
 
     #[tokio::test]

@@ -1,7 +1,7 @@
 //! Runs hook programs with bounded concurrency and a timeout. Jobs with the same subject run in
 //! sequence.
 
-use crate::rate::PerSecondLimit;
+use crate::admission::rate::PerSecondLimit;
 use evergate_confinement::HookLauncher;
 use nix::{
     sys::signal::{Signal, killpg},

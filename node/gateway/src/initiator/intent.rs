@@ -1,6 +1,6 @@
 //! The desired state and retry schedule of one Child SA.
 
-use crate::{missing::Retries, narrowed};
+use crate::initiator::{missing::Retries, narrowed};
 use evergate_ike::{
     policy::{ChildConfig, Connection, StartAction},
     record::CloseReason,
@@ -102,7 +102,7 @@ pub(super) struct ChildIntent {
     pub(super) attempts: u32,
     /// Whether all attempts are used up.
     pub(super) gave_up: bool,
-    /// Whether it is reported as missing in [`crate::missing::MissingChildren`].
+    /// Whether it is reported as missing in [`crate::initiator::missing::MissingChildren`].
     pub(super) reported_missing: bool,
     /// Whether it was up at the last check.
     pub(super) was_up: bool,

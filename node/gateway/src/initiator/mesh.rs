@@ -3,7 +3,9 @@
 //! Nothing is retried here. Traffic that continues asks again.
 
 use crate::{
-    mailbox::WorkerMessage, missing::Target, operations::is_usable, outer, service::GatewayService,
+    initiator::missing::Target,
+    operations::is_usable,
+    service::{GatewayService, mailbox::WorkerMessage, outer},
 };
 use evergate_ike::{
     policy::{Connection, Policy},

@@ -5,20 +5,22 @@
 //! `start_action`: established SAs stay, pending ones are in the records, and those that closed in
 //! the meantime are initiated again.
 
+pub mod acquire;
+pub(crate) mod initiation;
 mod intent;
 mod mesh;
+pub mod missing;
+mod narrowed;
 mod partial;
+pub mod uncovered;
 
 use crate::{
+    admission::rate::TruncatedText,
     clock::SystemEntropy,
     events::{self, GatewayEvent, SaEvent, StreamItem, Subscription},
-    initiation,
-    mailbox::WorkerMessage,
-    missing::Target,
-    narrowed,
+    initiator::missing::Target,
     operations::is_usable,
-    rate::TruncatedText,
-    service::GatewayService,
+    service::{GatewayService, mailbox::WorkerMessage},
 };
 use evergate_ike::{
     env::Entropy,

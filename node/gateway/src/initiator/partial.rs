@@ -1,7 +1,7 @@
 //! Children that are to stay up, but have Child SAs for only some of their pairs of networks: the
 //! peer has closed or refused the others, or they were added to the policy.
 
-use crate::{missing::Target, operations::is_usable, service::GatewayService};
+use crate::{initiator::missing::Target, operations::is_usable, service::GatewayService};
 use evergate_ike::{
     policy::Policy,
     record::{AnyPhase, Established, Record},

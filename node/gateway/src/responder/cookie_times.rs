@@ -1,6 +1,6 @@
 //! Timestamps of recent cookie challenges.
 
-use crate::inits::InitKey;
+use crate::admission::inits::InitKey;
 use evergate_model::UnixMillis;
 use std::{collections::HashMap, mem};
 

@@ -2,15 +2,16 @@
 //!
 //! Anyone can send these at any rate, so a dedicated thread screens them and sends the cheap
 //! responses ([`IncomingInit`]). Its queue is bounded; a real peer retransmits a dropped request.
-//! Admitted requests are queued for [`KeyExchangePool`](crate::exchanges::KeyExchangePool). The
+//! Admitted requests are queued for [`KeyExchangePool`](crate::admission::exchanges::KeyExchangePool). The
 //! SA's worker then receives it with its keys, and commits it before responding.
 
 mod cookie_times;
 mod request;
+mod resumption;
 
 pub(crate) use request::IncomingInit;
 
-use crate::exchanges::spawn_low_priority;
+use crate::admission::exchanges::spawn_low_priority;
 use cookie_times::CookieTimes;
 use std::io;
 use tokio::sync::mpsc;

@@ -2,13 +2,13 @@
 
 use super::CookieTimes;
 use crate::{
+    admission::{counters::IkeDrop, half_open::Permit, inits::InitClaim},
     clock::SystemEntropy,
-    counters::IkeDrop,
-    half_open::Permit,
-    inits::InitClaim,
-    mailbox::{NewSa, WorkerMessage},
-    service::GatewayService,
-    trace::HandshakeTrace,
+    events::trace::HandshakeTrace,
+    service::{
+        GatewayService,
+        mailbox::{NewSa, WorkerMessage},
+    },
 };
 use evergate_ike::{
     env::Entropy,

@@ -5,7 +5,7 @@
 //! repeated says the same from any member.
 
 use super::{Rounds, accounting_on, command};
-use crate::{service::GatewayService, volume::report};
+use crate::{lifetimes::volume::report, service::GatewayService};
 use evergate_ike::policy::Policy;
 use evergate_model::{SaId, UnixMillis};
 use evergate_state::{AccountingSession, EndCause, SessionStage, SessionUpdate};

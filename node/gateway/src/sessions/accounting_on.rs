@@ -1,6 +1,6 @@
 //! Tells RADIUS servers that a NAS address has no sessions, before its first Start (RFC 2866 §5.1).
 
-use crate::{service::GatewayService, volume::report};
+use crate::{lifetimes::volume::report, service::GatewayService};
 use evergate_ike::policy::{Policy, RadiusGroup};
 use evergate_state::{Command, State};
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};

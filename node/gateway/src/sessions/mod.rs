@@ -11,7 +11,7 @@ mod meter;
 pub use accounting::{Accounting, AccountingRecord, RecordKind};
 pub(crate) use meter::Meter;
 
-use crate::{service::GatewayService, volume::report};
+use crate::{lifetimes::volume::report, service::GatewayService};
 use evergate_dataplane::ChildStats;
 use evergate_model::{SaId, UnixMillis};
 use evergate_state::{

@@ -5,7 +5,12 @@ use super::{
     slot::{Committing, QueuedInput},
 };
 use crate::service::GatewayService;
-use crate::{counters::IkeDrop, log::LogFailed, mailbox::WorkerMessage, reservations, transport};
+use crate::{
+    admission::counters::IkeDrop,
+    children::{reservations, transport},
+    log::LogFailed,
+    service::mailbox::WorkerMessage,
+};
 use evergate_ike::{
     certificate::CertificateError,
     policy::Policy,

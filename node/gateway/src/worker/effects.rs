@@ -5,7 +5,8 @@ use super::{
     slot::{QueuedInput, SaSlot},
 };
 use crate::{
-    children, counters::IkeDrop, endings, events::SaEvent, replay_sync, service::GatewayService,
+    admission::counters::IkeDrop, children, events::SaEvent, lifetimes::endings,
+    service::GatewayService, takeover::replay_sync,
 };
 use evergate_dataplane::PlaneError;
 use evergate_ike::{

@@ -5,7 +5,10 @@ use super::{
     commit::WorkerCompletion,
     slot::{Committing, QueuedInput, SaSlot},
 };
-use crate::{counters::IkeDrop, events::OutcomeWatcher, mailbox::NewSa, operations::is_usable};
+use crate::{
+    admission::counters::IkeDrop, events::OutcomeWatcher, operations::is_usable,
+    service::mailbox::NewSa,
+};
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::Policy,

@@ -8,6 +8,7 @@ mod commit;
 mod early;
 mod effects;
 mod init;
+mod logins;
 mod questions;
 mod resume;
 mod roam;
@@ -20,14 +21,14 @@ mod tombstones;
 mod waiting;
 
 use crate::{
-    children,
+    admission::{counters::IkeDrop, half_open::Permit},
+    children::{self, transport},
     clock::SystemEntropy,
-    counters::IkeDrop,
-    half_open::Permit,
-    mailbox::{WorkerMessage, worker_of},
-    service::GatewayService,
-    transport,
-    unresponsive::UnresponsivePeer,
+    service::{
+        GatewayService,
+        mailbox::{WorkerMessage, worker_of},
+        unresponsive::UnresponsivePeer,
+    },
 };
 use commit::WorkerCompletion;
 use early::EarlyMessages;

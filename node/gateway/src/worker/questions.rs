@@ -2,8 +2,11 @@
 
 use super::{Worker, commit::WorkerCompletion, slot::QueuedInput};
 use crate::{
-    counters::IkeDrop, destinations::RedirectCandidate, dhcp, logins, outer,
-    service::GatewayService,
+    admission::counters::IkeDrop,
+    dhcp,
+    redirect::destinations::RedirectCandidate,
+    service::{GatewayService, outer},
+    worker::logins,
 };
 use evergate_ike::{
     crypto::Group, identity::Identity, policy::AddressTerms, record::Phase, sa::Question,

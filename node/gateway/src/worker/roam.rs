@@ -1,7 +1,7 @@
 //! Updates the paths of a worker's SAs when this host's addresses or routes change (RFC 4555 §3.5).
 
 use super::{Worker, slot::QueuedInput};
-use crate::{outer, service::GatewayService};
+use crate::service::{GatewayService, outer};
 use evergate_ike::{
     policy::Policy,
     record::{Phase, Record},

@@ -1,6 +1,9 @@
 //! One IKE SA in a worker.
 
-use crate::{half_open::Permit, inits::InitClaim, trace::HandshakeTrace};
+use crate::{
+    admission::{half_open::Permit, inits::InitClaim},
+    events::trace::HandshakeTrace,
+};
 use evergate_ike::{
     certificate::{CertificateError, VerifiedIdentity},
     crypto::BadPublicValue,

@@ -6,7 +6,7 @@ use super::{
     Worker,
     slot::{QueuedInput, SaSlot},
 };
-use crate::counters::IkeDrop;
+use crate::admission::counters::IkeDrop;
 use evergate_ike::{
     record::AnyPhase,
     sa::{Input, RecordChange},

@@ -5,8 +5,8 @@ pub(crate) mod shed;
 
 use evergate_cluster::balance::{Balancer, LoadedGateway, LoadedMember, Reachable};
 use evergate_gateway::{
-    destinations::{Destinations, RedirectCandidate},
     log::Log,
+    redirect::destinations::{Destinations, RedirectCandidate},
 };
 use evergate_host::boot_time;
 use evergate_ike::policy::{Policy, Pool, RedirectPolicy};

@@ -5,7 +5,9 @@
 
 use super::ClusterDestinations;
 use crate::gateways::Gateways;
-use evergate_gateway::{destinations::RedirectCandidate, operations, service::GatewayService};
+use evergate_gateway::{
+    operations, redirect::destinations::RedirectCandidate, service::GatewayService,
+};
 use evergate_ike::{
     policy::{Policy, PoolClient, RedirectPolicy},
     record::{AnyPhase, Record, RedirectSupport},

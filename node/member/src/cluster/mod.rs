@@ -41,7 +41,7 @@ use evergate_cluster::{
 };
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::ClusterClock;
-use evergate_gateway::{service::GatewayService, standby::WarmStandby};
+use evergate_gateway::{service::GatewayService, takeover::standby::WarmStandby};
 use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_ike::policy::GatewayConfig;
 use evergate_model::GatewayId;

@@ -5,7 +5,7 @@
 //! epoch: the leader in a takeover, the old owner in a handover.
 
 use evergate_cluster::{Histogram, Latencies, raft::Cluster};
-use evergate_gateway::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT, TARGET, micros};
+use evergate_gateway::events::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT, TARGET, micros};
 use evergate_model::GatewayId;
 use std::{ops::Range, time::Instant};
 use tracing::info_span;

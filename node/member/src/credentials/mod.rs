@@ -14,7 +14,7 @@ pub use keys::{KeyStore, SignError};
 
 use crate::radius::Radius;
 use dns_keys::DnsKeyCache;
-use evergate_gateway::authenticator::{Authenticator, FetchedCrls};
+use evergate_gateway::service::authenticator::{Authenticator, FetchedCrls};
 use evergate_ike::{
     certificate::{
         CertificateError, Crl, Revalidation, RevocationData, RevocationSources, Verification,

@@ -6,7 +6,9 @@
 
 use super::{Group, Radius, UPKEEP_PERIOD, grant::MAX_CLASSES, lock, nas::NasPort};
 use aws_lc_rs::digest::{Context, SHA256};
-use evergate_gateway::{clock::calendar, log::Log, rate::PerSecondLimit, service::ServiceParts};
+use evergate_gateway::{
+    admission::rate::PerSecondLimit, clock::calendar, log::Log, service::ServiceParts,
+};
 use evergate_ike::policy::{DynamicAuthorization, Policy};
 use evergate_model::Secret;
 use evergate_radius::{

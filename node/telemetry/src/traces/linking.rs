@@ -1,7 +1,7 @@
-//! Links spans into traces by their keys, as [`evergate_gateway::trace`] describes.
+//! Links spans into traces by their keys, as [`evergate_gateway::events::trace`] describes.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use evergate_gateway::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT};
+use evergate_gateway::events::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT};
 use opentelemetry::{
     KeyValue, Value,
     trace::{SpanContext, SpanId, TraceFlags, TraceId, TraceState},

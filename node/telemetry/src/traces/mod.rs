@@ -11,7 +11,7 @@ pub(crate) use exporter::ExportCounts;
 
 use crate::TelemetryError;
 use evergate_config::OtlpEndpoint;
-use evergate_gateway::trace::TARGET;
+use evergate_gateway::events::trace::TARGET;
 use evergate_member::marked;
 use exporter::Exporter;
 use hyper_util::rt::TokioIo;

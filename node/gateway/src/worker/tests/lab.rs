@@ -2,21 +2,21 @@
 
 use super::{net::Net, plane::Plane};
 use crate::{
-    admission::AdmissionControl,
-    authenticator::Authenticator,
+    admission::{AdmissionControl, exchanges::KeyExchangePool, half_open},
     clock::{ClusterClock, calendar},
-    destinations::{Destinations, RedirectCandidate},
     dhcp::{DhcpError, DhcpGrant, DhcpQuery},
     events::EventBus,
-    exchanges::KeyExchangePool,
-    half_open,
-    local::{IkePorts, LocalContext},
     log::{Log, LogFailed, Replicated},
+    redirect::destinations::{Destinations, RedirectCandidate},
     responder::InitResponder,
     routing::route,
     serve::prepare,
-    service::{GatewayService, Process, ServiceParts},
-    standby::WarmStandby,
+    service::{
+        GatewayService, Process, ServiceParts,
+        authenticator::Authenticator,
+        local::{IkePorts, LocalContext},
+    },
+    takeover::standby::WarmStandby,
 };
 use arc_swap::ArcSwap;
 use evergate_config::{LimitsTable, parse};
@@ -187,7 +187,7 @@ impl Authenticator for Nobody {
         std::future::ready(Vec::new()).boxed()
     }
 
-    fn fetched_crls(&self) -> watch::Receiver<crate::authenticator::FetchedCrls> {
+    fn fetched_crls(&self) -> watch::Receiver<crate::service::authenticator::FetchedCrls> {
         watch::Sender::default().subscribe()
     }
 

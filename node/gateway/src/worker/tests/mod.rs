@@ -14,9 +14,9 @@ mod unauthenticated;
 
 use super::effects::still_answers;
 use crate::{
-    acquire::TriggerPacket,
-    mailbox::WorkerMessage,
+    initiator::acquire::TriggerPacket,
     operations::{OperationError, RekeyKind, initiate, renew},
+    service::mailbox::WorkerMessage,
 };
 use evergate_config::LimitsTable;
 use evergate_ike::{

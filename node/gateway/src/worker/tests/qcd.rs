@@ -1,7 +1,7 @@
 //! Quick crash detection (RFC 6290): who is given a token.
 
 use super::*;
-use crate::counters::IkeDrop;
+use crate::admission::counters::IkeDrop;
 use evergate_ike::record::{AnyPhase, CollidingRekey, Record};
 use evergate_model::{Endpoints, GatewayId};
 use evergate_state::{Command, Outcome};

@@ -5,8 +5,8 @@ use super::{
     tunnel, up,
 };
 use crate::{
-    replay_sync::{LOOK, SETTLE, close_window},
-    reservations::skip,
+    children::reservations::skip,
+    takeover::replay_sync::{LOOK, SETTLE, close_window},
 };
 use evergate_dataplane::PlaneError;
 use evergate_ike::{record::ReplayEdge, sa::SaCommand};

@@ -5,7 +5,7 @@ use crate::cluster::{TakeoverPhase, handover_relay::HandoverQueue};
 use evergate_gateway::{
     serve::{PreparedGateway, prepare},
     service::GatewayService,
-    standby::Preinstalled,
+    takeover::standby::Preinstalled,
 };
 use evergate_model::GatewayId;
 use std::{future::pending, panic::resume_unwind, sync::Arc, time::Instant};

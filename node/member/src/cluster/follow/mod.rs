@@ -16,7 +16,9 @@ use super::{
 };
 use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
 use evergate_cluster::{Replica, leadership::HandOver};
-use evergate_gateway::{serve::PreparedGateway, service::GatewayService, standby::WarmStandby};
+use evergate_gateway::{
+    serve::PreparedGateway, service::GatewayService, takeover::standby::WarmStandby,
+};
 use evergate_host::upkeep::{Upkeep, UpkeepPart};
 use evergate_model::GatewayId;
 use evergate_state::{Command, MemberCapabilities};

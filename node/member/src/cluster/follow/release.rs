@@ -10,7 +10,7 @@ use crate::cluster::{
 use evergate_cluster::Replica;
 use evergate_cluster::leadership::HandOver;
 use evergate_gateway::{
-    children::uninstall, endings, service::GatewayService, sessions::last_report,
+    children::uninstall, lifetimes::endings, service::GatewayService, sessions::last_report,
 };
 use evergate_model::GatewayId;
 use evergate_state::{Command, Outcome};

@@ -13,7 +13,7 @@ mod tests;
 pub(super) use ocsp::OcspCache;
 
 use aws_lc_rs::digest;
-use evergate_gateway::authenticator::FetchedCrls;
+use evergate_gateway::service::authenticator::FetchedCrls;
 use evergate_ike::certificate::Crl;
 use evergate_model::UnixMillis;
 use futures::future::join_all;

@@ -5,7 +5,10 @@
 //! the tunnel would be initiated again, or the peer has another one by now. Otherwise a path outage
 //! of a few minutes would close SAs that could have survived it.
 
-use crate::{mailbox::WorkerMessage, service::GatewayService, walk};
+use crate::{
+    service::{GatewayService, mailbox::WorkerMessage},
+    walk,
+};
 use evergate_dataplane::LastPackets;
 use evergate_ike::{
     policy::{Policy, StartAction},

@@ -1,6 +1,6 @@
 //! Tracks the IKE_SA_INIT requests that already have an IKE SA.
 
-use crate::rate::PerSecondLimit;
+use crate::admission::rate::PerSecondLimit;
 use evergate_model::SaId;
 use std::{
     collections::{HashMap, hash_map::Entry},

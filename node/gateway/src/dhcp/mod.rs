@@ -1,7 +1,7 @@
 //! Leases from DHCP servers (RFC 2131): getting one for a peer, and extending it for as long as the
 //! peer has the address. The leases are replicated, so a successor goes on with them.
 
-use crate::{service::GatewayService, volume::report};
+use crate::{lifetimes::volume::report, service::GatewayService};
 use evergate_ike::{
     identity::Identity,
     policy::{DhcpLease, DhcpServers},

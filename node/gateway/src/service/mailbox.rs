@@ -1,8 +1,9 @@
 //! The queues of a gateway's workers, and their messages.
 
 use crate::{
-    events::OutcomeWatcher, half_open::Permit, inits::InitClaim, trace::HandshakeTrace,
-    unresponsive::UnresponsivePeer,
+    admission::{half_open::Permit, inits::InitClaim},
+    events::{OutcomeWatcher, trace::HandshakeTrace},
+    service::unresponsive::UnresponsivePeer,
 };
 use evergate_ike::{
     record::Record,

@@ -1,7 +1,7 @@
 //! Additional Child SAs after narrowing. Packets that match a child but none of its Child SAs,
 //! because the peer narrowed them, trigger more Child SAs in the same IKE SA (RFC 7296 §2.9).
 
-use crate::missing::Target;
+use crate::initiator::missing::Target;
 use evergate_ike::{
     record::{ChildRecord, RequestScope},
     sa::TriggerFlow,

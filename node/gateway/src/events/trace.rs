@@ -5,7 +5,7 @@
 //! of its root from the field [`KEY`]. No context has to travel in a message or in the replicated
 //! state. The spans are never entered, so they do not show in log lines.
 
-use crate::rate::{PerSecondLimit, TruncatedText};
+use crate::admission::rate::{PerSecondLimit, TruncatedText};
 use evergate_ike::{
     record::{Phase, Record, Role},
     sa::{Effect, IkeEvent, Question},

@@ -2,7 +2,7 @@
 //! service starts and whenever the policy, a user or a CRL changes. In between, each record is
 //! judged when it changes, since a login may end after the change that would have refused it.
 
-use crate::{authenticator::FetchedCrls, mailbox::WorkerMessage, service::GatewayService};
+use crate::service::{GatewayService, authenticator::FetchedCrls, mailbox::WorkerMessage};
 use evergate_ike::{
     certificate::KnownCrls,
     record::{AnyPhase, CloseReason, Deadline, Record},

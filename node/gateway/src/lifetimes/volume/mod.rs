@@ -8,7 +8,7 @@
 mod child;
 mod ike;
 
-use crate::{mailbox::WorkerMessage, service::GatewayService};
+use crate::service::{GatewayService, mailbox::WorkerMessage};
 use evergate_dataplane::ChildStats;
 use evergate_ike::sa::SaCommand;
 use evergate_model::SaId;

@@ -1,6 +1,6 @@
 //! Connects session resumption (RFC 5723) to the replicated state.
 
-use crate::{counters::IkeDrop, service::GatewayService};
+use crate::{admission::counters::IkeDrop, service::GatewayService};
 use evergate_ike::{
     policy::User,
     record::{HeldTicket, Proof},

@@ -1,6 +1,9 @@
 //! Initiates IKE SAs on behalf of an operator or the configuration.
 
-use crate::{events::OutcomeWatcher, mailbox::WorkerMessage, outer, service::GatewayService};
+use crate::{
+    events::OutcomeWatcher,
+    service::{GatewayService, mailbox::WorkerMessage, outer},
+};
 use evergate_ike::sa::Failure;
 use evergate_model::SaId;
 use std::sync::Arc;

@@ -1,6 +1,8 @@
 //! Decides which peers are redirected (RFC 5685), and counts redirects.
 
-use crate::{destinations::RedirectCandidate, service::GatewayService};
+pub mod destinations;
+
+use crate::{redirect::destinations::RedirectCandidate, service::GatewayService};
 use evergate_ike::{
     policy::{Connection, RedirectPolicy},
     record::Record,

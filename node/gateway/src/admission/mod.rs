@@ -1,9 +1,17 @@
 //! Process-wide limits on the load from unauthenticated peers, and drop counters.
 
+pub mod counters;
+pub mod exchanges;
+pub mod half_open;
+pub(crate) mod inits;
+pub mod rate;
+
 use crate::{
-    counters::{IkeDrop, IkeDrops},
-    half_open::{HalfOpenConfig, HalfOpenLimits},
-    rate::PerSecondLimit,
+    admission::{
+        counters::{IkeDrop, IkeDrops},
+        half_open::{HalfOpenConfig, HalfOpenLimits},
+        rate::PerSecondLimit,
+    },
     redirect::RedirectCounters,
 };
 use arc_swap::ArcSwap;

@@ -1,5 +1,9 @@
 //! Installs Child SAs from records into the data plane.
 
+pub mod protection;
+pub mod reservations;
+pub(crate) mod transport;
+
 use crate::{service::GatewayService, sessions};
 use evergate_dataplane::{Activation, ChildSa, Gate, InboundActivity, OuterEndpoints, PlaneError};
 use evergate_host::local_address_within;
@@ -210,7 +214,7 @@ pub(crate) fn outer(path: &Path) -> OuterEndpoints {
     OuterEndpoints {
         local: path.local,
         remote: path.remote,
-        encapsulation: crate::transport::encapsulation(path),
+        encapsulation: crate::children::transport::encapsulation(path),
     }
 }
 

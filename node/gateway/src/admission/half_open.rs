@@ -1,6 +1,6 @@
 //! Limits on half-open IKE SAs, per process and per source.
 
-use crate::rate::PerSecondLimit;
+use crate::admission::rate::PerSecondLimit;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, hash_map::Entry},

@@ -1,6 +1,6 @@
 //! Children that are configured to be up, but have no Child SA for some of their networks.
 
-use crate::missing::Target;
+use crate::initiator::missing::Target;
 use evergate_ike::sa::MissingPairs;
 use std::{
     collections::BTreeMap,

@@ -1,6 +1,6 @@
 //! The established peers that do not answer. Only the workers know, and they are asked on demand.
 
-use crate::{mailbox::WorkerMessage, service::GatewayService};
+use crate::service::{GatewayService, mailbox::WorkerMessage};
 use evergate_ike::record::Record;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::timeout};

@@ -6,7 +6,10 @@
 //! is missing from a state that is newer than the packet, it is therefore gone for good. A barrier
 //! provides that state, and one barrier serves a whole batch.
 
-use crate::{counters::IkeDrop, mailbox::WorkerMessage, service::GatewayService};
+use crate::{
+    admission::counters::IkeDrop,
+    service::{GatewayService, mailbox::WorkerMessage},
+};
 use evergate_ike::{
     policy::CrashDetection,
     sa::{self, SaCommand, StrayRequest},

@@ -1,25 +1,34 @@
 //! The service of one virtual gateway in one epoch: state shared by its workers and other tasks.
 
+pub mod authenticator;
+pub mod local;
+pub(crate) mod mailbox;
+pub(crate) mod outer;
+pub(crate) mod strays;
+pub mod unresponsive;
+
 use crate::{
-    acquire::{AcquireQueue, TriggerPacket},
-    admission::AdmissionControl,
-    authenticator::Authenticator,
-    counters::IkeDrop,
-    destinations::Destinations,
+    admission::{
+        AdmissionControl, counters::IkeDrop, exchanges::KeyExchangePool, half_open::EvictFn,
+        inits::InitTable,
+    },
+    children::protection::PrefixTracker,
     dhcp::{DhcpError, DhcpGrant, DhcpQuery},
     events::EventBus,
-    exchanges::KeyExchangePool,
-    half_open::EvictFn,
-    inits::InitTable,
-    local::LocalContext,
+    initiator::{
+        acquire::{AcquireQueue, TriggerPacket},
+        missing::{MissingChildren, Target},
+    },
     log::Log,
-    mailbox::{Mailboxes, WorkerMessage},
-    missing::{MissingChildren, Target},
-    protection::PrefixTracker,
-    replay_sync::Turnstile,
+    redirect::destinations::Destinations,
+    service::{
+        authenticator::Authenticator,
+        local::LocalContext,
+        mailbox::{Mailboxes, WorkerMessage},
+        strays::StrayQueue,
+    },
     sessions::{Accounting, Meter},
-    standby::Preinstalled,
-    strays::StrayQueue,
+    takeover::{replay_sync::Turnstile, standby::Preinstalled},
 };
 use arc_swap::ArcSwap;
 use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
@@ -140,7 +149,7 @@ pub struct GatewayService {
     /// Child SAs that should be up but are down.
     pub missing: MissingChildren,
     /// The children that should be up, and are only in part.
-    pub uncovered: crate::uncovered::UncoveredChildren,
+    pub uncovered: crate::initiator::uncovered::UncoveredChildren,
     /// The replicated log.
     pub log: Log,
     /// The data plane.
@@ -198,7 +207,7 @@ impl GatewayService {
             inits: Arc::default(),
             acquires: AcquireQueue::default(),
             missing: MissingChildren::default(),
-            uncovered: crate::uncovered::UncoveredChildren::default(),
+            uncovered: crate::initiator::uncovered::UncoveredChildren::default(),
             log: parts.log,
             plane: parts.plane,
             protection: parts.protection,

@@ -1,0 +1,5 @@
+//! Prepares for a change of the gateway's owner, and restores replay protection afterwards.
+
+pub(crate) mod replay_edges;
+pub(crate) mod replay_sync;
+pub mod standby;
