@@ -22,7 +22,6 @@ pub mod operations;
 
 // Established SAs.
 pub mod children;
-pub mod cover;
 pub mod dhcp;
 pub mod lifetimes;
 pub mod sessions;

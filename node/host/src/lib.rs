@@ -22,7 +22,6 @@ pub mod nat;
 pub mod netlink;
 pub mod nftables;
 pub mod pool_rules;
-pub mod prefix;
 pub mod protection;
 pub mod proxy;
 pub mod realtime;

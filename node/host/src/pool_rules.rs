@@ -4,10 +4,10 @@
 use crate::{
     HostError,
     nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
-    prefix::PrefixMap,
     refused,
     shield::{ADDRESS_OFFSETS, ROOM, octets, ranges},
 };
+use evergate_model::prefix::PrefixMap;
 use ipnet::IpNet;
 use std::{
     io,

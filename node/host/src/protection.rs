@@ -3,11 +3,11 @@
 use crate::{
     HostError, ProtectionConfig, local,
     netlink::Netlink,
-    prefix::PrefixMap,
     refused,
     routes::{self, Hints, InstalledRoutes, KernelRoute, PrefixPolicy, RouteTarget},
     shield::Shield,
 };
+use evergate_model::prefix::PrefixMap;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, io, net::IpAddr, ops::RangeInclusive};
 

@@ -6,10 +6,8 @@
 //! prefix has a route into the TUN device, which disappears with the device, and a blackhole with a
 //! worse metric, which stays. Protected packets thus cannot leak after the process is killed.
 
-use crate::{
-    prefix::{PrefixMap, covering},
-    protection::ProtectedPrefix,
-};
+use crate::protection::ProtectedPrefix;
+use evergate_model::prefix::{PrefixMap, covering};
 use ipnet::IpNet;
 use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive};
 

@@ -9,9 +9,9 @@
 use crate::{
     ProtectionConfig,
     nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
-    prefix::PrefixMap,
     routes::PrefixPolicy,
 };
+use evergate_model::prefix::PrefixMap;
 use ipnet::IpNet;
 use std::{
     collections::BTreeSet,

@@ -14,6 +14,7 @@ pub mod ipseckey;
 mod memory;
 pub mod policy;
 pub mod proposal;
+pub mod protected_prefixes;
 pub mod record;
 pub mod sa;
 pub mod signature;

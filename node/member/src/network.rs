@@ -2,8 +2,8 @@
 //! by other programs are restored.
 
 use crate::{cluster::MemberContext, marked};
-use evergate_gateway::cover::covered_peers;
 use evergate_host::{NetworkWatch, host_addresses, loosen_filters, upkeep::UpkeepPart};
+use evergate_ike::protected_prefixes::covered_peers;
 use std::{
     io,
     net::IpAddr,

@@ -8,6 +8,7 @@ mod iptfs;
 mod lane;
 mod names;
 mod packets;
+pub mod prefix;
 mod secret;
 pub mod selector;
 mod time;

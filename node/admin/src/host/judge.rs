@@ -2,9 +2,9 @@
 
 use super::{Host, ReversePath};
 use crate::subject::Subject;
-use evergate_gateway::cover::Cover;
 use evergate_host::HostLink;
 use evergate_ike::policy::Policy;
+use evergate_ike::protected_prefixes::ProtectedPrefixes;
 use evergate_model::selector::SelectorTemplate;
 use evergate_proto::admin::{Finding, Severity};
 use ipnet::IpNet;
@@ -173,7 +173,7 @@ fn circular_names(host: &Host, policy: &Policy) -> Vec<String> {
         (None, Some(uri)) => uri.clone(),
         (None, None) => return Vec::new(),
     };
-    let cover = Cover::of(policy);
+    let cover = ProtectedPrefixes::of(policy);
     // The member's own DNS queries use the host's routes. Those reach on-link servers, and all
     // others if everything is tunnelled, but maybe not servers behind a peer.
     let is_near = |server: &IpAddr| {
@@ -187,7 +187,7 @@ fn circular_names(host: &Host, policy: &Policy) -> Vec<String> {
     };
     let is_local =
         !host.name_servers.is_empty() && host.name_servers.iter().all(IpAddr::is_loopback);
-    if is_local && is_all_tunnelled(&evergate_gateway::cover::ANYBODY) {
+    if is_local && is_all_tunnelled(&evergate_ike::protected_prefixes::ANYBODY) {
         return vec![format!(
             "the name server is on this host, and a tunnel takes all that it forwards: {what} cannot be resolved before the tunnel is up; use an address, add the name to /etc/hosts, or make an exception for its servers with mode = \"pass\""
         )];

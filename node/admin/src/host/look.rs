@@ -1,9 +1,9 @@
 //! Takes the host snapshot. All I/O is here.
 
 use super::{Host, ReversePath};
-use evergate_gateway::cover::{ANYBODY, Cover};
 use evergate_host::{HostLink, RouteLookup, host_links};
 use evergate_ike::policy::Policy;
+use evergate_ike::protected_prefixes::{ANYBODY, ProtectedPrefixes};
 use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, fs, net::IpAddr, os::unix::fs::PermissionsExt, str::FromStr};
@@ -141,7 +141,7 @@ fn first_host(net: &IpNet) -> Option<IpAddr> {
 
 /// Some protected networks, each with an address that is not excepted.
 fn protected(policy: &Policy, members: &BTreeSet<IpAddr>) -> Vec<(IpNet, IpAddr)> {
-    let cover = Cover::of(policy);
+    let cover = ProtectedPrefixes::of(policy);
     let children = policy.connections.iter().flat_map(|c| &c.children);
     let nets = children.flat_map(|c| &c.remote_ts).flat_map(|t| match t {
         SelectorTemplate::Fixed(ts) => ts.networks(),

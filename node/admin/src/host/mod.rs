@@ -7,9 +7,9 @@ mod look;
 pub(crate) use judge::judge;
 pub(crate) use look::{look, peers};
 
-use evergate_gateway::cover::{cut_off, excepted};
 use evergate_host::{HostLink, host_networks, protection::MAIN_TABLE};
 use evergate_ike::policy::Policy;
+use evergate_ike::protected_prefixes::{cut_off, excepted};
 use ipnet::IpNet;
 use std::{collections::BTreeSet, net::IpAddr};
 

@@ -4,6 +4,7 @@ mod eap;
 mod errors;
 mod includes;
 mod iptfs;
+mod protected_prefixes;
 
 use super::*;
 use evergate_ike::{

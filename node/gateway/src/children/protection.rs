@@ -6,11 +6,12 @@
 //! A selector that is limited to a protocol or port protects its whole prefix: routes know no
 //! ports, and what does not match a Child SA is dropped rather than let out (fail closed).
 
-use crate::{cover::Cover, log::Log};
+use crate::log::Log;
 use evergate_dataplane::{DataPlane, PlaneError};
 use evergate_host::{interfaces::InterfaceSpec, protection::ProtectedPrefix};
 use evergate_ike::{
     policy::{Policy, TunnelInterface},
+    protected_prefixes::ProtectedPrefixes,
     record::Record,
 };
 use evergate_model::{SaId, selector::TrafficSelector};
@@ -32,7 +33,7 @@ pub struct PrefixTracker {
 #[derive(Debug, Default)]
 struct TrackerState {
     /// Prefixes from the policy.
-    policy: Cover,
+    policy: ProtectedPrefixes,
     /// Host prefixes of members. Never protected, as that would break the cluster.
     members: BTreeSet<IpNet>,
     /// Prefixes of Child SAs in the local data plane, by our SPI.
@@ -62,7 +63,7 @@ impl PrefixTracker {
     /// need.
     pub fn set_policy(&self, plane: &Arc<dyn DataPlane>, policy: &Policy, log: &Log) {
         let mut inner = self.lock();
-        inner.policy = Cover::of(policy);
+        inner.policy = ProtectedPrefixes::of(policy);
         inner.begun = true;
         let (seen, all) = log.read(|state| (state.changes(), all_records(state)));
         inner.seen = seen;
@@ -417,12 +418,12 @@ mod tests {
             "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['10.0.0.0/8']\n[secrets.s]\nsecret = 'k'",
         );
         let mut inner = TrackerState {
-            policy: Cover::of(&p),
+            policy: ProtectedPrefixes::of(&p),
             ..TrackerState::default()
         };
         inner.hold(1, &[range("10.2.0.0", "10.2.0.7")]);
         assert_eq!(text(&inner.all()), ["10.0.0.0/8", "!10.1.0.0/16"]);
-        inner.policy = Cover::default();
+        inner.policy = ProtectedPrefixes::default();
         assert_eq!(text(&inner.all()), ["10.2.0.0/29"]);
         assert_eq!(inner.release(1).gone, ["10.2.0.0/29".parse().unwrap()]);
         assert!(inner.all().is_empty() && inner.held.is_empty());
@@ -434,7 +435,7 @@ mod tests {
             "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['10.0.0.0/8']\n[secrets.s]\nsecret = 'k'",
         );
         let mut inner = TrackerState {
-            policy: Cover::of(&p),
+            policy: ProtectedPrefixes::of(&p),
             ..TrackerState::default()
         };
         let host = range("192.0.2.9", "192.0.2.9");
@@ -475,7 +476,7 @@ mod tests {
             "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['10.0.0.0/8']\n[secrets.s]\nsecret = 'k'",
         );
         let mut inner = TrackerState {
-            policy: Cover::of(&p),
+            policy: ProtectedPrefixes::of(&p),
             ..TrackerState::default()
         };
         let (dave, site) = ("192.0.2.9/32", "10.2.0.0/16");
@@ -493,7 +494,7 @@ mod tests {
         assert!(released.gone.is_empty());
         assert_eq!(inner.release(7).gone, [dave.parse().unwrap()]);
         // Another policy covers less.
-        inner.policy = Cover::default();
+        inner.policy = ProtectedPrefixes::default();
         inner.update_all(needs_of(&[(2, &[site])]));
         assert_eq!(text(&inner.all()), [site]);
         inner.update_all(Vec::new());
@@ -518,12 +519,12 @@ mod tests {
         );
         let member: IpNet = "10.77.0.11/32".parse().unwrap();
         let mut inner = TrackerState {
-            policy: Cover::of(&p),
+            policy: ProtectedPrefixes::of(&p),
             members: [member].into(),
             ..TrackerState::default()
         };
         assert_eq!(text(&inner.all()), ["0.0.0.0/0", "!10.77.0.11/32"]);
-        inner.policy = Cover([(member, false)].into_iter().collect());
+        inner.policy = ProtectedPrefixes([(member, false)].into_iter().collect());
         let this = range("10.77.0.11", "10.77.0.11");
         assert!(inner.hold(1, &[this]).is_empty());
         assert_eq!(text(&inner.all()), ["!10.77.0.11/32"]);

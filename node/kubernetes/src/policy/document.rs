@@ -8,8 +8,8 @@ use super::{
     users::Sites,
 };
 use evergate_config::Severity;
-use evergate_gateway::cover::Cover;
 use evergate_ike::policy::{Policy, TunnelInterface};
+use evergate_ike::protected_prefixes::ProtectedPrefixes;
 use evergate_proto::admin::NamedFile;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -175,7 +175,7 @@ impl Document {
             let its = places.filter(|place| place.table == "interfaces" && place.name == *name);
             return Err(its.map(|place| (place.source, reason.clone())).collect());
         }
-        if !Cover::of(policy).has(api.into()) {
+        if !ProtectedPrefixes::of(policy).has(api.into()) {
             return Ok(());
         }
         let covers = |place: &&Place| {
@@ -198,7 +198,7 @@ impl Document {
                 }
                 _ => {}
             }
-            Cover::of(&alone).has(api.into())
+            ProtectedPrefixes::of(&alone).has(api.into())
         };
         let blame = |place: &Place| {
             let reason = format!(

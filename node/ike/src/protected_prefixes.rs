@@ -1,8 +1,7 @@
 //! The prefixes a policy protects, and the networks this cuts off or exempts.
 
-use evergate_host::prefix::PrefixMap;
-use evergate_ike::policy::{Connection, Policy, Pool};
-use evergate_model::selector::SelectorTemplate;
+use crate::policy::{Connection, Policy, Pool};
+use evergate_model::{prefix::PrefixMap, selector::SelectorTemplate};
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,10 +56,10 @@ fn wanted(policy: &Policy) -> PrefixMap<bool> {
 
 /// The prefixes a policy protects regardless of SAs. A flag marks exceptions from a wider prefix.
 #[derive(Debug, Default)]
-pub struct Cover(pub(crate) PrefixMap<bool>);
+pub struct ProtectedPrefixes(pub PrefixMap<bool>);
 
-impl Cover {
-    /// The cover of a policy.
+impl ProtectedPrefixes {
+    /// The prefixes that this policy protects.
     pub fn of(policy: &Policy) -> Self {
         Self(wanted(policy))
     }
@@ -79,7 +78,7 @@ pub const ANYBODY: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 0, 8));
 /// An outer IPv4 address of each peer that a protected prefix contains. [`ANYBODY`] stands for the
 /// peers whose address the policy does not give.
 pub fn covered_peers(policy: &Policy) -> BTreeSet<IpAddr> {
-    let cover = Cover::of(policy);
+    let protected = ProtectedPrefixes::of(policy);
     let peers = policy.connections.iter().flat_map(|connection| {
         let narrow = connection
             .remote_addrs
@@ -90,16 +89,16 @@ pub fn covered_peers(policy: &Policy) -> BTreeSet<IpAddr> {
         hosts.into_iter().chain(is_open.then_some(ANYBODY))
     });
     peers
-        .filter(|peer| peer.is_ipv4() && cover.has((*peer).into()))
+        .filter(|peer| peer.is_ipv4() && protected.has((*peer).into()))
         .collect()
 }
 
 /// Describes the on-link networks that a policy routes into tunnels. Hosts there, perhaps an
 /// operator's, can no longer reach this host.
 pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
-    let cover = Cover::of(policy);
+    let protected = ProtectedPrefixes::of(policy);
     // A network that is listed explicitly is protected on purpose.
-    let is_cut_off = |net: &&IpNet| cover.has(**net) && cover.0.get(**net).is_none();
+    let is_cut_off = |net: &&IpNet| protected.has(**net) && protected.0.get(**net).is_none();
     let say = |net: &IpNet| {
         format!(
             "{net} is on a link of this host, but is reached through tunnels only, because a remote_ts contains it: a child with mode = \"pass\" makes an exception"
@@ -110,10 +109,10 @@ pub fn cut_off(policy: &Policy, links: &[IpNet]) -> Vec<String> {
 
 /// Describes the members inside protected networks, which are still reached directly.
 pub fn excepted(policy: &Policy, members: &BTreeSet<IpAddr>) -> Vec<String> {
-    let cover = Cover::of(policy);
+    let protected = ProtectedPrefixes::of(policy);
     let mut within: BTreeMap<IpNet, Vec<String>> = BTreeMap::new();
     for member in members {
-        let narrowest = cover.0.around(IpNet::from(*member)).next();
+        let narrowest = protected.0.around(IpNet::from(*member)).next();
         if let Some((net, false)) = narrowest {
             within.entry(net).or_default().push(member.to_string());
         }
@@ -143,87 +142,4 @@ fn dynamic(policy: &Policy, connection: &Connection) -> Vec<IpNet> {
             .collect();
     }
     leased
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use evergate_config::parse;
-    use std::path::Path;
-
-    fn policy(text: &str) -> Policy {
-        parse(text, Path::new(".")).unwrap().policy
-    }
-
-    fn shown(policy: &Policy) -> Vec<String> {
-        wanted(policy)
-            .iter()
-            .map(|(net, bypass)| format!("{}{net}", if *bypass { "!" } else { "" }))
-            .collect()
-    }
-
-    #[test]
-    fn fixed_selectors_pools_and_known_peers_are_protected() {
-        let p = policy(
-            "[connections.a]\npools = ['p']\n[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\n\
-             [connections.b]\nremote_addrs = ['192.0.2.2', '198.51.100.0/24']\n[connections.b.children.x]\n\
-             [connections.b.children.y]\nremote_ts = ['10.2.0.0/16[tcp/80]']\n\
-             [pools.p]\naddrs = '10.9.0.4-10.9.0.7'\n[secrets.s]\nsecret = 'k'",
-        );
-        assert_eq!(shown(&p), ["10.2.0.0/16", "10.9.0.4/30", "192.0.2.2/32"]);
-    }
-
-    #[test]
-    fn a_pool_is_protected_with_its_fixed_addresses_though_no_connection_lists_it() {
-        let p = policy("[pools.p]\naddrs = '10.9.0.4-10.9.0.7'\nfixed = { dave = '10.8.0.1' }");
-        assert_eq!(shown(&p), ["10.8.0.1/32", "10.9.0.4/30"]);
-    }
-
-    #[test]
-    fn our_own_networks_are_exceptions_where_the_peer_has_everything() {
-        let p = policy(
-            "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['0.0.0.0/0']\n[secrets.s]\nsecret = 'k'",
-        );
-        assert_eq!(shown(&p), ["0.0.0.0/0", "!10.1.0.0/16"]);
-        let cover = Cover::of(&p);
-        assert!(cover.has("10.2.0.0/16".parse().unwrap()));
-        assert!(!cover.has("10.1.2.0/24".parse().unwrap()));
-        assert!(!cover.has("2001:db8::/64".parse().unwrap()));
-    }
-
-    #[test]
-    fn exceptions_can_be_written_and_what_lacks_one_is_named() {
-        let text = "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['10.0.0.0/8', '10.5.0.0/16']\n[secrets.s]\nsecret = 'k'\n";
-        let links = ["10.1.0.0/16", "10.5.0.0/16", "10.99.0.0/24", "192.0.2.0/24"];
-        let links = links.map(|net| net.parse().unwrap());
-        let said = cut_off(&policy(text), &links);
-        assert!(
-            said.len() == 1 && said[0].contains("10.99.0.0/24"),
-            "{said:?}"
-        );
-        let pass = "[connections.a.children.lan]\nmode = 'pass'\nremote_ts = ['10.99.0.0/24']\n";
-        let p = policy(&format!("{text}{pass}"));
-        assert_eq!(
-            shown(&p),
-            ["10.0.0.0/8", "!10.1.0.0/16", "10.5.0.0/16", "!10.99.0.0/24"]
-        );
-        assert!(cut_off(&p, &links).is_empty());
-        let dynamic = format!("{text}[connections.a.children.lan]\nmode = 'pass'\n");
-        assert!(parse(&dynamic, Path::new(".")).is_err());
-    }
-
-    #[test]
-    fn members_in_protected_networks_are_named() {
-        let text = "[connections.a.children.x]\nremote_ts = ['10.0.0.0/8']\n[connections.a.children.y]\nmode = 'pass'\nremote_ts = ['10.99.0.0/24']\n[secrets.s]\nsecret = 'k'";
-        let members = ["10.77.0.1", "10.77.0.2", "10.99.0.3", "192.0.2.11"];
-        let members = members.map(|m| m.parse().unwrap()).into();
-        let said = excepted(&policy(text), &members);
-        assert!(
-            said.len() == 1
-                && said[0].starts_with(
-                    "10.0.0.0/8 in a remote_ts contains members (10.77.0.1, 10.77.0.2)"
-                ),
-            "{said:?}"
-        );
-    }
 }

@@ -122,7 +122,7 @@ impl<V> FromIterator<(IpNet, V)> for PrefixMap<V> {
 }
 
 /// The narrowest prefix that contains both addresses; `None` if they are of different families.
-pub(crate) fn covering(first: IpAddr, last: IpAddr) -> Option<IpNet> {
+pub fn covering(first: IpAddr, last: IpAddr) -> Option<IpNet> {
     let len = |zeros: u32| u8::try_from(zeros).expect("at most 128");
     let net: IpNet = match (first, last) {
         (IpAddr::V4(a), IpAddr::V4(b)) => {

@@ -1,0 +1,84 @@
+//! The prefixes that a parsed policy protects.
+
+use crate::parse;
+use evergate_ike::{
+    policy::Policy,
+    protected_prefixes::{ProtectedPrefixes, cut_off, excepted},
+};
+use std::path::Path;
+
+fn policy(text: &str) -> Policy {
+    parse(text, Path::new(".")).unwrap().policy
+}
+
+fn shown(policy: &Policy) -> Vec<String> {
+    ProtectedPrefixes::of(policy)
+        .0
+        .iter()
+        .map(|(net, bypass)| format!("{}{net}", if *bypass { "!" } else { "" }))
+        .collect()
+}
+
+#[test]
+fn fixed_selectors_pools_and_known_peers_are_protected() {
+    let p = policy(
+        "[connections.a]\npools = ['p']\n[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\n\
+         [connections.b]\nremote_addrs = ['192.0.2.2', '198.51.100.0/24']\n[connections.b.children.x]\n\
+         [connections.b.children.y]\nremote_ts = ['10.2.0.0/16[tcp/80]']\n\
+         [pools.p]\naddrs = '10.9.0.4-10.9.0.7'\n[secrets.s]\nsecret = 'k'",
+    );
+    assert_eq!(shown(&p), ["10.2.0.0/16", "10.9.0.4/30", "192.0.2.2/32"]);
+}
+
+#[test]
+fn a_pool_is_protected_with_its_fixed_addresses_though_no_connection_lists_it() {
+    let p = policy("[pools.p]\naddrs = '10.9.0.4-10.9.0.7'\nfixed = { dave = '10.8.0.1' }");
+    assert_eq!(shown(&p), ["10.8.0.1/32", "10.9.0.4/30"]);
+}
+
+#[test]
+fn our_own_networks_are_exceptions_where_the_peer_has_everything() {
+    let p = policy(
+        "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['0.0.0.0/0']\n[secrets.s]\nsecret = 'k'",
+    );
+    assert_eq!(shown(&p), ["0.0.0.0/0", "!10.1.0.0/16"]);
+    let protected = ProtectedPrefixes::of(&p);
+    assert!(protected.has("10.2.0.0/16".parse().unwrap()));
+    assert!(!protected.has("10.1.2.0/24".parse().unwrap()));
+    assert!(!protected.has("2001:db8::/64".parse().unwrap()));
+}
+
+#[test]
+fn exceptions_can_be_written_and_what_lacks_one_is_named() {
+    let text = "[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\nremote_ts = ['10.0.0.0/8', '10.5.0.0/16']\n[secrets.s]\nsecret = 'k'\n";
+    let links = ["10.1.0.0/16", "10.5.0.0/16", "10.99.0.0/24", "192.0.2.0/24"];
+    let links = links.map(|net| net.parse().unwrap());
+    let said = cut_off(&policy(text), &links);
+    assert!(
+        said.len() == 1 && said[0].contains("10.99.0.0/24"),
+        "{said:?}"
+    );
+    let pass = "[connections.a.children.lan]\nmode = 'pass'\nremote_ts = ['10.99.0.0/24']\n";
+    let p = policy(&format!("{text}{pass}"));
+    assert_eq!(
+        shown(&p),
+        ["10.0.0.0/8", "!10.1.0.0/16", "10.5.0.0/16", "!10.99.0.0/24"]
+    );
+    assert!(cut_off(&p, &links).is_empty());
+    let dynamic = format!("{text}[connections.a.children.lan]\nmode = 'pass'\n");
+    assert!(parse(&dynamic, Path::new(".")).is_err());
+}
+
+#[test]
+fn members_in_protected_networks_are_named() {
+    let text = "[connections.a.children.x]\nremote_ts = ['10.0.0.0/8']\n[connections.a.children.y]\nmode = 'pass'\nremote_ts = ['10.99.0.0/24']\n[secrets.s]\nsecret = 'k'";
+    let members = ["10.77.0.1", "10.77.0.2", "10.99.0.3", "192.0.2.11"];
+    let members = members.map(|m| m.parse().unwrap()).into();
+    let said = excepted(&policy(text), &members);
+    assert!(
+        said.len() == 1
+            && said[0]
+                .starts_with("10.0.0.0/8 in a remote_ts contains members (10.77.0.1, 10.77.0.2)"),
+        "{said:?}"
+    );
+}
