@@ -112,7 +112,7 @@ pub(super) async fn traffic(node: &RunningMember) -> admin::ListTrafficResponse 
 
 /// A virtual gateway that this process serves.
 fn gateway(node: &RunningMember, service: &GatewayService) -> admin::Gateway {
-    let policy = service.policy.load();
+    let policy = service.parts.policy.load();
     let config = policy.gateways.iter().find(|g| g.id == service.gateway);
     admin::Gateway {
         name: config.map(|g| g.name.clone()).unwrap_or_default(),

@@ -80,7 +80,9 @@ pub(crate) async fn here(node: &RunningMember, request: &ListConnectionsRequest)
         };
         (name, failure)
     });
-    let missing = services.iter().flat_map(|service| service.missing.all());
+    let missing = services
+        .iter()
+        .flat_map(|service| service.initiator.missing.all());
     let missing = missing.filter(|m| is_asked(&m.target.0));
     let missing = missing.take(MAX_EXPLAINED).map(|m| MissingChild {
         connection: m.target.0,

@@ -92,7 +92,7 @@ pub async fn initiate(
     connection: &str,
     child: Option<&str>,
 ) -> OperationResult<(SaId, u32)> {
-    let policy = service.policy.load_full();
+    let policy = service.parts.policy.load_full();
     let config = child_of(&policy, connection, child)?;
     if let Some(up) = complete_in_parts(service, connection, config) {
         return Ok(up);
@@ -134,7 +134,7 @@ fn complete_in_parts(
     config: &ChildConfig,
 ) -> Option<(SaId, u32)> {
     let sa = established(service, connection)?;
-    let record = service.log.read(|state| state.sa(sa).cloned())?;
+    let record = service.parts.log.read(|state| state.sa(sa).cloned())?;
     let e = record.phase.established()?;
     let children = e.children.iter();
     let mut parts = children.filter(|c| c.name == config.name && c.state == ChildState::Live);
@@ -172,7 +172,7 @@ pub fn is_usable(record: &Record) -> bool {
 
 fn established(service: &GatewayService, connection: &str) -> Option<SaId> {
     let is_one = |r: &&Arc<Record>| r.gateway == service.gateway && is_usable(r);
-    service.log.read(|state| {
+    service.parts.log.read(|state| {
         let mut all = state.sas_for(connection);
         all.find(is_one).map(|r| r.id)
     })
@@ -231,11 +231,11 @@ pub async fn redirect(
     sa: SaId,
     to: &RedirectPolicy,
 ) -> OperationResult<()> {
-    let record = service.log.read(|state| state.sa(sa).cloned());
+    let record = service.parts.log.read(|state| state.sa(sa).cloned());
     let record = record.ok_or(OperationError::NoSa(sa))?;
-    let allowed = record.check_redirectable(service.local.clock.now());
+    let allowed = record.check_redirectable(service.parts.local.clock.now());
     allowed.map_err(|why| OperationError::Failed(why.into()))?;
-    let policy = service.policy.load_full();
+    let policy = service.parts.policy.load_full();
     let gone = || OperationError::Failed(Failure::Unconfigured(record.connection.clone()));
     let connection = policy.connection(&record.connection).ok_or_else(gone)?;
     let to = service.destination(to, &RedirectCandidate::of(&record, connection));

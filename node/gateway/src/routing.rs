@@ -88,7 +88,7 @@ pub fn route(
     bytes: Vec<u8>,
 ) {
     let Endpoints { local, remote, .. } = ends;
-    let admission = &service.admission;
+    let admission = &service.parts.admission;
     let (sa, message) = match IkeDestination::of(&bytes) {
         IkeDestination::Init(header) => {
             let first = IncomingInit {
@@ -105,8 +105,9 @@ pub fn route(
         IkeDestination::InvalidSpi(spi) => return service.invalid_spi_hint(spi, ends),
         IkeDestination::OtherVersion { begins_ikev1 } => {
             if begins_ikev1 {
-                let (failures, limit) = (&service.events.failures, &admission.unauth_log_limit);
-                failures.init_refused(&Failure::Ikev1, &service.policy.load(), ends, limit);
+                let (failures, limit) =
+                    (&service.parts.events.failures, &admission.unauth_log_limit);
+                failures.init_refused(&Failure::Ikev1, &service.parts.policy.load(), ends, limit);
             }
             let why = "a request of another major version";
             admission.dropped(IkeDrop::Version, local, remote, &why);

@@ -42,7 +42,7 @@ pub struct PreparedGateway {
 /// processed until the gateway is served.
 pub fn prepare(service: &Arc<GatewayService>, mut preinstalled: Preinstalled) -> PreparedGateway {
     let inboxes = service.workers.open();
-    let sas: Vec<Arc<Record>> = service.log.read(|state| {
+    let sas: Vec<Arc<Record>> = service.parts.log.read(|state| {
         let own = state.sas_of(service.gateway);
         own.cloned().collect()
     });
@@ -123,9 +123,10 @@ impl PreparedGateway {
         // A handover must lose no IKE message, and inboxes could overflow during a pause.
         let pauses = service.began_by_takeover() && !service.passive.is_cancelled();
         let later = LaterTasks::new(tasks, if pauses { self.sas.len() } else { 0 });
-        let events = service.events.subscribe();
+        let events = service.parts.events.subscribe();
         if !service.passive.is_cancelled() {
             service
+                .parts
                 .events
                 .serve(service.gateway, service.epoch, self.sas);
         }

@@ -32,7 +32,7 @@ pub(crate) async fn each_sa(
 ) {
     let mut after = ids.start().checked_sub(1).map(SaId);
     loop {
-        let seen = service.log.read(|state| {
+        let seen = service.parts.log.read(|state| {
             let rest = state.sas_after(after).take_while(|r| ids.contains(&r.id.0));
             let mut seen = 0;
             for record in rest.take(PIECE) {

@@ -26,7 +26,7 @@ pub struct ServedGateway {
 /// The virtual gateways that this process serves, each by a [`GatewayService`].
 pub struct Gateways {
     /// Components shared by the services.
-    pub parts: ServiceParts,
+    pub parts: Arc<ServiceParts>,
     /// Packets held for gateways that are being taken or handed over.
     pub(crate) handovers: Arc<Handovers>,
     services: RwLock<BTreeMap<GatewayId, Arc<GatewayService>>>,
@@ -37,7 +37,7 @@ impl Gateways {
     /// Creates an empty set.
     pub(crate) fn new(parts: ServiceParts, handovers: Arc<Handovers>) -> Self {
         Self {
-            parts,
+            parts: Arc::new(parts),
             handovers,
             services: RwLock::default(),
             served: watch::Sender::default(),

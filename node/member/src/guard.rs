@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
@@ -64,7 +65,7 @@ impl GuardSettings {
     /// Updates the rules whenever the state or the membership's `endpoints` may have changed.
     pub(crate) async fn keep(
         self,
-        parts: ServiceParts,
+        parts: Arc<ServiceParts>,
         replica: Replica,
         mut endpoints: watch::Receiver<Vec<SocketAddr>>,
     ) {

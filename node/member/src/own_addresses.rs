@@ -4,14 +4,14 @@
 use evergate_gateway::service::ServiceParts;
 use evergate_ike::policy::Policy;
 use evergate_state::{Command, MAX_MEMBER_ADDRESSES, MemberPorts, Owner};
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// Interval between comparisons, and so the least time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports the addresses whenever the state has others.
-pub(crate) async fn report(parts: ServiceParts, me: Owner, ports: MemberPorts) {
+pub(crate) async fn report(parts: Arc<ServiceParts>, me: Owner, ports: MemberPorts) {
     loop {
         let addresses = reportable(&parts.policy.load(), &parts.local.addresses.load());
         let is_news = parts.log.read(|state| {

@@ -3,7 +3,7 @@
 use crate::{handovers::Handovers, health::Health, marked, pools::DhcpRelay};
 use evergate_cluster::{ProposeError, Replica, raft::Cluster};
 use evergate_gateway::{
-    dhcp::{DhcpError, DhcpGrant, DhcpQuery},
+    dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},
     log::{LogFailed, Replicated},
     service::Process,
 };

@@ -8,6 +8,7 @@ use evergate_gateway::service::ServiceParts;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{sync::watch, time::timeout};
@@ -36,7 +37,7 @@ pub fn known_members(cluster: &Cluster) -> BTreeSet<IpAddr> {
 /// cluster ports of the other members to `others`.
 pub(crate) async fn keep(
     cluster: Cluster,
-    parts: ServiceParts,
+    parts: Arc<ServiceParts>,
     others: watch::Sender<Vec<SocketAddr>>,
     stop: CancellationToken,
 ) {

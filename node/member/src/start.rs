@@ -386,7 +386,7 @@ fn keep_up(
 }
 
 /// Updates the protected prefixes as SAs change, including those of other members.
-async fn protect_for_all(replica: Replica, parts: ServiceParts, stop: CancellationToken) {
+async fn protect_for_all(replica: Replica, parts: Arc<ServiceParts>, stop: CancellationToken) {
     let mut applied = replica.applied();
     loop {
         parts.protection.follow(&parts.plane, &parts.log);

@@ -5,14 +5,13 @@ pub mod exchanges;
 pub mod half_open;
 pub(crate) mod inits;
 pub mod rate;
+pub mod redirects;
 
-use crate::{
-    admission::{
-        counters::{IkeDrop, IkeDrops},
-        half_open::{HalfOpenConfig, HalfOpenLimits},
-        rate::PerSecondLimit,
-    },
-    redirect::RedirectCounters,
+use crate::admission::{
+    counters::{IkeDrop, IkeDrops},
+    half_open::{HalfOpenConfig, HalfOpenLimits},
+    rate::PerSecondLimit,
+    redirects::RedirectCounters,
 };
 use arc_swap::ArcSwap;
 use evergate_ike::sa::CookieSecrets;

@@ -127,12 +127,12 @@ pub(crate) fn install(
     path: &Path,
     connection: &str,
 ) -> Result<(), PlaneError> {
-    if let Some(so_far) = service.plane.stats(child.spi_in) {
+    if let Some(so_far) = service.parts.plane.stats(child.spi_in) {
         sessions::watch(service, child.spi_in, Some(&so_far));
-        return (service.plane).set_outbound(child.spi_in, child.state == ChildState::Live);
+        return (service.parts.plane).set_outbound(child.spi_in, child.state == ChildState::Live);
     }
-    let (policy, now) = (service.policy.load(), service.local.clock.now());
-    let (settings, activation) = service.log.read(|state| {
+    let (policy, now) = (service.parts.policy.load(), service.parts.local.clock.now());
+    let (settings, activation) = service.parts.log.read(|state| {
         let is_client = state.sa(ike).is_none_or(|sa| !sa.peer_vips().is_empty());
         let settings = ChildSettings::of(
             (&policy, state.policy()),
@@ -143,8 +143,8 @@ pub(crate) fn install(
         );
         (settings, activation(state, service.epoch, child, now))
     });
-    let sa = settings.child_sa(child, &service.gate, &service.activity);
-    service.plane.install(ChildSa {
+    let sa = settings.child_sa(child, &service.gate, &service.replay.activity);
+    service.parts.plane.install(ChildSa {
         source_hint: protect(service, child),
         ..sa.with(activation)
     })?;
@@ -155,7 +155,7 @@ pub(crate) fn install(
 /// Does for a preinstalled Child SA what its activation has left out. Its peer's traffic does not
 /// wait for this: every member protects the networks of all records.
 pub(crate) fn complete(service: &GatewayService, child: &ChildRecord) {
-    if let (Some(source), Some(plane)) = (protect(service, child), service.plane.standby()) {
+    if let (Some(source), Some(plane)) = (protect(service, child), service.parts.plane.standby()) {
         plane.set_source_hint(child.spi_in, source);
     }
 }
@@ -167,7 +167,7 @@ fn protect(service: &GatewayService, child: &ChildRecord) -> Option<IpAddr> {
     if child.interface.is_some() {
         return None;
     }
-    (service.protection).hold(&service.plane, child.spi_in, &child.remote_ts);
+    (service.parts.protection).hold(&service.parts.plane, child.spi_in, &child.remote_ts);
     source_hint(&child.local_ts)
 }
 
@@ -190,21 +190,24 @@ pub(crate) fn remove(
     spi_in: u32,
     grace: Duration,
 ) -> Result<(), PlaneError> {
-    service.meter.retire(&*service.plane, spi_in);
-    let removed = service.plane.remove(spi_in, grace);
-    service.protection.release(&service.plane, spi_in);
+    service.meter.retire(&*service.parts.plane, spi_in);
+    let removed = service.parts.plane.remove(spi_in, grace);
+    service
+        .parts
+        .protection
+        .release(&service.parts.plane, spi_in);
     removed
 }
 
 /// Removes an IKE SA's state from the data plane, as another process may serve it now.
 pub fn uninstall(service: &GatewayService, record: &Record) {
-    service.plane.release_claim(record.id.0);
+    service.parts.plane.release_claim(record.id.0);
     for child in record.children() {
         let _ = remove(service, child.spi_in, Duration::ZERO);
     }
     if let Phase::Established(established) = &record.phase {
         for address in &established.our_vips {
-            let _ = service.plane.release_address(*address);
+            let _ = service.parts.plane.release_address(*address);
         }
     }
 }
@@ -214,7 +217,7 @@ pub(crate) fn outer(path: &Path) -> OuterEndpoints {
     OuterEndpoints {
         local: path.local,
         remote: path.remote,
-        encapsulation: crate::children::transport::encapsulation(path),
+        encapsulation: transport::encapsulation(path),
     }
 }
 

@@ -32,7 +32,7 @@ pub async fn extend(service: Arc<GatewayService>, spi_in: u32, rate: u64) {
 /// Child SA has as many left as before, and a successor starts beyond them too. A Child SA that
 /// cannot go that far keeps sending as it is, and is rekeyed.
 pub(crate) async fn skip(service: &GatewayService, spi_in: u32, delta: u64) {
-    let Some(unreserved) = service.log.read(|state| state.unreserved(spi_in)) else {
+    let Some(unreserved) = service.parts.log.read(|state| state.unreserved(spi_in)) else {
         return;
     };
     if delta > MAX_SKIP.min(unreserved.saturating_sub(MAX_EXTENSION)) {
@@ -41,7 +41,7 @@ pub(crate) async fn skip(service: &GatewayService, spi_in: u32, delta: u64) {
     reserve(service, spi_in, delta).await;
     // The data plane may hold the Child SA for a later epoch by now.
     if !service.passive.is_cancelled() {
-        log_refusal(spi_in, service.plane.skip(spi_in, delta));
+        log_refusal(spi_in, service.parts.plane.skip(spi_in, delta));
         rekey_if_short(service, spi_in);
     }
 }
@@ -49,16 +49,20 @@ pub(crate) async fn skip(service: &GatewayService, spi_in: u32, delta: u64) {
 /// Commits `count` more numbers, and gives them to the data plane.
 async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
     let part = |n| (spi_in, MAX_EXTENSION.min(count - n * MAX_EXTENSION));
-    let outcome = service.log.propose(Command::ExtendReservations {
+    let outcome = service.parts.log.propose(Command::ExtendReservations {
         gateway: service.gateway,
         epoch: service.epoch,
         children: (0..count.div_ceil(MAX_EXTENSION)).map(part).collect(),
     });
     match outcome.await {
         Ok(Outcome::Reserved(ranges)) => {
-            service.events.extensions.fetch_add(1, Ordering::Relaxed);
+            service
+                .parts
+                .events
+                .extensions
+                .fetch_add(1, Ordering::Relaxed);
             for (spi, range) in ranges {
-                log_refusal(spi, service.plane.extend(spi, range));
+                log_refusal(spi, service.parts.plane.extend(spi, range));
             }
         }
         Ok(Outcome::Refused(refusal)) if refusal.is_loss() => service.go_passive(&refusal),
@@ -83,14 +87,14 @@ fn log_refusal(spi_in: u32, done: Result<(), PlaneError>) {
 
 /// Rekeys a Child SA before its sequence numbers run out.
 fn rekey_if_short(service: &GatewayService, spi_in: u32) {
-    let unreserved = service.log.read(|state| state.unreserved(spi_in));
+    let unreserved = service.parts.log.read(|state| state.unreserved(spi_in));
     if unreserved.is_some_and(|left| left < SPACE_LEFT) {
         rekey(service, spi_in);
     }
 }
 
 fn rekey(service: &GatewayService, spi_in: u32) {
-    if let Some(sa) = service.log.read(|state| state.spi_owner(spi_in)) {
+    if let Some(sa) = service.parts.log.read(|state| state.spi_owner(spi_in)) {
         info!(event = "sequence-space-short", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
         // The caller may be the worker, which must not wait for its own queue.
         tokio::spawn(

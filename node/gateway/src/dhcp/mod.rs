@@ -1,17 +1,16 @@
 //! Leases from DHCP servers (RFC 2131): getting one for a peer, and extending it for as long as the
 //! peer has the address. The leases are replicated, so a successor goes on with them.
 
-use crate::{lifetimes::volume::report, service::GatewayService};
-use evergate_ike::{
-    identity::Identity,
-    policy::{DhcpLease, DhcpServers},
-};
+pub mod query;
+
+use crate::service::GatewayService;
+use evergate_ike::{identity::Identity, policy::DhcpLease};
 use evergate_model::UnixMillis;
 use evergate_state::{Command, SaKey, State};
 use futures::{StreamExt, stream::FuturesUnordered};
+use query::{DhcpError, DhcpQuery};
 use std::{
     collections::BTreeSet,
-    io,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::Duration,
@@ -32,55 +31,6 @@ const LEAST_RETRY: Duration = Duration::from_secs(1);
 /// Maximum number of leases that a gateway extends at a time.
 const MAX_RENEWALS: usize = 64;
 
-/// A request to the DHCP servers of a pool.
-pub struct DhcpQuery {
-    /// The servers, with the relay address if the policy gives one.
-    pub servers: DhcpServers,
-    /// The name by which the servers know the client. It is the same on all members.
-    pub client: String,
-    /// The address to extend, and the server that has leased it; `None` for a new lease.
-    pub extends: Option<(Ipv4Addr, Ipv4Addr)>,
-    /// Whether a peer has an address already. A server that has lost its leases offers such.
-    pub is_in_use: Box<dyn Fn(Ipv4Addr) -> bool + Send + Sync>,
-}
-
-/// A server's acknowledgement.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DhcpGrant {
-    /// The leased address.
-    pub address: Ipv4Addr,
-    /// The server's identifier.
-    pub server: Ipv4Addr,
-    /// The DNS servers that it names.
-    pub dns: Vec<Ipv4Addr>,
-    /// The time after which it wants to be asked again (T1).
-    pub renewal: Duration,
-    /// The duration of the lease.
-    pub lifetime: Duration,
-}
-
-/// The reason why there is no lease.
-#[derive(Debug, thiserror::Error)]
-pub enum DhcpError {
-    /// No server has answered.
-    #[error(
-        "no server answers: it is down, has no address left, or does not serve the relay address"
-    )]
-    Silent,
-    /// The server has sent DHCPNAK, with this message.
-    #[error("the server refuses{}", if .0.is_empty() { String::new() } else { format!(" ({:?})", .0) })]
-    Refused(String),
-    /// The servers insist on an address that a peer has.
-    #[error("the server offers {0}, which another peer has: it may have lost its leases")]
-    InUse(Ipv4Addr),
-    /// Nothing could be sent.
-    #[error("cannot send from port 67 of {0}: {1}")]
-    Socket(Ipv4Addr, io::Error),
-    /// The host has no address in the servers' network.
-    #[error("the pool needs dhcp.relay_address, or the address of a server in dhcp.servers")]
-    NoRelayAddress,
-}
-
 /// Gets a lease for one slot of an identity. Logs why if there is none.
 pub(crate) async fn acquire(
     service: &GatewayService,
@@ -96,7 +46,7 @@ pub(crate) async fn acquire(
                 pool, "{peer} gets no address by DHCP: {error}"
             );
         });
-    let (lease, policy) = (lease.ok()?, service.policy.load());
+    let (lease, policy) = (lease.ok()?, service.parts.policy.load());
     if let Some(other) = policy.pool_of(lease.address.into()) {
         let (address, other) = (lease.address, &other.name);
         warn!(
@@ -114,7 +64,7 @@ async fn ask(
     peer: &Identity,
     extends: Option<(Ipv4Addr, Ipv4Addr)>,
 ) -> Result<DhcpLease, DhcpError> {
-    let policy = service.policy.load_full();
+    let policy = service.parts.policy.load_full();
     let servers = policy.pool(pool).and_then(|pool| pool.dhcp.clone());
     let mut servers = servers.ok_or(DhcpError::Silent)?;
     let inner = policy
@@ -129,15 +79,15 @@ async fn ask(
     // No identity can pass for another's slot, since its own slot always comes last.
     let client = format!("{peer}#{slot}");
     // A lease counts from the request (RFC 2131 §4.4.1).
-    let began = service.local.clock.now();
-    let log = service.log.clone();
+    let began = service.parts.local.clock.now();
+    let log = service.parts.log.clone();
     let query = DhcpQuery {
         is_in_use: Box::new(move |address| log.read(|state| state.is_assigned(address.into()))),
         servers,
         client,
         extends,
     };
-    let grant = service.process.ask_dhcp(query).await?;
+    let grant = service.parts.process.ask_dhcp(query).await?;
     Ok(DhcpLease {
         pool: pool.to_owned(),
         slot,
@@ -158,10 +108,13 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
         let mut under_way = BTreeSet::new();
         loop {
             applied.mark_unchanged();
-            let now = service.local.clock.now();
-            let work = service.log.read(|state| Work::at(&service, state, now));
+            let now = service.parts.local.clock.now();
+            let work = service
+                .parts
+                .log
+                .read(|state| Work::at(&service, state, now));
             if !work.lost.is_empty() {
-                report(&service, Command::Terminate(work.lost)).await;
+                service.report(Command::Terminate(work.lost)).await;
             }
             for (peer, lease) in work.due {
                 if under_way.len() < MAX_RENEWALS && under_way.insert(lease.address) {
@@ -220,7 +173,7 @@ impl Work {
 /// Makes one attempt to extend a lease, and commits the result. Returns the address.
 async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4Addr {
     let (address, pool) = (old.address, &old.pool);
-    let left = || (old.expires_at.since(service.local.clock.now())).saturating_sub(MARGIN);
+    let left = || (old.expires_at.since(service.parts.local.clock.now())).saturating_sub(MARGIN);
     let asked = ask(
         service,
         (pool, old.slot),
@@ -237,7 +190,7 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
         Err(error) => {
             let is_lost = matches!(error, DhcpError::Refused(_)) || left() < LEAST_RETRY;
             // Half of the rest each time (RFC 2131 §4.4.5).
-            let retry = service.local.clock.now() + left() / 2;
+            let retry = service.parts.local.clock.now() + left() / 2;
             match is_lost {
                 true => {
                     warn!(event = "dhcp-lost", pool, %address, "ending the tunnel of {peer}, whose DHCP lease is over: {error}")
@@ -254,6 +207,8 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
         }
     };
     let (identity, lease) = (peer, Box::new(lease));
-    report(service, Command::UpdateDhcpLease { identity, lease }).await;
+    service
+        .report(Command::UpdateDhcpLease { identity, lease })
+        .await;
     address
 }

@@ -29,7 +29,7 @@ pub struct Hooks {
 impl Hooks {
     /// Starts running hooks for these events, passing them the member's name.
     pub fn start(
-        parts: &ServiceParts,
+        parts: &Arc<ServiceParts>,
         member: &str,
         events: Subscription,
         launcher: HookLauncher,
@@ -39,7 +39,7 @@ impl Hooks {
             task: TaskTracker::new(),
         };
         let hear = hear(
-            parts.clone(),
+            Arc::clone(parts),
             Ledger::new(member),
             HookRunner::new(launcher),
             events,
@@ -59,7 +59,7 @@ impl Hooks {
 
 /// Processes events until `over` is cancelled and none are left.
 async fn hear(
-    parts: ServiceParts,
+    parts: Arc<ServiceParts>,
     mut ledger: Ledger,
     runner: HookRunner,
     mut stream: Subscription,

@@ -17,7 +17,7 @@ pub(crate) async fn begin(
     child: &str,
     watcher: Option<OutcomeWatcher>,
 ) -> Option<Result<SaId, Failure>> {
-    let policy = service.policy.load_full();
+    let policy = service.parts.policy.load_full();
     let Some(config) = policy.connection(connection) else {
         return Some(Err(Failure::Unconfigured(connection.to_owned())));
     };
@@ -34,8 +34,8 @@ pub(crate) async fn begin(
     worker.send(message).await.ok()?;
     let answer = answer.await.ok()?;
     match (&answer, &unknown) {
-        (Err(_), Some(why)) => service.missing.failed(connection, why),
-        (Err(failure), None) => service.missing.failed(connection, failure),
+        (Err(_), Some(why)) => service.initiator.missing.failed(connection, why),
+        (Err(failure), None) => service.initiator.missing.failed(connection, failure),
         (Ok(_), _) => {}
     }
     Some(answer)

@@ -111,7 +111,7 @@ fn need(service: &GatewayService, connection: &str, flow: &TriggerFlow) -> Need 
             Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_)
         )
     };
-    service.log.read(|state| {
+    service.parts.log.read(|state| {
         let (mut need, mut calls) = (Need::Ike, 0);
         for record in state.sas_for(connection) {
             calls += usize::from(is_call(record));

@@ -12,6 +12,7 @@ mod mesh;
 pub mod missing;
 mod narrowed;
 mod partial;
+pub mod state;
 pub mod uncovered;
 
 use crate::{
@@ -93,7 +94,7 @@ pub(crate) async fn run(
             () = stop.cancelled() => return,
             () = service.passive.cancelled() => return,
             _ = period.tick() => true,
-            () = service.acquires.wait() => true,
+            () = service.initiator.acquires.wait() => true,
             Some(item) = events.next() => initiator.on_event(&item),
             Some(done) = initiator.starting.join_next() => {
                 if let Some(intent) = done.ok().and_then(|t| initiator.intents.get_mut(&t)) {
@@ -112,7 +113,8 @@ pub(crate) async fn run(
             initiator.reconcile();
             initiator.complete();
             let intents = &initiator.intents;
-            (service.missing).retried(|target| intents.get(target).map(ChildIntent::retries));
+            (service.initiator.missing)
+                .retried(|target| intents.get(target).map(ChildIntent::retries));
         }
     }
 }
@@ -140,6 +142,7 @@ impl ChildInitiator {
             }
             sa::IkeEvent::Failed { what } => {
                 self.service
+                    .initiator
                     .missing
                     .failed(&record.connection, &TruncatedText(what));
                 false
@@ -149,24 +152,24 @@ impl ChildInitiator {
     }
 
     fn reconcile(&mut self) {
-        let policy = self.service.policy.load_full();
+        let policy = self.service.parts.policy.load_full();
         self.follow(&policy);
         let mut child_events = std::mem::take(&mut self.child_events);
-        child_events.traffic = self.service.acquires.take();
+        child_events.traffic = self.service.initiator.acquires.take();
         (self.mesh).call_hosts(&self.service, &policy, &child_events.traffic);
         if self.intents.is_empty() {
-            return self.service.missing.note(Vec::new(), |_| false);
+            return self.service.initiator.missing.note(Vec::new(), |_| false);
         }
         let mut newly_missing = Vec::new();
         let statuses = self
             .service
+            .parts
             .log
             .read(|state| statuses(state, &self.intents));
         let is_up = |target: &Target| statuses.get(target) == Some(&ChildStatus::Up);
         let uncovered = match child_events.traffic.keys().any(is_up) {
-            true => {
-                (self.service.log).read(|state| narrowed::uncovered(state, &child_events.traffic))
-            }
+            true => (self.service.parts.log)
+                .read(|state| narrowed::uncovered(state, &child_events.traffic)),
             false => HashMap::new(),
         };
         let now = Instant::now();
@@ -223,14 +226,14 @@ impl ChildInitiator {
             }
         }
         let still = |target: &Target| self.intents.get(target).is_some_and(|d| d.reported_missing);
-        self.service.missing.note(newly_missing, still);
+        self.service.initiator.missing.note(newly_missing, still);
     }
 
     /// Completes the children that are to stay up, and are up in part.
     fn complete(&mut self) {
         let wanted = self.intents.iter();
         let wanted = wanted.filter(|(_, i)| i.mode == IntentMode::Wanted && i.was_up);
-        let (service, policy) = (&self.service, self.service.policy.load_full());
+        let (service, policy) = (&self.service, self.service.parts.policy.load_full());
         (self.partial).complete(service, &policy, wanted.map(|(target, _)| target));
     }
 

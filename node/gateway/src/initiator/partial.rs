@@ -101,14 +101,14 @@ impl PartialChildren {
             self.known.insert(target.clone(), partial);
         }
         let all = self.known.iter().map(|(target, p)| (target, &p.missing));
-        service.uncovered.replace(all);
+        service.initiator.uncovered.replace(all);
     }
 }
 
 /// The IKE SAs that have Child SAs of a child.
 fn with_child(service: &GatewayService, (connection, child): &Target) -> Vec<Arc<Record>> {
     let has_it = |r: &&Arc<Record>| is_usable(r) && r.children().iter().any(|c| c.name == *child);
-    (service.log).read(|state| state.sas_for(connection).filter(has_it).cloned().collect())
+    (service.parts.log).read(|state| state.sas_for(connection).filter(has_it).cloned().collect())
 }
 
 #[cfg(test)]

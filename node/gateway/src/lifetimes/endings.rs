@@ -25,7 +25,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
         loop {
             applied.mark_unchanged();
             asked = ask_contested(&service, &asked).await;
-            let untold = service.log.read(|state| untold(&service, state));
+            let untold = service.parts.log.read(|state| untold(&service, state));
             let before = std::mem::take(&mut told);
             for (key, sa, deadline) in untold {
                 if key == SaKey::Ike(sa) && !before.contains(&key) {
@@ -54,8 +54,9 @@ async fn ask_contested(
     service: &GatewayService,
     asked: &BTreeSet<(SaId, UnixMillis)>,
 ) -> BTreeSet<(SaId, UnixMillis)> {
-    let contests: BTreeSet<_> = (service.log).read(|s| s.contested(service.gateway).collect());
-    let now = service.local.clock.now();
+    let contests: BTreeSet<_> =
+        (service.parts.log).read(|s| s.contested(service.gateway).collect());
+    let now = service.parts.local.clock.now();
     for (sa, _) in contests.difference(asked).filter(|(_, until)| *until > now) {
         service.workers.command(*sa, SaCommand::ProveAlive).await;
     }
@@ -80,8 +81,8 @@ fn untold(service: &GatewayService, state: &State) -> Vec<(SaKey, SaId, Deadline
 /// Stops the packets of all Child SAs that have reached their deadline. For a gateway that still
 /// forwards while its workers end, and so run no timers.
 pub fn stop_overdue(service: &GatewayService) {
-    let now = service.local.clock.now();
-    let overdue: Vec<u32> = service.log.read(|state| {
+    let now = service.parts.local.clock.now();
+    let overdue: Vec<u32> = service.parts.log.read(|state| {
         let sas = state.sas_of(service.gateway);
         let all = sas.flat_map(|sa| sa.children().iter().map(move |child| (sa, child)));
         let overdue = all.filter(|(sa, child)| is_overdue(state, sa, child, now));

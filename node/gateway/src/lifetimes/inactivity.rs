@@ -60,7 +60,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
             () = service.passive.cancelled() => return,
             _ = period.tick() => {}
         }
-        let tunnels = limited(&service, &service.policy.load_full(), &hasher);
+        let tunnels = limited(&service, &service.parts.policy.load_full(), &hasher);
         times.0.retain(|key, _| tunnels.contains_key(key));
         for (key, tunnel) in tunnels {
             if is_over(&service, &mut times, key, &tunnel) {
@@ -78,7 +78,7 @@ fn is_over(
     key: TunnelKey,
     tunnel: &Tunnel,
 ) -> bool {
-    let (now, plane) = (Instant::now(), &service.plane);
+    let (now, plane) = (Instant::now(), &service.parts.plane);
     let spis = || tunnel.children.iter().map(|(_, spi)| *spi);
     let cached = spis().filter_map(|spi| plane.last_packets(spi));
     let last = cached.filter_map(|l| l.inbound.max(l.outbound)).max();
@@ -117,7 +117,7 @@ fn limited(
             continue;
         }
         // Nothing is applied while the state is read, so the hashing is done afterwards.
-        let records: Vec<_> = service.log.read(|state| {
+        let records: Vec<_> = service.parts.log.read(|state| {
             let all = state.sas_for(&connection.name);
             all.filter(|r| r.gateway == service.gateway)
                 .cloned()

@@ -57,13 +57,13 @@ async fn silent(service: &GatewayService, part: u64) -> Vec<SaId> {
     let mut records = Vec::new();
     let ids = walk::part(part, PARTS);
     walk::each_sa(service, ids, |_, record| records.push(Arc::clone(record))).await;
-    let (now, policy) = (SystemTime::now(), service.policy.load_full());
+    let (now, policy) = (SystemTime::now(), service.parts.policy.load_full());
     let mut silent = Vec::new();
     for record in records {
         let children = record.children().iter();
-        let last = children.filter_map(|child| service.plane.last_packets(child.spi_in));
+        let last = children.filter_map(|child| service.parts.plane.last_packets(child.spi_in));
         let has_remedy = |state: &State| has_remedy(state, &policy, &record);
-        if is_one_sided(last, now) && service.log.read(has_remedy) {
+        if is_one_sided(last, now) && service.parts.log.read(has_remedy) {
             silent.push(record.id);
         }
         consume_budget().await;

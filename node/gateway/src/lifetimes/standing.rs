@@ -45,11 +45,11 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
 async fn follow_crls(service: &GatewayService, mut wanted: watch::Receiver<BTreeSet<String>>) {
     loop {
         let uris = Vec::from_iter(wanted.borrow_and_update().iter().cloned());
-        let now = service.local.clock.calendar();
+        let now = service.parts.local.clock.calendar();
         tokio::select! {
             biased;
             Ok(()) = wanted.changed() => {}
-            () = service.authenticator.follow_crls(uris, now) => {}
+            () = service.parts.authenticator.follow_crls(uris, now) => {}
         }
     }
 }
@@ -76,7 +76,7 @@ impl<'a> Review<'a> {
         Self {
             service,
             judge: Judge::new(Arc::default(), KnownCrls::default()),
-            fetched: service.authenticator.fetched_crls(),
+            fetched: service.parts.authenticator.fetched_crls(),
             users_version: (0, 0),
             is_stale: true,
             told: BTreeSet::new(),
@@ -92,7 +92,7 @@ impl<'a> Review<'a> {
         let mut cursor = 0;
         loop {
             self.update().await;
-            let changed = service.log.read(|state| {
+            let changed = service.parts.log.read(|state| {
                 let since = std::mem::replace(&mut cursor, state.changes());
                 state.changed_since(since).map(BTreeSet::from_iter)
             });
@@ -123,14 +123,14 @@ impl<'a> Review<'a> {
     /// Brings the judge up to date.
     async fn update(&mut self) {
         let read = |state: &State| (Arc::clone(state.policy()), state.users_version());
-        let (policy, users_version) = self.service.log.read(read);
+        let (policy, users_version) = self.service.parts.log.read(read);
         self.is_stale |= std::mem::replace(&mut self.users_version, users_version) != users_version;
         if Arc::ptr_eq(&policy, self.judge.policy()) && !self.fetched.has_changed().unwrap_or(false)
         {
             return;
         }
         let fetched = self.fetched.borrow_and_update().clone();
-        let held = self.service.authenticator.held_crls(&policy).await;
+        let held = self.service.parts.authenticator.held_crls(&policy).await;
         self.judge = Judge::new(policy, KnownCrls { held, fetched });
         self.is_stale = true;
     }
@@ -141,14 +141,14 @@ impl<'a> Review<'a> {
         self.crls.clear();
         loop {
             let read = |state: &State| state.sas_after(after).take(PIECE).cloned().collect();
-            let piece: Vec<Arc<Record>> = self.service.log.read(read);
+            let piece: Vec<Arc<Record>> = self.service.parts.log.read(read);
             let Some(last) = piece.last() else {
                 break;
             };
             after = Some(last.id);
             sas += self.judge_piece(piece).await;
         }
-        let log = &self.service.log;
+        let log = &self.service.parts.log;
         let exists = |(sa, _): &(SaId, Option<u32>)| log.read(|state| state.sa(*sa).is_some());
         self.told.retain(exists);
         if sas > 0 {
@@ -163,7 +163,7 @@ impl<'a> Review<'a> {
     async fn judge_some(&mut self, sas: Vec<SaId>) {
         for ids in sas.chunks(PIECE) {
             let read = |state: &State| ids.iter().map(|id| state.sa(*id).cloned()).collect();
-            let piece: Vec<Option<Arc<Record>>> = self.service.log.read(read);
+            let piece: Vec<Option<Arc<Record>>> = self.service.parts.log.read(read);
             for (id, _) in ids.iter().zip(&piece).filter(|(_, found)| found.is_none()) {
                 let of_sa = self.told.range((*id, None)..=(*id, Some(u32::MAX)));
                 for gone in Vec::from_iter(of_sa.copied()) {
@@ -181,10 +181,10 @@ impl<'a> Review<'a> {
         piece.retain(|record| record.gateway == service.gateway && record.identities().is_some());
         // No record may be judged by an older policy than the one that admitted it.
         self.update().await;
-        let (now, mut lost) = (service.local.clock.calendar(), Vec::new());
+        let (now, mut lost) = (service.parts.local.clock.calendar(), Vec::new());
         for record in &piece {
             self.note_crls(record);
-            let users = |name: &str| service.log.read(|state| state.user(name).cloned());
+            let users = |name: &str| service.parts.log.read(|state| state.user(name).cloned());
             let losses = self.judge.losses(record, &users, now).into_iter();
             let new = losses.filter(|loss| !self.told.contains(&(record.id, loss.child)));
             lost.extend(new.map(|loss| (&**record, loss)));
@@ -218,7 +218,7 @@ impl<'a> Review<'a> {
 /// Tells an SA to end. Returns whether its worker knows it.
 async fn end(service: &GatewayService, record: &Record, Loss { child, reason }: &Loss) -> bool {
     let (sa, (reply, is_known)) = (record.id, oneshot::channel());
-    let end = Deadline::after_delete(service.local.clock.now(), CloseReason::Withdrawn);
+    let end = Deadline::after_delete(service.parts.local.clock.now(), CloseReason::Withdrawn);
     let message = WorkerMessage::Command {
         sa,
         command: child.map_or(SaCommand::End(end), |spi| SaCommand::EndChild(spi, end)),

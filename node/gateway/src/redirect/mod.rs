@@ -1,4 +1,4 @@
-//! Decides which peers are redirected (RFC 5685), and counts redirects.
+//! Decides which peers are redirected (RFC 5685).
 
 pub mod destinations;
 
@@ -6,56 +6,11 @@ use crate::{redirect::destinations::RedirectCandidate, service::GatewayService};
 use evergate_ike::{
     policy::{Connection, RedirectPolicy},
     record::Record,
-    sa::{IkeEvent, RedirectPlace, redirect_init},
+    sa::{RedirectPlace, redirect_init},
     wire::GatewayIdentity,
 };
 use evergate_model::Endpoints;
-use std::{
-    net::IpAddr,
-    sync::atomic::{AtomicU64, Ordering},
-};
-
-/// Numbers of redirects, by the exchange that carried them.
-#[derive(Debug, Default)]
-pub struct RedirectCounts([AtomicU64; Self::PLACES.len()]);
-
-impl RedirectCounts {
-    const PLACES: [RedirectPlace; 3] = [
-        RedirectPlace::Init,
-        RedirectPlace::Auth,
-        RedirectPlace::Established,
-    ];
-
-    fn count(&self, place: RedirectPlace) {
-        self.0[place as usize].fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Returns the nonzero counters with their labels.
-    pub fn nonzero(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let all = Self::PLACES.map(|p| (p.label(), self.0[p as usize].load(Ordering::Relaxed)));
-        all.into_iter().filter(|(_, n)| *n != 0)
-    }
-}
-
-/// The redirects of this process.
-#[derive(Debug, Default)]
-pub struct RedirectCounters {
-    /// Those that it sent as gateway.
-    pub sent: RedirectCounts,
-    /// Those that it followed as client.
-    pub followed: RedirectCounts,
-}
-
-impl RedirectCounters {
-    /// Counts the event if it is a redirect.
-    pub(crate) fn note(&self, event: &IkeEvent) {
-        match event {
-            IkeEvent::RedirectSent { place, .. } => self.sent.count(*place),
-            IkeEvent::RedirectFollowed { place, .. } => self.followed.count(*place),
-            _ => {}
-        }
-    }
-}
+use std::net::IpAddr;
 
 impl<'a> RedirectCandidate<'a> {
     /// The peer of an SA.
@@ -78,7 +33,7 @@ impl GatewayService {
         ends: Endpoints,
         spi: u64,
     ) -> Option<Vec<u8>> {
-        let policy = self.policy.load();
+        let policy = self.parts.policy.load();
         let connection = policy.candidates(ends.local, ends.remote).next()?;
         let evacuation = self.evacuation();
         if evacuation.is_none()
@@ -97,7 +52,11 @@ impl GatewayService {
             return None;
         }
         let response = redirect_init(request, || self.place(&peer, ends))?;
-        self.admission.redirects.sent.count(RedirectPlace::Init);
+        self.parts
+            .admission
+            .redirects
+            .sent
+            .count(RedirectPlace::Init);
         Some(response)
     }
 
@@ -114,6 +73,7 @@ impl GatewayService {
         match &peer.connection.redirect {
             RedirectPolicy::Load if self.is_reauthentication(ends) => None,
             RedirectPolicy::Load => self
+                .parts
                 .destinations
                 .for_newcomer(peer)
                 .map(GatewayIdentity::Address),
@@ -122,13 +82,14 @@ impl GatewayService {
     }
 
     fn evacuation(&self) -> Option<RedirectPolicy> {
-        self.log.read(|s| s.evacuation(self.gateway).cloned())
+        self.parts.log.read(|s| s.evacuation(self.gateway).cloned())
     }
 
     /// Whether a first message comes along the path of an established SA, so that a redirect would
     /// move a tunnel in use. The IKE port tells nothing: a host's new connections start there too.
     fn is_reauthentication(&self, ends: Endpoints) -> bool {
-        ends.local.port() != self.local.ports.ike && self.log.read(|s| s.has_sa_on(ends))
+        ends.local.port() != self.parts.local.ports.ike
+            && self.parts.log.read(|s| s.has_sa_on(ends))
     }
 
     /// The gateway to name to a peer that should leave; `None` if there is none that it can use.
@@ -139,8 +100,8 @@ impl GatewayService {
     ) -> Option<GatewayIdentity> {
         let address = match to {
             RedirectPolicy::No => None,
-            RedirectPolicy::Load => self.destinations.for_evacuee(peer),
-            RedirectPolicy::Gateway(gateway) => self.destinations.address_of(*gateway, peer),
+            RedirectPolicy::Load => self.parts.destinations.for_evacuee(peer),
+            RedirectPolicy::Gateway(gateway) => self.parts.destinations.address_of(*gateway, peer),
             RedirectPolicy::Outside(GatewayIdentity::Address(address)) => {
                 self.check_address(*address, peer)
             }
@@ -151,12 +112,12 @@ impl GatewayService {
 
     /// Checks an address that an operator gave, which may be one of this cluster after all.
     fn check_address(&self, address: IpAddr, peer: &RedirectCandidate<'_>) -> Option<IpAddr> {
-        let policy = self.policy.load();
+        let policy = self.parts.policy.load();
         let mut gateways = policy.gateways.iter();
         if let Some(ours) = gateways.find(|g| g.outer.iter().any(|net| net.addr() == address)) {
-            return self.destinations.address_of(ours.id, peer);
+            return self.parts.destinations.address_of(ours.id, peer);
         }
-        let is_here = self.local.addresses.load().contains(&address);
+        let is_here = self.parts.local.addresses.load().contains(&address);
         (!is_here && address.is_ipv4() == peer.address.is_ipv4()).then_some(address)
     }
 }

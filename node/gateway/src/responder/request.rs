@@ -78,7 +78,7 @@ impl IncomingInit {
 
     /// Counts the request as dropped.
     pub(crate) fn dropped(&self, reason: IkeDrop, why: &dyn std::fmt::Display) {
-        let admission = &self.service.admission;
+        let admission = &self.service.parts.admission;
         admission.dropped(reason, self.ends.local, self.ends.remote, why);
     }
 
@@ -98,7 +98,7 @@ impl IncomingInit {
         {
             return self.send(&redirect);
         }
-        let (now, admission) = (service.local.clock.now(), &service.admission);
+        let (now, admission) = (service.parts.local.clock.now(), &service.parts.admission);
         let under_load = admission.half_open.wants_cookie(self.ends.remote.ip());
         let asked = match under_load {
             true => asked.at(key, now),
@@ -109,14 +109,14 @@ impl IncomingInit {
             self.ends,
             under_load,
             &admission.cookies.load(),
-            &service.policy.load(),
+            &service.parts.policy.load(),
             asked,
         );
         let Some(asked) = self.half_open(answer) else {
             return;
         };
         let waited = now.since(asked);
-        if !self.resumes && !service.exchanges.have_room() {
+        if !self.resumes && !service.parts.exchanges.have_room() {
             return self.dropped(IkeDrop::NewcomersBusy, &"too many key exchanges are queued");
         }
         let sa = random_spi();
@@ -130,11 +130,11 @@ impl IncomingInit {
         let Some(claim) = service.inits.claim(key, sa) else {
             return;
         };
-        let mut trace =
-            service
-                .events
-                .sampler
-                .begin((sa, Role::Responder), self.ends.remote, self.arrived);
+        let mut trace = service.parts.events.sampler.begin(
+            (sa, Role::Responder),
+            self.ends.remote,
+            self.arrived,
+        );
         trace.phase("queue");
         let accepted = AcceptedInit {
             trace,
@@ -145,7 +145,7 @@ impl IncomingInit {
         };
         if accepted.request.resumes {
             accepted.compute();
-        } else if !service.exchanges.first(move || accepted.compute()) {
+        } else if !service.parts.exchanges.first(move || accepted.compute()) {
             admission.drops.count(IkeDrop::NewcomersBusy);
         }
     }
@@ -153,7 +153,7 @@ impl IncomingInit {
     /// Answers a retransmitted request with the same response, until the peer is past IKE_SA_INIT
     /// (RFC 7296 §2.1). A response still being computed or committed will be sent anyway.
     fn retransmitted(&self, sa: SaId, may_repeat: bool) {
-        let record = may_repeat.then(|| self.service.log.read(|state| state.sa(sa).cloned()));
+        let record = may_repeat.then(|| self.service.parts.log.read(|state| state.sa(sa).cloned()));
         let record = record.flatten();
         let answer = record.as_deref().and_then(|record| match &record.phase {
             Phase::HalfOpen(h) if h.negotiated.init_request == self.bytes => {
@@ -190,13 +190,13 @@ impl IncomingInit {
 
     fn refused(&self, failure: &Failure) {
         if let Failure::Ticket(why) = failure {
-            self.service.admission.drops.count((*why).into());
+            self.service.parts.admission.drops.count((*why).into());
         }
         let (failures, limit) = (
-            &self.service.events.failures,
-            &self.service.admission.unauth_log_limit,
+            &self.service.parts.events.failures,
+            &self.service.parts.admission.unauth_log_limit,
         );
-        failures.init_refused(failure, &self.service.policy.load(), self.ends, limit);
+        failures.init_refused(failure, &self.service.parts.policy.load(), self.ends, limit);
     }
 
     fn send(&self, datagram: &[u8]) {
@@ -209,16 +209,16 @@ impl AcceptedInit {
     fn compute(mut self) {
         self.trace.phase("key_exchange");
         let service = Arc::clone(&self.request.service);
-        let policy = service.policy.load_full();
+        let policy = service.parts.policy.load_full();
         let addresses = service.outer_addresses(&policy);
         let mut env = Env {
-            now: service.local.clock.now(),
+            now: service.parts.local.clock.now(),
             ivs: &service.ivs,
             qcd_secret: None,
             policy: &policy,
             rng: &mut SystemEntropy,
             spis: &mut ChosenSpi(self.sa),
-            nat_port: service.local.ports.nat,
+            nat_port: service.parts.local.ports.nat,
             addresses: &addresses,
             tickets: &*service,
             taken: &|_| false, // nobody asks before there is a Child SA
@@ -228,8 +228,8 @@ impl AcceptedInit {
             self.request.ends,
             service.gateway,
             false, // it was asked for all that a load asks for
-            service.admission.half_open.timeout(),
-            &service.admission.cookies.load(),
+            service.parts.admission.half_open.timeout(),
+            &service.parts.admission.cookies.load(),
             &mut env,
         );
         let worker = service.workers.of(self.sa);

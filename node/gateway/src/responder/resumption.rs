@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 impl TicketStore for GatewayService {
     fn current_key(&self) -> Option<(u64, Secret)> {
-        self.log.read(|state| {
+        self.parts.log.read(|state| {
             let ring = state.secrets().of(SecretPurpose::Tickets);
             Some((ring.serial(), ring.current()?.clone()))
         })
     }
 
     fn key(&self, serial: u64) -> Option<Secret> {
-        self.log.read(|state| {
+        self.parts.log.read(|state| {
             let ring = state.secrets().of(SecretPurpose::Tickets);
             let age = usize::try_from(ring.serial().checked_sub(serial)?).ok()?;
             ring.valid().nth(age).cloned()
@@ -27,20 +27,23 @@ impl TicketStore for GatewayService {
     }
 
     fn issued(&self, sa: SaId) -> Option<Arc<Proof>> {
-        self.log.read(|state| state.issued_ticket(sa).cloned())
+        self.parts
+            .log
+            .read(|state| state.issued_ticket(sa).cloned())
     }
 
     fn held(&self, connection: &str) -> Option<HeldTicket> {
-        self.log
+        self.parts
+            .log
             .read(|state| state.held_ticket(connection).cloned())
     }
 
     fn user(&self, name: &str) -> Option<User> {
-        self.log.read(|state| state.user(name).cloned())
+        self.parts.log.read(|state| state.user(name).cloned())
     }
 
     fn calendar(&self) -> UnixMillis {
-        self.local.clock.calendar()
+        self.parts.local.clock.calendar()
     }
 }
 

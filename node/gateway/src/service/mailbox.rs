@@ -3,7 +3,6 @@
 use crate::{
     admission::{half_open::Permit, inits::InitClaim},
     events::{OutcomeWatcher, trace::HandshakeTrace},
-    service::unresponsive::UnresponsivePeer,
 };
 use evergate_ike::{
     record::Record,
@@ -14,9 +13,10 @@ use std::{
     hash::{DefaultHasher, Hash, Hasher},
     net::{IpAddr, SocketAddr},
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
+    time::Duration,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -105,6 +105,15 @@ pub(crate) struct NewSa {
     pub(crate) claim: InitClaim,
     /// The trace of its handshake.
     pub(crate) trace: HandshakeTrace,
+}
+
+/// An IKE SA whose peer leaves our request unanswered, and sends nothing else.
+#[derive(Clone, Debug)]
+pub struct UnresponsivePeer {
+    /// The IKE SA.
+    pub record: Arc<Record>,
+    /// The time for which that has been so.
+    pub silence: Duration,
 }
 
 /// Returns the index of an SA's worker, out of `workers`.

@@ -2,10 +2,10 @@
 
 pub mod authenticator;
 pub mod local;
-pub(crate) mod mailbox;
+pub mod mailbox;
 pub(crate) mod outer;
 pub(crate) mod strays;
-pub mod unresponsive;
+mod unresponsive;
 
 use crate::{
     admission::{
@@ -13,12 +13,9 @@ use crate::{
         inits::InitTable,
     },
     children::protection::PrefixTracker,
-    dhcp::{DhcpError, DhcpGrant, DhcpQuery},
+    dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},
     events::EventBus,
-    initiator::{
-        acquire::{AcquireQueue, TriggerPacket},
-        missing::{MissingChildren, Target},
-    },
+    initiator::{acquire::TriggerPacket, missing::Target, state::InitiatorState},
     log::Log,
     redirect::destinations::Destinations,
     service::{
@@ -27,8 +24,8 @@ use crate::{
         mailbox::{Mailboxes, WorkerMessage},
         strays::StrayQueue,
     },
-    sessions::{Accounting, Meter},
-    takeover::{replay_sync::Turnstile, standby::Preinstalled},
+    sessions::{meter::Meter, record::Accounting},
+    takeover::replay_state::ReplayState,
 };
 use arc_swap::ArcSwap;
 use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
@@ -40,7 +37,7 @@ use evergate_ike::{
     sa::{self, IvCounter},
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Secret, Transport};
-use evergate_state::{SecretPurpose, State};
+use evergate_state::{Command, Outcome, SecretPurpose, State};
 use futures::future::BoxFuture;
 use std::{
     io,
@@ -81,7 +78,6 @@ pub trait Process: Send + Sync {
 pub type TakenRule = fn(&GatewayService, &Policy, IpAddr) -> bool;
 
 /// Process-wide components, shared by all gateway services.
-#[derive(Clone)]
 pub struct ServiceParts {
     /// The replicated log.
     pub log: Log,
@@ -123,121 +119,93 @@ pub struct GatewayService {
     pub gateway: GatewayId,
     /// The epoch under which this process serves it.
     pub epoch: u32,
-    /// The IVs of that epoch.
-    pub(crate) ivs: IvCounter,
-    /// The secret of new QCD tokens, which lasts as long as the generation.
-    pub(crate) qcd_secret: Option<Secret>,
-    /// Packets without an SA that wait for their answers.
-    pub(crate) strays: StrayQueue,
-    /// Paces the looks at replay windows that were closed after a takeover.
-    pub(crate) window_looks: Turnstile,
-    /// Decides which addresses peers may not claim.
-    pub(crate) taken: TakenRule,
+    /// The components that all services of the process share.
+    pub parts: Arc<ServiceParts>,
     /// Nothing is sent while it is closed.
     pub gate: Arc<Gate>,
-    /// The Child SAs that have received packets since their replay edges were last reported.
-    pub(crate) activity: Arc<InboundActivity>,
     /// Cancelled when another process owns the gateway or the log has failed. Nothing may be sent
     /// afterwards.
     pub passive: CancellationToken,
+    /// The IVs of the epoch.
+    pub(crate) ivs: IvCounter,
+    /// The secret of new QCD tokens, which lasts as long as the generation.
+    pub(crate) qcd_secret: Option<Secret>,
     /// The queues of its workers.
     pub(crate) workers: Mailboxes,
     /// The IKE_SA_INIT requests that have an SA.
     pub(crate) inits: Arc<InitTable>,
-    /// Pending acquires: packets that need a Child SA.
-    pub(crate) acquires: AcquireQueue,
-    /// Child SAs that should be up but are down.
-    pub missing: MissingChildren,
-    /// The children that should be up, and are only in part.
-    pub uncovered: crate::initiator::uncovered::UncoveredChildren,
-    /// The replicated log.
-    pub log: Log,
-    /// The data plane.
-    pub plane: Arc<dyn DataPlane>,
-    /// The protected prefixes.
-    pub(crate) protection: Arc<PrefixTracker>,
-    /// The policy that is in force.
-    pub policy: Arc<ArcSwap<Policy>>,
-    /// Ports, addresses and time.
-    pub(crate) local: Arc<LocalContext>,
-    /// Admission control for unauthenticated peers.
-    pub(crate) admission: Arc<AdmissionControl>,
-    /// Threads for key exchanges with unauthenticated peers.
-    pub(crate) exchanges: Arc<KeyExchangePool>,
-    /// Creates signatures and verifies peers.
-    pub(crate) authenticator: Arc<dyn Authenticator>,
-    /// Takes accounting records to RADIUS servers.
-    pub(crate) accounting: Arc<dyn Accounting>,
+    /// Packets without an SA that wait for their answers.
+    strays: StrayQueue,
+    /// The Child SAs that are wanted and not up.
+    pub initiator: InitiatorState,
+    /// The state of replay protection across takeovers.
+    pub(crate) replay: ReplayState,
     /// The traffic of its sessions.
     pub(crate) meter: Meter,
-    /// Chooses where peers are redirected to.
-    pub(crate) destinations: Arc<dyn Destinations>,
-    /// The event bus.
-    pub(crate) events: Arc<EventBus>,
-    pub(crate) process: Arc<dyn Process>,
 }
 
 impl GatewayService {
-    /// Creates the service for a gateway and epoch, without starting it. It gets its gate from
-    /// the Child SAs that are `preinstalled` for it.
-    pub fn new(
-        parts: &ServiceParts,
+    /// Creates the service for a gateway and epoch, without starting it. `gate` and `activity` are
+    /// those of the Child SAs that are preinstalled for it.
+    pub(crate) fn new(
+        parts: &Arc<ServiceParts>,
         gateway: GatewayId,
         epoch: u32,
-        preinstalled: &Preinstalled,
+        gate: Arc<Gate>,
+        activity: Arc<InboundActivity>,
     ) -> Arc<Self> {
-        let parts = parts.clone();
         // No record of the gateway is newer than the entry that assigned it.
         parts.local.clock.follow(parts.log.read(State::clock));
         Arc::new(Self {
             gateway,
             epoch,
+            parts: Arc::clone(parts),
+            gate,
+            passive: parts.failed.child_token(),
             ivs: (parts.ivs)(epoch),
             qcd_secret: parts.log.read(|state| {
                 let secrets = state.secrets().of(SecretPurpose::QcdTokens);
                 secrets.current().cloned()
             }),
-            strays: StrayQueue::default(),
-            window_looks: Turnstile::default(),
-            taken: parts.taken,
-            gate: Arc::clone(&preinstalled.gate),
-            activity: Arc::clone(&preinstalled.activity),
-            passive: parts.failed.child_token(),
             workers: Mailboxes::new(parts.workers),
             inits: Arc::default(),
-            acquires: AcquireQueue::default(),
-            missing: MissingChildren::default(),
-            uncovered: crate::initiator::uncovered::UncoveredChildren::default(),
-            log: parts.log,
-            plane: parts.plane,
-            protection: parts.protection,
-            policy: parts.policy,
-            local: parts.local,
-            admission: parts.admission,
-            exchanges: parts.exchanges,
-            authenticator: parts.authenticator,
-            accounting: parts.accounting,
+            strays: StrayQueue::default(),
+            initiator: InitiatorState::default(),
+            replay: ReplayState::new(activity),
             meter: Meter::default(),
-            destinations: parts.destinations,
-            events: parts.events,
-            process: parts.process,
         })
     }
 
     /// Changes whenever the log has applied an entry.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
-        self.process.applied()
+        self.parts.process.applied()
+    }
+
+    /// Commits a report whose outcome decides nothing. Returns false if the log has failed, and the
+    /// service is now passive.
+    pub(crate) async fn report(&self, command: Command) -> bool {
+        match self.parts.log.propose(command).await {
+            Ok(Outcome::Refused(refusal)) => {
+                tracing::debug!(event = "refused", "a report was refused: {refusal}");
+                true
+            }
+            Ok(_) => true,
+            Err(failed) => {
+                self.go_passive(&failed);
+                false
+            }
+        }
     }
 
     /// Resolves a host name.
     pub(crate) fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
-        self.process.resolve(name)
+        self.parts.process.resolve(name)
     }
 
     /// Waits until the host's rules for pools cover all records that are applied.
     pub(crate) async fn rules_are_current(&self) {
-        let changes = self.log.read(State::changes);
-        self.process.rules_cover(changes).await;
+        let changes = self.parts.log.read(State::changes);
+        self.parts.process.rules_cover(changes).await;
     }
 
     /// Our outer addresses: those of the virtual gateway, or, where none is configured, those of
@@ -247,7 +215,7 @@ impl GatewayService {
             Some(config) => config.outer.iter().map(ipnet::IpNet::addr).collect(),
             None => {
                 let inner = || policy.interfaces.iter().flat_map(|i| &i.addresses);
-                let mut own = self.local.addresses.load().to_vec();
+                let mut own = self.parts.local.addresses.load().to_vec();
                 own.retain(|address| inner().all(|net| net.addr() != *address));
                 own
             }
@@ -258,15 +226,18 @@ impl GatewayService {
     /// peer or kept for one.
     pub fn is_taken(&self, policy: &Policy, address: IpAddr) -> bool {
         policy.pool_of(address).is_some()
-            || self.log.read(|state| state.is_assigned(address))
+            || self.parts.log.read(|state| state.is_assigned(address))
             || self.is_of_cluster(policy, address)
     }
 
     fn is_of_cluster(&self, policy: &Policy, address: IpAddr) -> bool {
         policy.gateway_addresses().any(|own| own == address)
-            || self.local.addresses.load().contains(&address)
-            || self.process.is_member(address)
-            || self.log.read(|state| state.is_member_address(address))
+            || self.parts.local.addresses.load().contains(&address)
+            || self.parts.process.is_member(address)
+            || self
+                .parts
+                .log
+                .read(|state| state.is_member_address(address))
     }
 
     /// Keeps a peer from leasing what is the cluster's (invariant 9). Members may have addresses
@@ -275,9 +246,9 @@ impl GatewayService {
         for own in [&mut terms.granted, &mut terms.fixed] {
             own.retain(|address| self.may_assign(policy, peer, *address));
         }
-        let mut members = self.protection.members();
-        members.extend(self.local.addresses.load().iter());
-        (self.log).read(|state| members.extend(state.member_addresses().map(|(_, a)| a)));
+        let mut members = self.parts.protection.members();
+        members.extend(self.parts.local.addresses.load().iter());
+        (self.parts.log).read(|state| members.extend(state.member_addresses().map(|(_, a)| a)));
         let is_in_pool = |address: &IpAddr| policy.pool_of(*address).is_some();
         terms.excluded = members.into_iter().filter(is_in_pool).collect();
     }
@@ -348,13 +319,16 @@ impl GatewayService {
     /// Requests the matching Child SA for a packet that had none.
     pub fn acquire(&self, target: Target, packet: &TriggerPacket) {
         if self.may_send() {
-            self.acquires.put(target, packet);
+            self.initiator.acquires.put(target, packet);
         }
     }
 
     /// Whether this epoch took the gateway from a process that had not given it up.
     pub fn began_by_takeover(&self) -> bool {
-        let ownership = self.log.read(|state| state.gateway(self.gateway).cloned());
+        let ownership = self
+            .parts
+            .log
+            .read(|state| state.gateway(self.gateway).cloned());
         ownership.is_some_and(|g| g.epoch == self.epoch && g.by_takeover)
     }
 
@@ -369,13 +343,13 @@ impl GatewayService {
     /// If the data plane fails or there is no lease.
     pub(crate) fn send_ike(&self, ends: Endpoints, message: &[u8]) -> Result<(), PlaneError> {
         if !self.may_send() {
-            self.admission.drops.count(IkeDrop::NoLease);
+            self.parts.admission.drops.count(IkeDrop::NoLease);
             return Err(PlaneError::Io {
                 what: format!("send IKE from {} to {}", ends.local, ends.remote),
                 source: io::Error::new(io::ErrorKind::PermissionDenied, "there is no lease"),
             });
         }
-        self.plane.send_ike(ends, message)
+        self.parts.plane.send_ike(ends, message)
     }
 
     /// Sends an IKE message and returns whether it left. If the kernel rejects it, retransmission
@@ -383,7 +357,7 @@ impl GatewayService {
     pub(crate) fn send_message(&self, ends: Endpoints, datagram: &[u8]) -> bool {
         let sent = self.send_ike(ends, datagram);
         if let Err(e) = &sent {
-            let admission = &self.admission;
+            let admission = &self.parts.admission;
             admission.dropped(IkeDrop::SendFailed, ends.local, ends.remote, e);
         }
         sent.is_ok()
@@ -401,13 +375,14 @@ impl GatewayService {
         if !self.may_send() {
             return Ok(());
         }
-        self.plane.keepalive(local, remote)
+        self.parts.plane.keepalive(local, remote)
     }
 
     /// Responds to a request of another major version, at most a few times per second.
     pub(crate) fn answer_other_version(&self, bytes: &[u8], ends: Endpoints) {
         if !self.may_send()
             || self
+                .parts
                 .admission
                 .version_answers
                 .pass(Instant::now())
@@ -448,10 +423,10 @@ impl GatewayService {
 
     /// Passes a raw IKE message to the successor, if there is one.
     pub(crate) fn pass_on_message(&self, ends: Endpoints, bytes: Vec<u8>) {
-        let left = self.process.hold_back(self.gateway, ends, bytes);
+        let left = self.parts.process.hold_back(self.gateway, ends, bytes);
         if left.is_some() {
             let why = "its worker has ended";
-            let admission = &self.admission;
+            let admission = &self.parts.admission;
             admission.dropped(IkeDrop::NotServed, ends.local, ends.remote, &why);
         }
     }

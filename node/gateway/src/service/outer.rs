@@ -56,7 +56,7 @@ pub(crate) async fn locate(
     };
     with_sources(
         &service,
-        service.policy.load().connection(&connection),
+        service.parts.policy.load().connection(&connection),
         remotes,
     )
 }
@@ -68,7 +68,7 @@ pub(crate) fn with_sources(
     connection: Option<&Connection>,
     remotes: Vec<IpAddr>,
 ) -> Vec<(IpAddr, IpAddr)> {
-    let policy = service.policy.load_full();
+    let policy = service.parts.policy.load_full();
     let mut pairs: Vec<(usize, (IpAddr, IpAddr))> = Vec::new();
     let most = if has_several(connection) {
         MAX_SOURCES
@@ -123,7 +123,7 @@ async fn resolve(
         name: name.to_owned(),
         cause,
     };
-    let failures = &service.events.failures.connections;
+    let failures = &service.parts.events.failures.connections;
     if failures.is_news(connection, "resolve-failed", &why) {
         warn!(
             event = "resolve-failed",
@@ -149,7 +149,7 @@ pub(crate) fn sources(
     let allowed = |a: &IpAddr| {
         a.is_ipv4() == remote.is_ipv4() && (named.is_empty() || named.iter().any(|n| n.contains(a)))
     };
-    let chosen = service.plane.source_to(None, remote);
+    let chosen = service.parts.plane.source_to(None, remote);
     let chosen = chosen.filter(|a| own.contains(a) && allowed(a));
     if let Some(chosen) = chosen.filter(|_| !has_several(connection)) {
         return vec![chosen];
@@ -158,7 +158,7 @@ pub(crate) fn sources(
     let mut fitting: Vec<IpAddr> = own
         .iter()
         .copied()
-        .filter(|a| allowed(a) && service.plane.source_to(Some(*a), remote).is_some())
+        .filter(|a| allowed(a) && service.parts.plane.source_to(Some(*a), remote).is_some())
         .collect();
     let place = |a: &IpAddr| named.iter().position(|net| net.contains(a));
     fitting.sort_by_key(|a| (Some(*a) != chosen.or(used), place(a)));

@@ -95,7 +95,7 @@ impl GatewayService {
     /// Handles an ESP packet with an unknown SPI. The ports are zero for ESP without UDP.
     pub fn stray_esp(&self, spi: u32, mut local: SocketAddr, mut remote: SocketAddr) {
         if local.port() == 0 {
-            local.set_port(self.local.ports.ike);
+            local.set_port(self.parts.local.ports.ike);
             remote.set_port(IKE_PORT);
         }
         if self.detects_crashes() {
@@ -107,7 +107,7 @@ impl GatewayService {
     /// Handles an IKE message that no SA of this gateway takes, and returns why it is dropped.
     pub(crate) fn stray_message(&self, bytes: &[u8], ends: Endpoints) -> IkeDrop {
         if let Some(stray) = StrayRequest::parse(bytes).map(Stray::Request) {
-            if self.log.read(|state| stray.is_known(state)) {
+            if self.parts.log.read(|state| stray.is_known(state)) {
                 return IkeDrop::Misdirected;
             }
             self.strays.put(stray, ends);
@@ -117,7 +117,7 @@ impl GatewayService {
 
     /// Passes an unprotected INVALID_SPI to the SA that sends with this SPI to its source.
     pub(crate) fn invalid_spi_hint(&self, spi_out: u32, ends: Endpoints) {
-        let sa = self.log.read(|state| {
+        let sa = self.parts.log.read(|state| {
             let mut own = state
                 .token_takers(spi_out)
                 .filter(|r| r.gateway == self.gateway);
@@ -126,9 +126,12 @@ impl GatewayService {
         });
         let Some((sa, worker)) = sa.and_then(|sa| Some((sa, self.workers.of(sa)?))) else {
             let why = "INVALID_SPI matches no SA with a QCD token";
-            return self
-                .admission
-                .dropped(IkeDrop::UnknownSpi, ends.local, ends.remote, &why);
+            return self.parts.admission.dropped(
+                IkeDrop::UnknownSpi,
+                ends.local,
+                ends.remote,
+                &why,
+            );
         };
         let hint = WorkerMessage::Command {
             sa,
@@ -137,12 +140,12 @@ impl GatewayService {
             reply: None,
         };
         if worker.try_send(hint).is_err() {
-            self.admission.drops.count(IkeDrop::WorkerBusy);
+            self.parts.admission.drops.count(IkeDrop::WorkerBusy);
         }
     }
 
     fn detects_crashes(&self) -> bool {
-        let policy = self.policy.load();
+        let policy = self.parts.policy.load();
         policy
             .connections
             .iter()
@@ -171,7 +174,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
 /// Waits until all that was committed so far is applied here, and returns whether the epoch is
 /// still current. A command without content does both, on followers too.
 async fn barrier(service: &GatewayService) -> bool {
-    let outcome = service.log.propose(Command::Counters {
+    let outcome = service.parts.log.propose(Command::Counters {
         gateway: service.gateway,
         epoch: service.epoch,
         counters: Vec::new(),
@@ -181,7 +184,7 @@ async fn barrier(service: &GatewayService) -> bool {
 
 fn answer(service: &GatewayService, mut batch: Vec<(Stray, Endpoints)>) {
     let with_tokens = service.detects_crashes();
-    let secrets: Vec<Secret> = service.log.read(|state| {
+    let secrets: Vec<Secret> = service.parts.log.read(|state| {
         batch.retain(|(stray, _)| !stray.is_known(state));
         let secrets = state.secrets().of(SecretPurpose::QcdTokens).valid();
         secrets.filter(|_| with_tokens).cloned().collect()

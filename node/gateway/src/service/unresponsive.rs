@@ -1,21 +1,14 @@
 //! The established peers that do not answer. Only the workers know, and they are asked on demand.
 
-use crate::service::{GatewayService, mailbox::WorkerMessage};
-use evergate_ike::record::Record;
-use std::{sync::Arc, time::Duration};
+use crate::service::{
+    GatewayService,
+    mailbox::{UnresponsivePeer, WorkerMessage},
+};
+use std::time::Duration;
 use tokio::{sync::oneshot, time::timeout};
 
 /// The time that the workers have to answer.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// An IKE SA whose peer leaves our request unanswered, and sends nothing else.
-#[derive(Clone, Debug)]
-pub struct UnresponsivePeer {
-    /// The IKE SA.
-    pub record: Arc<Record>,
-    /// The time for which that has been so.
-    pub silence: Duration,
-}
 
 impl GatewayService {
     /// Lists this gateway's unresponsive peers, without those of workers that are too busy to tell.

@@ -4,11 +4,14 @@
 //! is committed. So counters never go back, nothing follows a Stop, and a Stop that has to be
 //! repeated says the same from any member.
 
-use super::{Rounds, accounting_on, command};
-use crate::{lifetimes::volume::report, service::GatewayService};
+use super::{
+    Rounds, accounting_on, command,
+    record::{AccountingRecord, RecordKind},
+};
+use crate::service::GatewayService;
 use evergate_ike::policy::Policy;
 use evergate_model::{SaId, UnixMillis};
-use evergate_state::{AccountingSession, EndCause, SessionStage, SessionUpdate};
+use evergate_state::{AccountingSession, SessionStage, SessionUpdate};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, HashSet, VecDeque},
@@ -27,43 +30,6 @@ const BACK_OFF: Duration = Duration::from_secs(1);
 
 /// Time that a handover waits for acknowledgements, so that the successor repeats nothing.
 const DRAIN: Duration = Duration::from_millis(250);
-
-/// Takes records to RADIUS servers.
-pub trait Accounting: Send + Sync {
-    /// Resolves to whether the record is dealt with. If not, it will be offered again.
-    fn send(&self, policy: Arc<Policy>, record: AccountingRecord) -> BoxFuture<'static, bool>;
-
-    /// Sends Accounting-On for a NAS address to a group. Resolves like [`Self::send`].
-    fn announce(&self, policy: Arc<Policy>, group: &str, nas: IpAddr) -> BoxFuture<'static, bool>;
-}
-
-/// One accounting record (RFC 2866).
-#[derive(Clone, Debug)]
-pub struct AccountingRecord {
-    /// The kind of event reported.
-    pub kind: RecordKind,
-    /// The session's first IKE SA.
-    pub id: SaId,
-    /// The session.
-    pub session: AccountingSession,
-    /// Wall-clock time of the event.
-    pub at: UnixMillis,
-    /// Duration of the session at the time of the event.
-    pub duration: Duration,
-    /// Time elapsed since the event.
-    pub delay: Duration,
-}
-
-/// The kind of event that an accounting record reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecordKind {
-    /// The session has begun.
-    Start,
-    /// It goes on.
-    Interim,
-    /// It has ended.
-    Stop(EndCause),
-}
 
 /// The record that a session owes, and the time of what that reports.
 fn owed(
@@ -137,8 +103,8 @@ impl Outbox<'_> {
     /// which the servers will never take holds up no other.
     fn collect(&mut self) {
         let service = self.service;
-        let now = service.local.clock.now();
-        service.log.read(|state| {
+        let now = service.parts.local.clock.now();
+        service.parts.log.read(|state| {
             for (group, nas) in accounting_on::owed(service, state) {
                 let queue = self.queues.entry(group).or_default();
                 queue.first.get_or_insert((nas, false));
@@ -199,9 +165,9 @@ impl Outbox<'_> {
 
 /// Sends the record that a session owes, and commits its acknowledgement.
 async fn send(service: &GatewayService, id: SaId, leased: CancellationToken) -> bool {
-    let clock = &service.local.clock;
+    let clock = &service.parts.local.clock;
     let now = clock.now();
-    let record = service.log.read(|state| {
+    let record = service.parts.log.read(|state| {
         let session = state.session((service.gateway, id))?;
         let (kind, at) = owed(session, state.policy(), now)?;
         let record = AccountingRecord {
@@ -221,6 +187,6 @@ async fn send(service: &GatewayService, id: SaId, leased: CancellationToken) -> 
         RecordKind::Start | RecordKind::Interim => SessionUpdate::Accounted,
         RecordKind::Stop(_) => SessionUpdate::Stopped,
     };
-    let sent = leased.run_until_cancelled(service.accounting.send(policy, record));
-    sent.await == Some(true) && report(service, command(service, &[(id, update)])).await
+    let sent = leased.run_until_cancelled(service.parts.accounting.send(policy, record));
+    sent.await == Some(true) && service.report(command(service, &[(id, update)])).await
 }

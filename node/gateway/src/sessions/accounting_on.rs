@@ -1,6 +1,6 @@
 //! Tells RADIUS servers that a NAS address has no sessions, before its first Start (RFC 2866 §5.1).
 
-use crate::{lifetimes::volume::report, service::GatewayService};
+use crate::service::GatewayService;
 use evergate_ike::policy::{Policy, RadiusGroup};
 use evergate_state::{Command, State};
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
@@ -61,20 +61,20 @@ fn configured(service: &GatewayService, policy: &Policy, group: &RadiusGroup) ->
 /// group's other records may follow.
 pub(super) async fn send(service: &GatewayService, group: &str, nas: IpAddr) -> bool {
     for _ in 0..MAX_ATTEMPTS {
-        if !service.log.read(|s| s.owes_accounting_on(group, nas)) {
+        if !service.parts.log.read(|s| s.owes_accounting_on(group, nas)) {
             break;
         }
-        let policy = service.policy.load_full();
+        let policy = service.parts.policy.load_full();
         // For an address that all gateways have in common, the others wait for the first.
         let is_common = policy
             .radius_group(group)
             .is_some_and(|g| g.nas_address.is_some());
         let speaks = !is_common || policy.gateway_ids().first() == Some(&service.gateway);
-        if speaks && service.accounting.announce(policy, group, nas).await {
+        if speaks && service.parts.accounting.announce(policy, group, nas).await {
             break;
         }
         sleep(PAUSE).await;
     }
     let group = group.to_owned();
-    report(service, Command::AnnounceNas { group, nas }).await
+    service.report(Command::AnnounceNas { group, nas }).await
 }

@@ -6,12 +6,10 @@
 
 mod accounting;
 mod accounting_on;
-mod meter;
+pub(crate) mod meter;
+pub mod record;
 
-pub use accounting::{Accounting, AccountingRecord, RecordKind};
-pub(crate) use meter::Meter;
-
-use crate::{lifetimes::volume::report, service::GatewayService};
+use crate::service::GatewayService;
 use evergate_dataplane::ChildStats;
 use evergate_model::{SaId, UnixMillis};
 use evergate_state::{
@@ -53,7 +51,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
 /// Counts a Child SA that is installed, if it belongs to a session. `so_far` is what it has carried
 /// before this service knew it.
 pub(crate) fn watch(service: &GatewayService, spi_in: u32, so_far: Option<&ChildStats>) {
-    let session = service.log.read(|state| {
+    let session = service.parts.log.read(|state| {
         let id = state.session_of_child(spi_in)?;
         Some((id, state.session((service.gateway, id))?.traffic))
     });
@@ -95,7 +93,7 @@ impl Rounds {
 
     /// `None` if no round is due, and else whether it is the periodic one.
     fn due(&mut self, service: &GatewayService) -> Option<bool> {
-        let changes = service.log.read(State::session_changes);
+        let changes = service.parts.log.read(State::session_changes);
         let has_changed = std::mem::replace(&mut self.changes, changes) != changes;
         let now = Instant::now();
         let is_periodic = now >= self.next;
@@ -121,7 +119,10 @@ async fn supervise(service: &GatewayService) {
         let Some(is_periodic) = rounds.due(service) else {
             continue;
         };
-        let (sessions, now) = (outlines(service, is_periodic), service.local.clock.now());
+        let (sessions, now) = (
+            outlines(service, is_periodic),
+            service.parts.local.clock.now(),
+        );
         let mut updates = Updates::new();
         for some in sessions.chunks(YIELD_AFTER) {
             for session in some {
@@ -131,7 +132,7 @@ async fn supervise(service: &GatewayService) {
             yield_now().await;
         }
         for some in updates.chunks(AT_ONCE) {
-            if !report(service, command(service, some)).await {
+            if !service.report(command(service, some)).await {
                 return;
             }
         }
@@ -151,7 +152,7 @@ fn has_turn(id: SaId, sessions: usize, period: u64) -> bool {
 
 /// Logs why the session of an IKE SA ends, if its end is the session's doing.
 pub(crate) fn log_ending(service: &GatewayService, sa: SaId) {
-    let session = service.log.read(|state| {
+    let session = service.parts.log.read(|state| {
         let id = state.session_of(sa)?;
         Some((id, state.session((service.gateway, id))?.stage))
     });
@@ -167,7 +168,7 @@ pub(crate) fn log_ending(service: &GatewayService, sa: SaId) {
 
 fn forget_settled(service: &GatewayService) {
     let mut gone = service.meter.sessions();
-    service.log.read(|state| {
+    service.parts.log.read(|state| {
         let is_settled = |s: &AccountingSession| matches!(s.stage, SessionStage::Settled(..));
         gone.retain(|id| state.session((service.gateway, *id)).is_none_or(is_settled));
     });
@@ -201,7 +202,7 @@ fn outlines(service: &GatewayService, with_live: bool) -> Vec<Outline> {
         expires_at: s.expires_at,
         idle_at: s.idle_at(),
     };
-    service.log.read(|state| {
+    service.parts.log.read(|state| {
         let wanted = state.sessions_of(service.gateway).filter(is_wanted);
         wanted.map(outline).collect()
     })
@@ -215,7 +216,7 @@ impl Outline {
     /// Its traffic, if that is more than was reported.
     fn news(&self, service: &GatewayService, exact: bool) -> Option<(SaId, SessionUpdate)> {
         let reported = self.traffic?;
-        let traffic = service.meter.read(&*service.plane, self.id, exact)?;
+        let traffic = service.meter.read(&*service.parts.plane, self.id, exact)?;
         (traffic != reported).then_some((self.id, SessionUpdate::Traffic(traffic)))
     }
 

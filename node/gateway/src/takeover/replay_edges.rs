@@ -5,7 +5,7 @@
 //! last report can be replayed after a takeover.
 
 use crate::service::GatewayService;
-use evergate_state::{Command, Outcome};
+use evergate_state::Command;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -32,9 +32,11 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
 
 /// Reports what has changed since the last time.
 async fn report(service: &GatewayService, reported: &mut BTreeMap<u32, u64>) {
-    let active = service.activity.take();
-    let mut changed = changes(reported, &active, |spis| service.plane.replay_edges(spis));
-    service.log.read(|state| {
+    let active = service.replay.activity.take();
+    let mut changed = changes(reported, &active, |spis| {
+        service.parts.plane.replay_edges(spis)
+    });
+    service.parts.log.read(|state| {
         changed.retain(|(spi, _)| {
             let owner = state.spi_owner(*spi).and_then(|sa| state.sa(sa));
             owner.is_some_and(|record| record.gateway == service.gateway)
@@ -46,12 +48,8 @@ async fn report(service: &GatewayService, reported: &mut BTreeMap<u32, u64>) {
             epoch: service.epoch,
             edges: edges.to_vec(),
         };
-        match service.log.propose(command).await {
-            Ok(Outcome::Refused(refusal)) => {
-                tracing::debug!(event = "refused", "a report was refused: {refusal}");
-            }
-            Ok(_) => {}
-            Err(failed) => return service.go_passive(&failed),
+        if !service.report(command).await {
+            return;
         }
     }
 }

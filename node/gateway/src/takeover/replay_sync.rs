@@ -11,7 +11,7 @@ use evergate_ike::{
 };
 use evergate_model::SaId;
 use std::{sync::Arc, time::Duration};
-use tokio::{sync::Mutex, time::sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
@@ -31,23 +31,13 @@ const WATCH: Duration = Duration::from_secs(2);
 /// its rekey, and a look at kernel states takes two system calls under the data plane's lock.
 pub(crate) const LOOK: Duration = Duration::from_millis(5);
 
-/// Lets tasks pass one at a time, in the order in which they came.
-#[derive(Default)]
-pub(crate) struct Turnstile(Mutex<()>);
-
-impl Turnstile {
-    async fn wait(&self, gap: Duration) {
-        let _turn = self.0.lock().await;
-        sleep(gap).await;
-    }
-}
-
 /// Asks the peers to skip sequence numbers, if the gateway was taken over.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let taken_over = service
+        .parts
         .log
         .read(|state| state.gateway(service.gateway)?.taken_over);
-    let now = service.local.clock.now();
+    let now = service.parts.local.clock.now();
     if taken_over.is_some_and(|at| now.since(at) < RECENT) {
         let asked = service.passive.run_until_cancelled(ask_all(&service));
         stop.run_until_cancelled(asked).await;
@@ -57,7 +47,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
 async fn ask_all(service: &GatewayService) {
     sleep(SETTLE).await;
     let supports = |r: &&Arc<Record>| r.phase.established().is_some_and(|e| e.replay_counter_sync);
-    let records: Vec<Arc<Record>> = service.log.read(|state| {
+    let records: Vec<Arc<Record>> = service.parts.log.read(|state| {
         state
             .sas_of(service.gateway)
             .filter(supports)
@@ -68,12 +58,13 @@ async fn ask_all(service: &GatewayService) {
         let spis: Vec<u32> = record.children().iter().map(|c| c.spi_in).collect();
         // This leaves out Child SAs that have received nothing. The peer may not have them yet, and
         // would then start them at one.
-        let edges = service.plane.replay_edges(&spis).into_iter();
+        let edges = service.parts.plane.replay_edges(&spis).into_iter();
         let edges: Vec<_> = edges
             .map(|(spi_in, number)| ReplayEdge { spi_in, number })
             .collect();
         // The IKE SA may have been rekeyed since it was listed.
         let owner = service
+            .parts
             .log
             .read(|state| edges.iter().find_map(|e| state.spi_owner(e.spi_in)));
         if let Some(sa) = owner {
@@ -91,8 +82,16 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
     let close = async {
         sleep(SETTLE).await;
         let spi_in = format!("{:08x}", edge.spi_in);
-        let before = service.plane.stats(edge.spi_in).map_or(0, |s| refused(&s));
-        match service.plane.raise_replay_edge(edge.spi_in, edge.number) {
+        let before = service
+            .parts
+            .plane
+            .stats(edge.spi_in)
+            .map_or(0, |s| refused(&s));
+        match service
+            .parts
+            .plane
+            .raise_replay_edge(edge.spi_in, edge.number)
+        {
             Ok(()) => {
                 info!(event = "replay-window-closed", %spi_in, edge = edge.number, "packets from before the takeover are refused now");
                 watch(&service, edge, before).await;
@@ -117,8 +116,9 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
 async fn watch(service: &GatewayService, edge: ReplayEdge, refused_before: u64) {
     let ReplayEdge { spi_in, number } = edge;
     loop {
-        service.window_looks.wait(LOOK).await;
+        service.replay.window_checks.wait(LOOK).await;
         match service
+            .parts
             .plane
             .stats(spi_in)
             .filter(|s| s.replay_edge <= number)
@@ -135,7 +135,7 @@ async fn watch(service: &GatewayService, edge: ReplayEdge, refused_before: u64) 
 
 /// Starts to replace a Child SA, and returns its IKE SA.
 async fn rekey(service: &GatewayService, spi_in: u32) -> Option<SaId> {
-    let sa = service.log.read(|state| state.spi_owner(spi_in))?;
+    let sa = service.parts.log.read(|state| state.spi_owner(spi_in))?;
     service
         .workers
         .command(sa, SaCommand::RekeyChild(spi_in))

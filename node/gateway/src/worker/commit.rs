@@ -63,7 +63,7 @@ fn needs_rules(policy: &Policy, before: &Record, after: &Record) -> bool {
 /// traffic. That one may be dead, and would get all packets until the peer sends on the new one.
 async fn confirm_child(service: Arc<GatewayService>, sa: SaId) {
     tokio::time::sleep(Duration::from_millis(500)).await;
-    if (service.log).read(|state| state.sa(sa).is_some_and(|new| state.has_older_twin(new))) {
+    if (service.parts.log).read(|state| state.sa(sa).is_some_and(|new| state.has_older_twin(new))) {
         service.workers.command(sa, SaCommand::ConfirmChild).await;
     }
 }
@@ -90,19 +90,19 @@ impl Worker {
             _ => None,
         });
         let mut proposal = match skip {
-            None => self.service.log.propose(command),
+            None => self.service.parts.log.propose(command),
             Some(delta) => {
                 let (service, record) = (Arc::clone(&self.service), slot.sa.shared_record());
                 let skip_first = async move {
                     for child in record.children() {
                         reservations::skip(&service, child.spi_in, delta).await;
                     }
-                    service.log.propose(command).await
+                    service.parts.log.propose(command).await
                 };
                 skip_first.boxed()
             }
         };
-        let policy = self.service.policy.load();
+        let policy = self.service.parts.policy.load();
         if (records.first()).is_some_and(|new| needs_rules(&policy, slot.sa.record(), new)) {
             let service = Arc::clone(&self.service);
             let after_rules = |outcome| async move {
@@ -127,7 +127,7 @@ impl Worker {
 
     /// The command that writes these records. Of an SA that stays half-open it has only the change.
     fn put(&self, records: &[Arc<Record>]) -> Command {
-        let (epoch, log) = (self.service.epoch, &self.service.log);
+        let (epoch, log) = (self.service.epoch, &self.service.parts.log);
         if let [after] = records
             && matches!(after.phase, Phase::HalfOpen(_))
             && let Some(before) = log.read(|state| state.sa(after.id).cloned())
@@ -155,7 +155,8 @@ impl Worker {
         let Phase::Closed(closed) = &mut record.phase else {
             return false;
         };
-        let until = self.service.local.clock.now() + self.service.admission.half_open.timeout();
+        let until =
+            self.service.parts.local.clock.now() + self.service.parts.admission.half_open.timeout();
         closed.expires_at = closed.expires_at.min(until);
         if let Some(permit) = &mut slot.permit {
             permit.fail();
@@ -172,7 +173,7 @@ impl Worker {
     pub(super) fn propose_changes(&mut self) {
         self.propose_counters();
         if !self.forgotten.is_empty() {
-            let proposal = self.service.log.propose(Command::RemoveSas {
+            let proposal = self.service.parts.log.propose(Command::RemoveSas {
                 gateway: self.service.gateway,
                 epoch: self.service.epoch,
                 sas: std::mem::take(&mut self.forgotten),
@@ -208,7 +209,7 @@ impl Worker {
         if counters.is_empty() {
             return;
         }
-        let proposal = self.service.log.propose(Command::Counters {
+        let proposal = self.service.parts.log.propose(Command::Counters {
             gateway: self.service.gateway,
             epoch: self.service.epoch,
             counters: counters.clone(),
@@ -254,13 +255,18 @@ impl Worker {
                     answer,
                     QueuedInput::Revalidated(Err(CertificateError::Revoked))
                 ) {
-                    self.service.admission.drops.count(IkeDrop::TicketRevoked);
+                    self.service
+                        .parts
+                        .admission
+                        .drops
+                        .count(IkeDrop::TicketRevoked);
                 }
                 self.feed(sa, answer);
             }
             WorkerCompletion::Leased { sa, outcome } => match self.decided(outcome) {
                 Some(Ok(Outcome::Leased(addresses))) => {
-                    let dhcp = (self.service.log).read(|state| state.dns_from_dhcp(&addresses));
+                    let dhcp =
+                        (self.service.parts.log).read(|state| state.dns_from_dhcp(&addresses));
                     let assigned = Assignment { addresses, dhcp };
                     self.feed(sa, QueuedInput::Addresses(Ok(assigned)))
                 }
@@ -298,9 +304,9 @@ impl Worker {
         let mut records = records.into_iter();
         if let Some(mut own) = records.next() {
             own.offered_children()
-                .for_each(|spi| self.service.plane.announce_spi(spi));
+                .for_each(|spi| self.service.parts.plane.announce_spi(spi));
             slot.proposed = (own.inbound.next, own.outbound.accounted());
-            transport::claim(&*self.service.plane, &own);
+            transport::claim(&*self.service.parts.plane, &own);
             slot.ended = matches!(own.phase, Phase::Closed(_)).then(|| slot.sa.shared_record());
             // Requests may have been answered while the commit waited for a majority.
             if before.is_some_and(|before| slot.sa.reconcile(&before, &mut own, &mut effects)) {
@@ -310,7 +316,7 @@ impl Worker {
         }
         if matches!(slot.sa.record().phase, Phase::Established(_))
             && slot.permit.take().is_some()
-            && (self.service.log).read(|state| state.has_older_twin(slot.sa.record()))
+            && (self.service.parts.log).read(|state| state.has_older_twin(slot.sa.record()))
         {
             tokio::spawn(confirm_child(Arc::clone(&self.service), id));
         }
@@ -343,7 +349,7 @@ impl Worker {
 
     /// Shares the record's allocation with the replicated state.
     fn share(&mut self, id: SaId) {
-        let replicated = self.service.log.read(|state| state.sa(id).cloned());
+        let replicated = self.service.parts.log.read(|state| state.sa(id).cloned());
         if let Some((slot, replicated)) = self.slots.get_mut(&id).zip(replicated) {
             slot.sa.share(&replicated);
         }
@@ -351,7 +357,7 @@ impl Worker {
 
     /// Discards a refused change and its effects, leaving the SA as it was.
     fn refused(&mut self, id: SaId, refusal: &Refusal) {
-        let rest_until = self.service.local.clock.now() + REST;
+        let rest_until = self.service.parts.local.clock.now() + REST;
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
@@ -376,7 +382,7 @@ impl Worker {
         warn!(event = "refused", sa = %id, connection = record.connection, peer = %record.path.remote, "a change was refused: {refusal}");
         slot.not_before = rest_until;
         // A new SA that was never committed or announced is dropped with its first record.
-        if self.service.log.read(|state| state.sa(id).is_none()) {
+        if self.service.parts.log.read(|state| state.sa(id).is_none()) {
             return self.remove(id);
         }
         self.resume_inputs(id);
@@ -385,7 +391,7 @@ impl Worker {
     /// Notifies SAs, through their workers, that their peer has authenticated again.
     fn displace(&self, sas: &[SaId]) {
         for &sa in sas {
-            let deadline = (self.service.log).read(|state| state.ending(SaKey::Ike(sa)));
+            let deadline = (self.service.parts.log).read(|state| state.ending(SaKey::Ike(sa)));
             let (Some(deadline), Some(worker)) = (deadline, self.service.workers.of(sa)) else {
                 continue;
             };

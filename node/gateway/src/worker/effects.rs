@@ -38,13 +38,19 @@ fn has_another(state: &State, id: SaId, address: IpAddr) -> bool {
 /// Returns the time when the data plane last received an authentic packet of this SA's peer.
 pub(super) fn last_inbound(service: &GatewayService, record: &Record) -> Option<UnixMillis> {
     let children = record.children().iter();
-    let times = children.filter_map(|c| service.plane.last_packets(c.spi_in)?.inbound);
-    times.max().and_then(|at| service.local.clock.time_of(at))
+    let times = children.filter_map(|c| service.parts.plane.last_packets(c.spi_in)?.inbound);
+    times
+        .max()
+        .and_then(|at| service.parts.local.clock.time_of(at))
 }
 
 /// Whether packets sent on a Child SA may still be in flight.
 fn is_settling(service: &GatewayService, spi_in: u32) -> bool {
-    let sent = service.plane.stats(spi_in).and_then(|s| s.last_outbound);
+    let sent = service
+        .parts
+        .plane
+        .stats(spi_in)
+        .and_then(|s| s.last_outbound);
     let ago = sent.and_then(|at| SystemTime::now().duration_since(at).ok());
     ago.is_some_and(|ago| ago < DELETE_RESPONSE_DELAY)
 }
@@ -55,7 +61,7 @@ pub(super) fn still_answers(service: &GatewayService, id: SaId, response: &[u8])
     let Ok(header) = Header::parse(response) else {
         return false;
     };
-    service.log.read(|state| {
+    service.parts.log.read(|state| {
         let record = state.sa(id);
         let known = record.and_then(|r| r.inbound.response(header.message_id));
         known.is_some_and(|all| all.iter().any(|one| one[..] == *response))
@@ -122,7 +128,7 @@ impl Worker {
         let service = &self.service;
         let is_sent = service.send_message(ends, datagram);
         if let Some(slot) = self.slots.get_mut(&id) {
-            let is_forwarded = || service.policy.load().is_forwarded(service.gateway);
+            let is_forwarded = || service.parts.policy.load().is_forwarded(service.gateway);
             slot.sa.set_reachable(is_sent || !is_forwarded());
         }
     }
@@ -140,7 +146,7 @@ impl Worker {
                 child,
                 is_new: false,
                 ..
-            } if self.service.plane.stats(child.spi_in).is_none() => {}
+            } if self.service.parts.plane.stats(child.spi_in).is_none() => {}
             Effect::InstallChild {
                 ike,
                 child,
@@ -156,6 +162,7 @@ impl Worker {
                 for spi_in in spis_in {
                     let done = self
                         .service
+                        .parts
                         .plane
                         .move_child(spi_in, children::outer(&path));
                     self.log_plane_error(id, "move", spi_in, done);
@@ -171,12 +178,13 @@ impl Worker {
                     // After reauthentication, another IKE SA has the address too.
                     if self
                         .service
+                        .parts
                         .log
                         .read(|state| has_another(state, id, address))
                     {
                         continue;
                     }
-                    if let Err(e) = self.service.plane.release_address(address) {
+                    if let Err(e) = self.service.parts.plane.release_address(address) {
                         error!(event = "address-failed", sa = %id, %address, "cannot release a virtual address: {e}");
                     }
                 }
@@ -223,7 +231,7 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        let now = self.service.local.clock.now();
+        let now = self.service.parts.local.clock.now();
         slot.enforced_until = now;
         let overdue = slot.child_deadlines().filter(|(_, at)| *at <= now);
         for (spi_in, _) in overdue.collect::<Vec<_>>() {
@@ -238,7 +246,7 @@ impl Worker {
 
     /// Drops an SA for good.
     pub(super) fn forget(&mut self, id: SaId) {
-        if self.service.log.read(|state| state.sa(id).is_some()) {
+        if self.service.parts.log.read(|state| state.sa(id).is_some()) {
             self.forgotten.push(id);
         }
         self.remove(id);
@@ -250,9 +258,9 @@ impl Worker {
             return;
         };
         if let Some(reason) = drop_reason(&what) {
-            self.service.admission.drops.count(reason);
+            self.service.parts.admission.drops.count(reason);
         }
-        self.service.admission.redirects.note(&what);
+        self.service.parts.admission.redirects.note(&what);
         self.note_outcome(slot, &what);
         let event = SaEvent {
             epoch: self.service.epoch,
@@ -261,17 +269,18 @@ impl Worker {
             what,
         };
         self.service
+            .parts
             .events
             .publish(event, slot.is_unauthenticated());
     }
 
     /// Tells the failure log of a failure, or of a success that ends a peer's failures.
     fn note_outcome(&self, slot: &SaSlot, what: &IkeEvent) {
-        let (record, failures) = (slot.sa.record(), &self.service.events.failures);
+        let (record, failures) = (slot.sa.record(), &self.service.parts.events.failures);
         match what {
             IkeEvent::Failed { what } => {
-                let policy = self.service.policy.load();
-                let limit = &*self.service.admission.unauth_log_limit;
+                let policy = self.service.parts.policy.load();
+                let limit = &*self.service.parts.admission.unauth_log_limit;
                 let limit = slot.is_unauthenticated().then_some(limit);
                 failures.failed(what, &policy, record, limit);
             }
@@ -305,7 +314,7 @@ impl Worker {
 
     fn assign(&self, id: SaId, addresses: &[IpAddr]) {
         for address in addresses {
-            if let Err(e) = self.service.plane.assign_address(*address) {
+            if let Err(e) = self.service.parts.plane.assign_address(*address) {
                 error!(event = "address-failed", sa = %id, %address, "cannot install a virtual address: {e}");
             }
         }
@@ -320,12 +329,13 @@ impl Worker {
         }
         record
             .offered_children()
-            .for_each(|spi| self.service.plane.announce_spi(spi));
+            .for_each(|spi| self.service.parts.plane.announce_spi(spi));
         let path = record.children_path();
         let mut missing = 0;
-        let now = self.service.local.clock.now();
+        let now = self.service.parts.local.clock.now();
         for child in record.children() {
-            if (self.service.log).read(|state| endings::is_overdue(state, record, child, now)) {
+            if (self.service.parts.log).read(|state| endings::is_overdue(state, record, child, now))
+            {
                 self.remove_child(record.id, child.spi_in, Duration::ZERO);
             } else if !activated.contains(&child.spi_in) {
                 let done =

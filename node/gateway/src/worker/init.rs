@@ -34,7 +34,12 @@ impl Worker {
             trace,
         } = new_sa;
         if permit.is_evicted() {
-            return self.service.admission.drops.count(IkeDrop::HalfOpenLimit);
+            return self
+                .service
+                .parts
+                .admission
+                .drops
+                .count(IkeDrop::HalfOpenLimit);
         }
         // The SPI was chosen without a collision check. On a collision, the peer starts over.
         if !self.spis.admit(record.id) {
@@ -46,7 +51,7 @@ impl Worker {
         let effects = datagrams.map(|datagram| Effect::Send { datagram, ends });
         let mut slot = SaSlot::new(IkeSa::created(
             record.clone(),
-            self.service.local.clock.now(),
+            self.service.parts.local.clock.now(),
         ));
         slot.permit = Some(permit);
         slot.claim = Some(claim);
@@ -58,7 +63,11 @@ impl Worker {
     pub(super) fn evict(&mut self, id: SaId) {
         let slot = self.slots.get(&id);
         if slot.is_some_and(|slot| slot.is_unauthenticated() && slot.committing.is_none()) {
-            self.service.admission.drops.count(IkeDrop::HalfOpenLimit);
+            self.service
+                .parts
+                .admission
+                .drops
+                .count(IkeDrop::HalfOpenLimit);
             self.forget(id);
         }
     }
@@ -67,7 +76,7 @@ impl Worker {
     fn propose_new(&mut self, mut slot: SaSlot, record: Record, effects: Vec<Effect>) {
         let id = record.id;
         let records = vec![Arc::new(record)];
-        let proposal = self.service.log.propose(Command::PutSas {
+        let proposal = self.service.parts.log.propose(Command::PutSas {
             epoch: self.service.epoch,
             records: records.clone(),
         });
@@ -113,7 +122,7 @@ impl Worker {
     ) -> Result<SaId, Failure> {
         // An operator need not wait for the next retransmission of an unanswered first message.
         let hurries = watcher.is_some() && matches!(record.phase, Phase::InitSent(_));
-        if watcher.is_some_and(|watcher| !self.service.events.watch(record.id, watcher)) {
+        if watcher.is_some_and(|watcher| !self.service.parts.events.watch(record.id, watcher)) {
             return Err(Failure::Command("too many commands wait for this SA"));
         }
         if hurries || record.phase.first_child() != Some(child) {
@@ -138,18 +147,18 @@ impl Worker {
             return;
         }
         let service = Arc::clone(&self.service);
-        let policy = service.policy.load_full();
+        let policy = service.parts.policy.load_full();
         let addresses = service.outer_addresses(&policy);
         let local = pairs.first().map(|(local, _)| *local);
         let alone = self.is_alone(&policy, connection, local, None);
         let mut env = Env {
-            now: service.local.clock.now(),
+            now: service.parts.local.clock.now(),
             ivs: &service.ivs,
             qcd_secret: None,
             policy: &policy,
             rng: &mut self.rng,
             spis: &mut self.spis,
-            nat_port: service.local.ports.nat,
+            nat_port: service.parts.local.ports.nat,
             addresses: &addresses,
             tickets: &*service,
             taken: &|_| false, // nobody asks before there is a Child SA
@@ -159,12 +168,12 @@ impl Worker {
             connection,
             child,
             pairs,
-            service.local.ports.ike,
+            service.parts.local.ports.ike,
             service.gateway,
             alone,
             &mut env,
         );
-        let failures = &service.events.failures.connections;
+        let failures = &service.parts.events.failures.connections;
         let record = match started {
             Ok(record) => record,
             Err(failure) => {
@@ -186,12 +195,14 @@ impl Worker {
             info!(event = "initiating", sa = %id, connection, child, %peer, "initiating an IKE SA");
         }
         let mut slot = SaSlot::new(IkeSa::created(record.clone(), env.now));
-        slot.trace = service
-            .events
-            .sampler
-            .begin((id, record.role), record.path.remote, began);
+        slot.trace =
+            service
+                .parts
+                .events
+                .sampler
+                .begin((id, record.role), record.path.remote, began);
         if let Some(watcher) = watcher {
-            service.events.watch(id, watcher);
+            service.parts.events.watch(id, watcher);
         }
         // Once it is committed the SA's own timer sends the message.
         self.propose_new(slot, record, Vec::new());
@@ -210,7 +221,7 @@ impl Worker {
             return;
         }
         let record = slot.sa.record();
-        let policy = self.service.policy.load();
+        let policy = self.service.parts.policy.load();
         let local = Some(record.path.local.ip());
         if !self.is_alone(&policy, &record.connection, local, Some(id))
             && let Some(slot) = self.slots.get_mut(&id)
@@ -231,7 +242,7 @@ impl Worker {
         let mut here = self.slots.values().map(|slot| slot.sa.record());
         let attempted = here.any(|r| is_attempt(r, own) && r.connection == connection);
         !attempted
-            && self.service.log.read(|state| {
+            && self.service.parts.log.read(|state| {
                 is_alone(state, policy, connection, local)
                     && !is_tried_by_others(state, policy, connection, own)
             })

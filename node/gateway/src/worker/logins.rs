@@ -23,20 +23,24 @@ pub(crate) async fn answer(
 ) -> EapAnswer {
     let attempt = |user: &str| LoginAttempt {
         user: local_user(user),
-        address: (!service.admission.half_open.is_shared(peer)).then_some(peer),
+        address: (!service.parts.admission.half_open.is_shared(peer)).then_some(peer),
         hides_name: false,
     };
     match question {
         EapQuestion::Password(check) => {
-            let user = service.log.read(|state| state.user(&check.user).cloned());
+            let user = service
+                .parts
+                .log
+                .read(|state| state.user(&check.user).cloned());
             let answer = check.run(user.as_ref());
             let is_right = matches!(answer, EapAnswer::Password(..));
             disclose(&service, attempt(&check.user), is_right, answer).await
         }
         EapQuestion::User(names) => service
+            .parts
             .log
             .read(|state| EapAnswer::user_among(&names, |name| state.user(name).cloned())),
-        EapQuestion::Tls(step) => service.authenticator.tls(step).await,
+        EapQuestion::Tls(step) => service.parts.authenticator.tls(step).await,
         EapQuestion::Relay(request) => {
             let attempt = LoginAttempt {
                 hides_name: request.cost.hides_name,
@@ -60,15 +64,24 @@ async fn relay(
     {
         return THROTTLED;
     }
-    let policy = service.policy.load_full();
+    let policy = service.parts.policy.load_full();
     let login = accounted(&policy, &request);
-    let answer = service.authenticator.relay(policy, request).await;
+    let answer = service.parts.authenticator.relay(policy, request).await;
     let accepted = login.and_then(|login| accepted(login, &answer));
-    let noted = accepted.map(|login| service.log.propose(Command::AcceptLogin(Box::new(login))));
+    let noted = accepted.map(|login| {
+        service
+            .parts
+            .log
+            .propose(Command::AcceptLogin(Box::new(login)))
+    });
     if cost.refund > 0 && answer.is_success() {
         let count = cost.refund;
         // A refund that is lost costs the user an attempt, and not the login.
-        let _ = (service.log.propose(Command::RefundLogin { attempt, count })).await;
+        let _ = (service
+            .parts
+            .log
+            .propose(Command::RefundLogin { attempt, count }))
+        .await;
     }
     if let Some(noted) = noted {
         let _ = noted.await;
@@ -105,14 +118,18 @@ fn accepted(login: AcceptedLogin, answer: &RelayAnswer) -> Option<AcceptedLogin>
 /// Whether the log allows the attempt.
 async fn commit(service: &GatewayService, attempt: LoginAttempt, failed: bool) -> bool {
     let outcome = service
+        .parts
         .log
         .propose(Command::AttemptLogin { attempt, failed });
     matches!(outcome.await, Ok(Outcome::Applied))
 }
 
 fn is_throttled(service: &GatewayService, attempt: &LoginAttempt) -> bool {
-    let now = service.local.clock.now();
-    service.log.read(|state| state.is_throttled(attempt, now))
+    let now = service.parts.local.clock.now();
+    service
+        .parts
+        .log
+        .read(|state| state.is_throttled(attempt, now))
 }
 
 /// Counts a failure as uncommitted while it lives.
@@ -121,6 +138,7 @@ struct Uncommitted<'a>(&'a GatewayService);
 impl<'a> Uncommitted<'a> {
     fn new(service: &'a GatewayService) -> Self {
         service
+            .parts
             .admission
             .uncommitted_failures
             .fetch_add(1, Ordering::SeqCst);
@@ -131,6 +149,7 @@ impl<'a> Uncommitted<'a> {
 impl Drop for Uncommitted<'_> {
     fn drop(&mut self) {
         self.0
+            .parts
             .admission
             .uncommitted_failures
             .fetch_sub(1, Ordering::SeqCst);
@@ -148,6 +167,7 @@ async fn disclose(
     answer: EapAnswer,
 ) -> EapAnswer {
     let is_settled = service
+        .parts
         .admission
         .uncommitted_failures
         .load(Ordering::SeqCst)

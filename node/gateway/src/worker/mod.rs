@@ -26,8 +26,7 @@ use crate::{
     clock::SystemEntropy,
     service::{
         GatewayService,
-        mailbox::{WorkerMessage, worker_of},
-        unresponsive::UnresponsivePeer,
+        mailbox::{UnresponsivePeer, WorkerMessage, worker_of},
     },
 };
 use commit::WorkerCompletion;
@@ -94,7 +93,7 @@ impl Worker {
         stop: CancellationToken,
     ) {
         let service = Arc::clone(&self.service);
-        let mut can_commit = service.process.can_commit();
+        let mut can_commit = service.parts.process.can_commit();
         self.can_commit = *can_commit.borrow_and_update();
         self.finish_resuming();
         let mut tick = interval(TICK);
@@ -106,7 +105,7 @@ impl Worker {
             let wake = self
                 .timers
                 .next()
-                .map(|at| service.local.clock.instant_of(at));
+                .map(|at| service.parts.local.clock.instant_of(at));
             tokio::select! {
                 () = service.passive.cancelled() => return self.abandon(),
                 () = stop.cancelled() => break,
@@ -126,7 +125,7 @@ impl Worker {
         self.drain().await;
         // Notify command watchers that no outcome will come from this process.
         for sa in self.slots.keys() {
-            service.events.unwatch(*sa);
+            service.parts.events.unwatch(*sa);
         }
         // Later senders find the queue closed.
         inbox.close();
@@ -162,7 +161,7 @@ impl Worker {
         for slot in self.slots.into_values() {
             let record = slot.sa.record();
             children::uninstall(&self.service, record);
-            self.service.events.unwatch(record.id);
+            self.service.parts.events.unwatch(record.id);
         }
     }
 
@@ -188,7 +187,7 @@ impl Worker {
                     None => sa,
                 };
                 let is_there = self.slots.contains_key(&sa);
-                let watched = |watcher| self.service.events.watch(sa, watcher);
+                let watched = |watcher| self.service.parts.events.watch(sa, watcher);
                 // After a rekey, the state may show the new IKE SA before this worker has it.
                 let known = (is_there || self.spis.is_coming(sa)) && watcher.is_none_or(watched);
                 if let Some(reply) = reply {
@@ -197,7 +196,7 @@ impl Worker {
                 if known && is_there {
                     self.feed(sa, QueuedInput::Command(command));
                 } else if known && self.early.put(sa, QueuedInput::Command(command)) {
-                    self.service.admission.drops.count(IkeDrop::SaBusy);
+                    self.service.parts.admission.drops.count(IkeDrop::SaBusy);
                 }
             }
             WorkerMessage::Admit(record) => {
@@ -236,7 +235,7 @@ impl Worker {
 
     /// Schedules a liveness check, unless the peer was heard over IKE.
     fn one_sided(&mut self, sa: SaId) {
-        let now = self.service.local.clock.now();
+        let now = self.service.parts.local.clock.now();
         if let Some(slot) = self.slots.get_mut(&sa) {
             slot.sa.check_liveness_if_silent(now);
             self.reschedule(sa);
@@ -245,7 +244,7 @@ impl Worker {
 
     /// The SAs whose peers answer no request, and send no ESP either.
     fn unresponsive(&mut self) -> Vec<UnresponsivePeer> {
-        let (service, now) = (&self.service, self.service.local.clock.now());
+        let (service, now) = (&self.service, self.service.parts.local.clock.now());
         let found = self.slots.values_mut().filter_map(|slot| {
             slot.sa.unresponsive_since(now)?;
             if let Some(at) = effects::last_inbound(service, slot.sa.record()) {
@@ -278,7 +277,7 @@ impl Worker {
         // An unauthenticated initiator may have no keys and can send anything.
         let hears = |permit: &Permit| permit.allows_message(Instant::now());
         if !slot.permit.as_ref().is_none_or(hears) {
-            return self.service.admission.drops.count(IkeDrop::SaBusy);
+            return self.service.parts.admission.drops.count(IkeDrop::SaBusy);
         }
         self.feed(sa, QueuedInput::Datagram { bytes, ends });
     }
@@ -287,12 +286,12 @@ impl Worker {
     fn unknown_sa(&mut self, sa: SaId, bytes: Vec<u8>, ends: Endpoints) {
         if self.spis.is_coming(sa) {
             if self.early.put(sa, QueuedInput::Datagram { bytes, ends }) {
-                self.service.admission.drops.count(IkeDrop::SaBusy);
+                self.service.parts.admission.drops.count(IkeDrop::SaBusy);
             }
             return;
         }
         let reason = self.service.stray_message(&bytes, ends);
-        self.service.admission.dropped(
+        self.service.parts.admission.dropped(
             reason,
             ends.local,
             ends.remote,
@@ -344,18 +343,18 @@ impl Worker {
         step: impl FnOnce(&mut SaSlot, &mut Env<'_>) -> T,
     ) -> Option<T> {
         let service = Arc::clone(&self.service);
-        let policy = service.policy.load_full();
+        let policy = service.parts.policy.load_full();
         let addresses = service.outer_addresses(&policy);
-        let taken = |address| (service.taken)(&service, &policy, address);
+        let taken = |address| (service.parts.taken)(&service, &policy, address);
         let slot = self.slots.get_mut(&id)?;
         let mut env = Env {
-            now: service.local.clock.now(),
+            now: service.parts.local.clock.now(),
             ivs: &service.ivs,
             qcd_secret: service.qcd_secret.as_ref(),
             policy: &policy,
             rng: &mut self.rng,
             spis: &mut self.spis,
-            nat_port: service.local.ports.nat,
+            nat_port: service.parts.local.ports.nat,
             addresses: &addresses,
             tickets: &*service,
             taken: &taken,
@@ -366,7 +365,7 @@ impl Worker {
     /// Fires the timers that are due.
     fn fire(&mut self) {
         for _ in 0..TIMERS_AT_ONCE {
-            let now = self.service.local.clock.now();
+            let now = self.service.parts.local.clock.now();
             let Some(id) = self.timers.pop(now) else {
                 return;
             };
@@ -374,7 +373,7 @@ impl Worker {
                 self.fire_waiting(id);
                 continue;
             }
-            let policy = self.service.policy.load();
+            let policy = self.service.parts.policy.load();
             let Some(slot) = self.slots.get_mut(&id) else {
                 continue;
             };
@@ -403,7 +402,7 @@ impl Worker {
             if self.waits(id) {
                 return self.waiting_timeout(slot);
             }
-            let (at, _) = slot.sa.next_timeout(&self.service.policy.load())?;
+            let (at, _) = slot.sa.next_timeout(&self.service.parts.policy.load())?;
             Some(at.max(slot.not_before))
         });
         self.timers.set(id, at);
@@ -423,7 +422,7 @@ impl Worker {
             }
             return;
         }
-        let now = self.service.local.clock.now();
+        let now = self.service.parts.local.clock.now();
         // A reauthentication or a redirect begins a handshake; a rekey needs none.
         let begins =
             matches!(record.phase, Phase::InitSent(_)).then_some((record.role, record.path.remote));
@@ -431,6 +430,7 @@ impl Worker {
         if let Some((role, peer)) = begins {
             slot.trace = self
                 .service
+                .parts
                 .events
                 .sampler
                 .begin((id, role), peer, Instant::now());
@@ -446,13 +446,13 @@ impl Worker {
     }
 
     fn insert(&mut self, id: SaId, mut slot: SaSlot) {
-        slot.sa.set_cpus(self.service.plane.cpus());
+        slot.sa.set_cpus(self.service.parts.plane.cpus());
         let record = slot.sa.record();
-        transport::claim(&*self.service.plane, record);
+        transport::claim(&*self.service.parts.plane, record);
         // Half-open SAs inherited from a predecessor count too.
         if slot.is_half_open() && slot.permit.is_none() {
             let first = (record.path.remote, record.remote_spi);
-            let half_open = &self.service.admission.half_open;
+            let half_open = &self.service.parts.admission.half_open;
             slot.permit = Some(half_open.permit(first.0, self.service.evictor(id)));
             slot.claim = self.service.inits.claim(first, id);
         }
@@ -466,8 +466,8 @@ impl Worker {
         self.dirty.remove(&id);
         self.tombstones.remove(id);
         self.spis.gone(id);
-        self.service.plane.release_claim(id.0);
+        self.service.parts.plane.release_claim(id.0);
         self.slots.remove(&id);
-        self.service.events.unwatch(id);
+        self.service.parts.events.unwatch(id);
     }
 }

@@ -28,8 +28,14 @@ type RequestedAddresses = ([Option<IpAddr>; 2], bool);
 impl Worker {
     /// Starts on a question. The answer becomes an input of the SA.
     pub(super) fn ask(&mut self, id: SaId, question: Question) {
-        let (service, policy) = (Arc::clone(&self.service), self.service.policy.load_full());
-        let (authenticator, clock) = (&self.service.authenticator, &self.service.local.clock);
+        let (service, policy) = (
+            Arc::clone(&self.service),
+            self.service.parts.policy.load_full(),
+        );
+        let (authenticator, clock) = (
+            &self.service.parts.authenticator,
+            &self.service.parts.local.clock,
+        );
         let answer = match question {
             Question::Addresses {
                 connection,
@@ -51,7 +57,7 @@ impl Worker {
             Question::Exists(other) => ready(self.exists(other)).boxed(),
             // The answer is given at once, before a timer of the other SA changes its record.
             Question::Replacement(by) => {
-                let record = service.log.read(|state| state.sa(by).cloned());
+                let record = service.parts.log.read(|state| state.sa(by).cloned());
                 return self.feed(id, QueuedInput::Replacement(record));
             }
             Question::Place(connection) => ready(self.place(id, &connection)).boxed(),
@@ -101,7 +107,7 @@ impl Worker {
         mut terms: Box<AddressTerms>,
     ) {
         let service = &self.service;
-        service.restrict(&service.policy.load(), &identity, &mut terms);
+        service.restrict(&service.parts.policy.load(), &identity, &mut terms);
         let (epoch, gateway, peer) = (service.epoch, service.gateway, identity.clone());
         let command = move |terms| Command::LeaseAddresses {
             epoch,
@@ -116,7 +122,7 @@ impl Worker {
         };
         let (service, first) = (
             Arc::clone(service),
-            service.log.propose(command(terms.clone())),
+            service.parts.log.propose(command(terms.clone())),
         );
         let leased = async move {
             let mut outcome = first.await;
@@ -135,7 +141,7 @@ impl Worker {
                     }
                     _ => break,
                 }
-                outcome = service.log.propose(command(terms.clone())).await;
+                outcome = service.parts.log.propose(command(terms.clone())).await;
             }
             WorkerCompletion::Leased { sa, outcome }
         };
@@ -151,18 +157,18 @@ impl Worker {
         requested: [Option<IpAddr>; 2],
     ) -> bool {
         let named: Vec<IpAddr> = requested.into_iter().flatten().collect();
-        let log = &self.service.log;
+        let log = &self.service.parts.log;
         log.read(|state| state.has_identity_conflict(id, connection, identity, &named))
     }
 
     fn exists(&self, other: SaId) -> QueuedInput {
-        let exists = self.service.log.read(|state| is_open(state, other));
+        let exists = self.service.parts.log.read(|state| is_open(state, other));
         QueuedInput::Exists(other, exists)
     }
 
     /// The gateway that an SA's peer belongs at, if that is another.
     fn place(&self, id: SaId, connection: &str) -> QueuedInput {
-        let policy = self.service.policy.load();
+        let policy = self.service.parts.policy.load();
         let known = self.slots.get(&id).zip(policy.connection(connection));
         QueuedInput::Placed(known.and_then(|(slot, connection)| {
             let peer = RedirectCandidate::of(slot.sa.record(), connection);
@@ -176,10 +182,10 @@ impl Worker {
         theirs: Vec<u8>,
     ) -> impl Future<Output = QueuedInput> + Send + use<> {
         let service = Arc::clone(&self.service);
-        let exchange = self.service.exchanges.additional(group, theirs);
+        let exchange = self.service.parts.exchanges.additional(group, theirs);
         exchange.map(move |exchanged: Option<_>| {
             if exchanged.is_none() {
-                service.admission.drops.count(IkeDrop::NewcomersBusy);
+                service.parts.admission.drops.count(IkeDrop::NewcomersBusy);
             }
             QueuedInput::Exchanged(exchanged)
         })
@@ -194,7 +200,7 @@ fn is_open(state: &State, sa: SaId) -> bool {
 async fn ended(service: &GatewayService, sas: &[SaId]) {
     let mut applied = service.applied();
     let any_is_open = |state: &State| sas.iter().any(|sa| is_open(state, *sa));
-    while service.log.read(any_is_open) && applied.changed().await.is_ok() {}
+    while service.parts.log.read(any_is_open) && applied.changed().await.is_ok() {}
 }
 
 /// Returns the unspecified address of the same family.

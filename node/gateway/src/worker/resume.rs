@@ -41,7 +41,7 @@ impl Worker {
         let inherited = Inherited {
             records: Vec::with_capacity(records.len()),
             incomplete: Vec::new(),
-            was_away: service.local.clock.was_away(),
+            was_away: service.parts.local.clock.was_away(),
         };
         let mut worker = Self {
             spis: Spis::new(Arc::clone(&service), index),
@@ -58,7 +58,7 @@ impl Worker {
             can_commit: true,
             inherited,
         };
-        let now = worker.service.local.clock.now();
+        let now = worker.service.parts.local.clock.now();
         for record in records {
             if worker.install_all(&record, activated) < record.children().len() {
                 worker.inherited.incomplete.push(Arc::clone(&record));
@@ -85,7 +85,7 @@ impl Worker {
         let records = std::mem::take(&mut self.inherited.records);
         let count = u32::try_from(records.len()).unwrap_or(u32::MAX);
         self.slots.reserve(records.len());
-        let now = self.service.local.clock.now();
+        let now = self.service.parts.local.clock.now();
         for (n, record) in (0..).zip(records) {
             self.resume_sa(record, now, KEEPALIVE_SPREAD / count * n);
         }

@@ -12,7 +12,7 @@ use evergate_model::SaId;
 impl Worker {
     /// Re-evaluates the paths of all SAs that can move.
     pub(super) fn roam_all(&mut self) {
-        let policy = self.service.policy.load_full();
+        let policy = self.service.parts.policy.load_full();
         let own = self.service.outer_addresses(&policy);
         let all: Vec<SaId> = self
             .slots
@@ -27,7 +27,7 @@ impl Worker {
 
     /// Tells a new SA which of several sources the routes prefer, so that it notices a change.
     pub(super) fn learn_paths(&mut self, id: SaId) {
-        let policy = self.service.policy.load_full();
+        let policy = self.service.parts.policy.load_full();
         let chooses = |record: &Record| {
             let is_initiator = matches!(&record.phase, Phase::Established(e) if e.mobike.as_ref().is_some_and(|m| m.initiator));
             is_initiator && outer::has_several(policy.connection(&record.connection))
@@ -43,7 +43,7 @@ impl Worker {
 
     /// Passes an SA its candidate paths.
     pub(super) fn roam(&mut self, id: SaId) {
-        let policy = self.service.policy.load_full();
+        let policy = self.service.parts.policy.load_full();
         let Some(slot) = self.slots.get(&id) else {
             return;
         };

@@ -53,7 +53,7 @@ impl Spis {
 
     /// Reserves an IKE SPI that was chosen elsewhere. Returns false if it is in use.
     pub(super) fn admit(&mut self, sa: SaId) -> bool {
-        self.service.log.read(|state| state.sa(sa).is_none()) && self.take(sa.0)
+        self.service.parts.log.read(|state| state.sa(sa).is_none()) && self.take(sa.0)
     }
 
     /// Marks an SPI as allocated. Returns false if it was allocated recently.
@@ -96,9 +96,9 @@ impl SpiSource for Spis {
                 continue;
             };
             let fresh = spi >= FIRST_CHILD
-                && !self.service.log.read(|state| state.spi_in_use(spi))
+                && !self.service.parts.log.read(|state| state.spi_in_use(spi))
                 // The data plane may still receive on an SPI that is gone from the state.
-                && self.service.plane.stats(spi).is_none();
+                && self.service.parts.plane.stats(spi).is_none();
             if fresh && self.take(u64::from(spi)) {
                 return spi;
             }

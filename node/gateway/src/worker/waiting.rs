@@ -42,7 +42,7 @@ impl Worker {
         if is_answered {
             slot.discard_copies_of(&input);
         } else if !slot.enqueue(input) {
-            self.service.admission.drops.count(IkeDrop::SaBusy);
+            self.service.parts.admission.drops.count(IkeDrop::SaBusy);
         }
         self.stop_overdue(id);
         self.reschedule(id);

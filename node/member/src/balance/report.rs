@@ -4,14 +4,14 @@ use evergate_gateway::service::ServiceParts;
 use evergate_host::boot_time;
 use evergate_state::{Command, MemberLoad, Owner};
 use nix::time::{ClockId, clock_gettime};
-use std::{thread::available_parallelism, time::Duration};
+use std::{sync::Arc, thread::available_parallelism, time::Duration};
 use tokio::time::sleep;
 
 /// Load is averaged over this time, so a member writes at most one report in it.
 const PERIOD: Duration = Duration::from_secs(5);
 
 /// Reports for as long as it is polled. Nothing is measured unless peers are spread by load.
-pub(crate) async fn run(parts: ServiceParts, me: Owner) {
+pub(crate) async fn run(parts: Arc<ServiceParts>, me: Owner) {
     let cpus = available_parallelism().map_or(1, usize::from);
     loop {
         let before = super::is_in_use(&parts.policy.load()).then(|| LoadSample::of(&parts));

@@ -178,6 +178,6 @@ fn keeps_addresses(policy: &Policy, record: &Record, gateway: GatewayId) -> bool
 
 fn is_idle(service: &GatewayService, record: &Record) -> bool {
     let children = record.children().iter();
-    let mut last = children.filter_map(|child| service.plane.last_packets(child.spi_in));
+    let mut last = children.filter_map(|child| service.parts.plane.last_packets(child.spi_in));
     record.outbound.pending.is_empty() && last.all(|last| last.is_idle(SystemTime::now()))
 }

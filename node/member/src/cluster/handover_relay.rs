@@ -32,12 +32,12 @@ pub(super) struct HandoverQueue {
 impl HandoverQueue {
     /// Creates a queue that does not hold packets yet.
     pub(super) fn new(service: &GatewayService, handovers: &Arc<Handovers>) -> Self {
-        let policy = service.policy.load();
+        let policy = service.parts.policy.load();
         let gateway = policy.gateway(service.gateway).into_iter();
         let outer = gateway.flat_map(|g| g.outer.iter().map(ipnet::IpNet::addr));
         Self {
             handovers: Arc::clone(handovers),
-            hold: service.plane.queue(),
+            hold: service.parts.plane.queue(),
             addresses: outer.collect(),
         }
     }
@@ -54,20 +54,20 @@ impl HandoverQueue {
 
     /// Starts holding all packets. None is being processed when this returns.
     pub(super) fn packets(&self, service: &GatewayService) {
-        block_in_place(|| service.plane.hold(&self.addresses, &self.hold));
+        block_in_place(|| service.parts.plane.hold(&self.addresses, &self.hold));
     }
 
     /// Releases the held packets once the gateway is served.
     pub(super) fn resume(&self, service: &GatewayService) {
         block_in_place(|| {
-            let resume = |hold: &Arc<Hold>| service.plane.resume(&self.addresses, hold);
+            let resume = |hold: &Arc<Hold>| service.parts.plane.resume(&self.addresses, hold);
             self.handovers.open(service.gateway, service.epoch, resume);
         });
     }
 
     /// Stops holding packets.
     fn end(&self, service: &GatewayService) {
-        block_in_place(|| service.plane.unhold(&self.addresses, &self.hold));
+        block_in_place(|| service.parts.plane.unhold(&self.addresses, &self.hold));
         self.handovers.end(service.gateway, service.epoch);
     }
 
@@ -101,7 +101,7 @@ impl HandoverRelay {
     ) -> Self {
         let stop = CancellationToken::new();
         let relay = relay.run(
-            Arc::clone(&service.plane),
+            Arc::clone(&service.parts.plane),
             Arc::clone(&held.hold),
             stop.clone(),
         );
@@ -134,7 +134,7 @@ impl HandoverRelay {
 
 /// The SAs of a gateway.
 pub(super) fn records(service: &GatewayService) -> Vec<Arc<Record>> {
-    service.log.read(|state| {
+    service.parts.log.read(|state| {
         let own = state.sas_of(service.gateway);
         own.cloned().collect()
     })

@@ -7,7 +7,7 @@ use dhcproto::{
     Decodable, Encodable,
     v4::{DhcpOption, Message, MessageType, Opcode, OptionCode},
 };
-use evergate_gateway::dhcp::{DhcpError, DhcpGrant, DhcpQuery};
+use evergate_gateway::dhcp::query::{DhcpError, DhcpGrant, DhcpQuery};
 use evergate_host::pool_rules::DHCP_SERVER_PORT;
 use socket2::{Domain, Socket, Type};
 use std::{

@@ -6,7 +6,7 @@ use super::{
 };
 use evergate_gateway::{
     clock::calendar,
-    sessions::{Accounting, AccountingRecord, RecordKind},
+    sessions::record::{Accounting, AccountingRecord, RecordKind},
 };
 use evergate_ike::policy::{Policy, RadiusGroup};
 use evergate_model::SaId;

@@ -88,7 +88,7 @@ struct Listeners {
 }
 
 /// Keeps the ports open that the policy names, forever.
-pub(super) async fn run(radius: &Arc<Radius>, parts: &ServiceParts) {
+pub(super) async fn run(radius: &Arc<Radius>, parts: &Arc<ServiceParts>) {
     let mut listeners = Listeners::default();
     loop {
         listeners.follow_policy(radius, parts);
@@ -97,7 +97,7 @@ pub(super) async fn run(radius: &Arc<Radius>, parts: &ServiceParts) {
 }
 
 impl Listeners {
-    fn follow_policy(&mut self, radius: &Arc<Radius>, parts: &ServiceParts) {
+    fn follow_policy(&mut self, radius: &Arc<Radius>, parts: &Arc<ServiceParts>) {
         let policy = parts.policy.load();
         let all = policy.radius.iter().filter_map(|group| group.dae.as_ref());
         let ports: Vec<u16> = all.map(|dae| dae.port).collect();
@@ -141,7 +141,7 @@ impl Listeners {
 
 struct DaeServer {
     radius: Arc<Radius>,
-    parts: ServiceParts,
+    parts: Arc<ServiceParts>,
     port: u16,
     listener: Listener,
     log_limit: PerSecondLimit,

@@ -219,7 +219,7 @@ impl Radius {
     }
 
     /// Serves dynamic authorization and looks after silent servers, forever.
-    pub(crate) async fn run(self: Arc<Self>, parts: ServiceParts) {
+    pub(crate) async fn run(self: Arc<Self>, parts: Arc<ServiceParts>) {
         let upkeep = async {
             loop {
                 sleep(UPKEEP_PERIOD).await;

@@ -1,7 +1,7 @@
 //! Volume limits of a Child SA, counted in its busier direction. On reaching them it is rekeyed or
 //! deleted.
 
-use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin, report};
+use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin};
 use crate::{service::GatewayService, walk};
 use evergate_ike::{
     policy::{ChildConfig, Policy, Volume},
@@ -41,7 +41,7 @@ impl ChildLimiter {
                 epoch: service.epoch,
                 usage: some.to_vec(),
             };
-            if !report(service, command).await {
+            if !service.report(command).await {
                 return;
             }
         }
@@ -54,7 +54,7 @@ impl ChildLimiter {
             };
             let command = match due {
                 VolumeAction::Delete => {
-                    let now = service.local.clock.now();
+                    let now = service.parts.local.clock.now();
                     SaCommand::EndChild(spi_in, Deadline::after_delete(now, CloseReason::Expired))
                 }
                 _ => SaCommand::VolumeLimit(Some(spi_in)),

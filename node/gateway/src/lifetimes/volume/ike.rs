@@ -1,7 +1,7 @@
 //! Volume limits of an IKE SA, counted over all its Child SAs in both directions. On reaching them
 //! it is rekeyed, reauthenticated or deleted.
 
-use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin, report};
+use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin};
 use crate::{service::GatewayService, walk};
 use evergate_ike::{
     policy::{Connection, IkeVolume, Policy},
@@ -57,7 +57,7 @@ impl IkeLimiter {
                 epoch: service.epoch,
                 usage: some.to_vec(),
             };
-            if !report(service, command).await {
+            if !service.report(command).await {
                 return;
             }
         }
@@ -103,7 +103,7 @@ async fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedIk
             is_ending: e.reauthenticates(now),
         })
     };
-    let now = service.local.clock.now();
+    let now = service.parts.local.clock.now();
     let mut found = Vec::new();
     walk::each_sa(service, walk::ALL, |state, record| {
         found.extend(of(record, state.ike_usage(record.id), now));

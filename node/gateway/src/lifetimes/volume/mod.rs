@@ -12,7 +12,6 @@ use crate::service::{GatewayService, mailbox::WorkerMessage};
 use evergate_dataplane::ChildStats;
 use evergate_ike::sa::SaCommand;
 use evergate_model::SaId;
-use evergate_state::{Command, Outcome};
 use std::{
     collections::HashMap,
     hash::Hash,
@@ -54,7 +53,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = service.passive.cancelled() => return,
             _ = period.tick() => {
-                let policy = service.policy.load_full();
+                let policy = service.parts.policy.load_full();
                 child_limiter.enforce(&service, &policy).await;
                 ike_limiter.enforce(&service, &policy).await;
             }
@@ -106,9 +105,9 @@ impl<Id: Eq + Hash> RequestedActions<Id> {
 /// Returns a Child SA's counters unless it is idle. There may be a hundred thousand idle SAs, and
 /// with the kernel data plane each costs two queries.
 fn active_stats(service: &GatewayService, spi_in: u32) -> Option<ChildStats> {
-    let last = service.plane.last_packets(spi_in)?;
+    let last = service.parts.plane.last_packets(spi_in)?;
     let passes = !last.is_idle(SystemTime::now());
-    passes.then(|| service.plane.stats(spi_in)).flatten()
+    passes.then(|| service.parts.plane.stats(spi_in)).flatten()
 }
 
 async fn ask(service: &GatewayService, sa: SaId, command: SaCommand) {
@@ -120,21 +119,6 @@ async fn ask(service: &GatewayService, sa: SaId, command: SaCommand) {
     };
     if let Some(worker) = service.workers.of(sa) {
         let _ = worker.send(message).await;
-    }
-}
-
-/// Reports usage. Returns false if the log failed and the member is now passive.
-pub(crate) async fn report(service: &GatewayService, command: Command) -> bool {
-    match service.log.propose(command).await {
-        Ok(Outcome::Refused(refusal)) => {
-            tracing::debug!(event = "refused", "a report was refused: {refusal}");
-            true
-        }
-        Ok(_) => true,
-        Err(failed) => {
-            service.go_passive(&failed);
-            false
-        }
     }
 }
 

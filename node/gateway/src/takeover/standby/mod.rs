@@ -26,7 +26,7 @@ const AT_ONCE: usize = 256;
 
 /// The preinstalled Child SAs of a process.
 pub struct WarmStandby {
-    parts: ServiceParts,
+    parts: Arc<ServiceParts>,
     /// Maximum number of preinstalled Child SAs.
     limit: usize,
     gateways: BTreeMap<GatewayId, Preinstalled>,
@@ -44,7 +44,7 @@ pub struct WarmStandby {
 
 impl WarmStandby {
     /// Creates a standby for at most `limit` Child SAs. It does nothing if the plane has none.
-    pub fn new(parts: &ServiceParts, limit: usize) -> Self {
+    pub fn new(parts: &Arc<ServiceParts>, limit: usize) -> Self {
         Self {
             limit,
             gateways: BTreeMap::new(),
@@ -53,7 +53,7 @@ impl WarmStandby {
             waiting: BTreeSet::new(),
             seen: parts.log.read(State::changes),
             policy: parts.policy.load_full(),
-            parts: parts.clone(),
+            parts: Arc::clone(parts),
         }
     }
 

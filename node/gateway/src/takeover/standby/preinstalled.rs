@@ -1,9 +1,13 @@
 //! The preinstalled Child SAs of one gateway, and their activation.
 
 use super::sa::StandbySa;
-use crate::{children::activation, service::GatewayService, sessions};
+use crate::{
+    children::activation,
+    service::{GatewayService, ServiceParts},
+    sessions,
+};
 use evergate_dataplane::{Gate, InboundActivity, StandbyPlane};
-use evergate_model::SaId;
+use evergate_model::{GatewayId, SaId};
 use std::{
     collections::{BTreeMap, HashSet},
     sync::Arc,
@@ -30,6 +34,17 @@ impl Preinstalled {
             count: 0,
             seen: 0,
         }
+    }
+
+    /// Creates the service that will serve these Child SAs in an epoch, without starting it.
+    pub fn new_service(
+        &self,
+        parts: &Arc<ServiceParts>,
+        gateway: GatewayId,
+        epoch: u32,
+    ) -> Arc<GatewayService> {
+        let (gate, activity) = (Arc::clone(&self.gate), Arc::clone(&self.activity));
+        GatewayService::new(parts, gateway, epoch, gate, activity)
     }
 
     pub(super) fn count(&self) -> usize {
@@ -65,11 +80,11 @@ impl Preinstalled {
     /// Activates the Child SAs whose records have not changed since, and discards all others.
     /// Returns the inbound SPIs of the former.
     pub(crate) fn activate(&mut self, service: &GatewayService) -> HashSet<u32> {
-        let Some(plane) = service.plane.standby() else {
+        let Some(plane) = service.parts.plane.standby() else {
             return HashSet::new();
         };
-        let now = service.local.clock.now();
-        let (outdated, all) = service.log.read(|state| {
+        let now = service.parts.local.clock.now();
+        let (outdated, all) = service.parts.log.read(|state| {
             // Nothing has changed, unless yet another process has the gateway by now.
             let changed: Vec<SaId> = match state.changed_since(self.seen) {
                 Some(changed) => changed.collect(),

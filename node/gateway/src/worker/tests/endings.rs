@@ -31,9 +31,14 @@ async fn a_successor_carries_out_what_its_predecessor_never_heard_of() {
     a.kill(&net).await;
     b.kill(&net).await;
     (b.disk.commit(Command::Terminate(vec![SaKey::Ike(sa)]))).unwrap();
-    let deadline = b.service.log.read(|s| s.ending(SaKey::Ike(sa))).unwrap();
+    let deadline = b
+        .service
+        .parts
+        .log
+        .read(|s| s.ending(SaKey::Ike(sa)))
+        .unwrap();
     until("the deadline has passed", || {
-        b.service.local.clock.now() > deadline.at + Duration::from_millis(100)
+        b.service.parts.local.clock.now() > deadline.at + Duration::from_millis(100)
     })
     .await;
     let b = b.killed_and_started(&net).await;
@@ -48,7 +53,12 @@ async fn a_child_that_was_stopped_is_not_installed_again() {
     let (_, old) = a.only();
     children::remove(&a.service, old, Duration::ZERO).unwrap();
     rekey_child(&a, old).await.unwrap();
-    let is_deleted = || a.service.log.read(|state| state.spi_owner(old).is_none());
+    let is_deleted = || {
+        a.service
+            .parts
+            .log
+            .read(|state| state.spi_owner(old).is_none())
+    };
     until("the old Child SA is deleted", is_deleted).await;
     let given = a.plane.reservations.lock().unwrap();
     assert_eq!(given.iter().filter(|(spi, _)| *spi == old).count(), 1);

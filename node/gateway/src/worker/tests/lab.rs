@@ -4,7 +4,7 @@ use super::{net::Net, plane::Plane};
 use crate::{
     admission::{AdmissionControl, exchanges::KeyExchangePool, half_open},
     clock::{ClusterClock, calendar},
-    dhcp::{DhcpError, DhcpGrant, DhcpQuery},
+    dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},
     events::EventBus,
     log::{Log, LogFailed, Replicated},
     redirect::destinations::{Destinations, RedirectCandidate},
@@ -248,7 +248,7 @@ impl Process for Rules {
 /// A process without RADIUS and other gateways.
 struct Alone;
 
-impl crate::sessions::Accounting for Alone {
+impl crate::sessions::record::Accounting for Alone {
     fn announce(&self, _: Arc<Policy>, _: &str, _: IpAddr) -> BoxFuture<'static, bool> {
         std::future::ready(true).boxed()
     }
@@ -256,7 +256,7 @@ impl crate::sessions::Accounting for Alone {
     fn send(
         &self,
         _: Arc<Policy>,
-        _: crate::sessions::AccountingRecord,
+        _: crate::sessions::record::AccountingRecord,
     ) -> BoxFuture<'static, bool> {
         Box::pin(std::future::pending())
     }
@@ -280,7 +280,7 @@ const GATEWAY: GatewayId = GatewayId(0);
 
 /// A process that does not serve the gateway yet.
 pub(super) struct Spare {
-    pub(super) parts: ServiceParts,
+    pub(super) parts: Arc<ServiceParts>,
     pub(super) plane: Arc<Plane>,
     pub(super) standby: WarmStandby,
     disk: Disk,
@@ -334,6 +334,7 @@ impl Spare {
             failed: CancellationToken::new(),
             workers: 3,
         };
+        let parts = Arc::new(parts);
         Self {
             standby: WarmStandby::new(&parts, limit),
             parts,
@@ -370,7 +371,7 @@ impl Spare {
         let ip: IpAddr = self.address.parse().unwrap();
         net.ends.lock().unwrap().insert(ip, sender);
         let preinstalled = self.standby.take(GATEWAY);
-        let service = GatewayService::new(&self.parts, GATEWAY, epoch, &preinstalled);
+        let service = preinstalled.new_service(&self.parts, GATEWAY, epoch);
         service.gate.open_until(Duration::MAX);
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         prepare(&service, preinstalled).run(&stop, &tasks);
@@ -449,7 +450,7 @@ impl Host {
     pub(super) fn established(&self) -> Vec<Arc<Record>> {
         let usable =
             |r: &&Arc<Record>| matches!(&r.phase, Phase::Established(e) if e.replaced_by.is_none());
-        let log = &self.service.log;
+        let log = &self.service.parts.log;
         log.read(|s| s.sas().filter(usable).cloned().collect())
     }
 

@@ -60,7 +60,12 @@ async fn up(host: &Host) -> Result<(SaId, u32), OperationError> {
 /// Terminates an SA, and waits until it is closed.
 async fn terminate(host: &Host, sa: SaKey) {
     host.disk.commit(Command::Terminate(vec![sa])).unwrap();
-    let is_closed = || host.service.log.read(|state| state.ending(sa).is_none());
+    let is_closed = || {
+        host.service
+            .parts
+            .log
+            .read(|state| state.ending(sa).is_none())
+    };
     until("the SA is closed", is_closed).await;
 }
 
@@ -71,7 +76,12 @@ async fn down(host: &Host) -> usize {
         let (sa, service) = (record.id, &host.service);
         service.workers.command(sa, sa::SaCommand::Delete).await;
         let is_closed = |r: &Arc<Record>| matches!(r.phase, Phase::Closed(_));
-        let is_gone = || service.log.read(|state| state.sa(sa).is_none_or(is_closed));
+        let is_gone = || {
+            service
+                .parts
+                .log
+                .read(|state| state.sa(sa).is_none_or(is_closed))
+        };
         until("the IKE SA is closed", is_gone).await;
     }
     all.len()
@@ -97,7 +107,7 @@ async fn agree(a: &Host, b: &Host) {
 
 /// Rekeys a Child SA.
 async fn rekey_child(host: &Host, spi: u32) -> Result<u32, OperationError> {
-    let sa = host.service.log.read(|s| s.spi_owner(spi)).unwrap();
+    let sa = host.service.parts.log.read(|s| s.spi_owner(spi)).unwrap();
     let new = renew(&host.service, sa, RekeyKind::Child(spi)).await?;
     Ok(u32::try_from(new).unwrap())
 }
@@ -183,7 +193,7 @@ async fn nothing_leaves_before_it_is_committed() {
     // A slow machine may retransmit identical bytes.
     let seen = Arc::new(Mutex::new(BTreeSet::new()));
     for (address, host) in [(A, &a), (B, &b)] {
-        let (log, seen) = (host.service.log.clone(), Arc::clone(&seen));
+        let (log, seen) = (host.service.parts.log.clone(), Arc::clone(&seen));
         net.check(address, move |message| {
             let header = Header::parse(message).unwrap();
             let ours = match (header.from_initiator, header.responder_spi) {
@@ -273,7 +283,7 @@ async fn virtual_addresses_are_leased_and_taken_again_after_a_restart() {
     assert_eq!(ours(&a), ["10.9.0.1"]);
     down(&a).await;
     until("the address is free again", || {
-        ours(&a).is_empty() && b.service.log.read(|s| s.leases().count()) == 0
+        ours(&a).is_empty() && b.service.parts.log.read(|s| s.leases().count()) == 0
     })
     .await;
 }
@@ -346,7 +356,7 @@ async fn a_request_that_overtakes_the_response_which_makes_its_sa_is_answered() 
     })
     .await;
     agree(&a, &b).await;
-    assert_eq!(a.service.admission.drops.nonzero().count(), 0);
+    assert_eq!(a.service.parts.admission.drops.nonzero().count(), 0);
 }
 
 #[tokio::test]
@@ -385,7 +395,7 @@ async fn a_rekeyed_ike_sa_that_lingers_holds_up_no_new_attempt() {
     })
     .await;
     assert_eq!(
-        a.service.log.read(|s| s.sa(old)?.replaced_by()),
+        a.service.parts.log.read(|s| s.sa(old)?.replaced_by()),
         Some(rekeyed)
     );
 }
@@ -415,7 +425,10 @@ async fn what_is_taken_down_stays_down_while_packets_come_for_it() {
         let (_, spi) = a.only();
         let packets = async {
             loop {
-                a.service.acquires.put(("c".into(), "x".into()), &packet);
+                a.service
+                    .initiator
+                    .acquires
+                    .put(("c".into(), "x".into()), &packet);
                 tokio::task::yield_now().await;
             }
         };

@@ -45,7 +45,7 @@ async fn a_peer_that_comes_and_goes_in_a_loop_leaves_a_bounded_number_of_records
         up(&a).await.unwrap();
         down(&a).await;
     }
-    let records = || b.service.log.read(|state| state.sas().len());
+    let records = || b.service.parts.log.read(|state| state.sas().len());
     until("the oldest are gone", || records() <= limit).await;
     assert!(records() >= MAX_TOMBSTONES);
 }

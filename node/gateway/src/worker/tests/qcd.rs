@@ -116,7 +116,7 @@ async fn a_hint_must_have_the_spi_and_the_address_of_the_peer() {
     let spi = b.only().1;
     net.send(at(B), at(A), &sa::invalid_spi(!spi));
     net.send(at("192.0.2.66"), at(A), &sa::invalid_spi(spi));
-    let drops = &a.service.admission.drops;
+    let drops = &a.service.parts.admission.drops;
     until("both are dropped", || {
         drops.nonzero().eq([("unknown_spi", 2)])
     })

@@ -6,14 +6,18 @@ use evergate_model::{Secret, UnixMillis};
 use evergate_state::{Command, Outcome, SecretPurpose};
 
 async fn commit(host: &Host, command: Command) {
-    let outcome = host.service.log.propose(command).await;
+    let outcome = host.service.parts.log.propose(command).await;
     assert_eq!(outcome.unwrap(), Outcome::Applied);
 }
 
 async fn rotate(host: &Host, times: usize) {
     let purpose = SecretPurpose::Tickets;
     for _ in 0..times {
-        let expected = host.service.log.read(|s| s.secrets().of(purpose).serial());
+        let expected = host
+            .service
+            .parts
+            .log
+            .read(|s| s.secrets().of(purpose).serial());
         let secret = Secret::new(expected.to_be_bytes().to_vec());
         commit(
             host,
@@ -66,7 +70,13 @@ async fn interrupt(net: &Arc<Net>, client: Host) -> Host {
 async fn reconnect(net: &Arc<Net>, client: Host) -> Host {
     let client = interrupt(net, client).await;
     up(&client).await.unwrap();
-    assert!(client.service.log.read(|s| s.held_ticket("c").is_none()));
+    assert!(
+        client
+            .service
+            .parts
+            .log
+            .read(|s| s.held_ticket("c").is_none())
+    );
     client
 }
 
@@ -80,7 +90,7 @@ fn is_resumed(host: &Host) -> bool {
 }
 
 fn counted_once(host: &Host, reason: &str) -> bool {
-    let mut drops = host.service.admission.drops.nonzero();
+    let mut drops = host.service.parts.admission.drops.nonzero();
     drops.any(|counted| counted == (reason, 1))
 }
 
@@ -145,9 +155,9 @@ async fn a_ticket_that_is_spent_during_the_commit_is_refused_at_once() {
 }
 
 fn retransmit_after(host: &Host, timeout: Duration) {
-    let mut policy = host.service.policy.load_full();
+    let mut policy = host.service.parts.policy.load_full();
     Arc::make_mut(&mut policy).retransmit.timeout = timeout;
-    host.service.policy.store(policy);
+    host.service.parts.policy.store(policy);
 }
 
 #[tokio::test]

@@ -44,7 +44,7 @@ async fn a_takeover_activates_with_the_numbers_and_the_edge_of_its_own_epoch() {
     assert!(child.reservation.start >= old.end && !child.reservation.is_empty());
     assert_eq!(child.replay_edge, Some(77));
     assert!(Arc::ptr_eq(&child.gate, &b.service.gate));
-    assert!(Arc::ptr_eq(&child.activity, &b.service.activity));
+    assert!(Arc::ptr_eq(&child.activity, &b.service.replay.activity));
     rekey_child(&a, a.only().1).await.unwrap();
     agree(&a, &b).await;
 }

@@ -56,11 +56,12 @@ async fn a_repeated_first_message_gets_the_same_bytes_and_no_second_sa() {
     let answers = net.sent_by(B);
     assert!(answers.iter().all(|a| *a == answers[0]));
     until("the half-open SA is in the log", || {
-        b.service.log.read(|s| s.sas().len()) == 1
+        b.service.parts.log.read(|s| s.sas().len()) == 1
     })
     .await;
     let half_open = b
         .service
+        .parts
         .log
         .read(|s| s.sas().all(|r| matches!(r.phase, Phase::HalfOpen(_))));
     assert!(half_open);
@@ -69,7 +70,7 @@ async fn a_repeated_first_message_gets_the_same_bytes_and_no_second_sa() {
         net.send(from, to, &message);
     }
     let dropped = || {
-        let mut all = b.service.admission.drops.nonzero();
+        let mut all = b.service.parts.admission.drops.nonzero();
         all.find(|(what, _)| *what == "late_init")
             .map_or(0, |(_, n)| usize::try_from(n).unwrap())
     };
@@ -148,7 +149,7 @@ async fn cookies_are_demanded_under_load_and_sources_are_limited() {
     let cookies: Vec<bool> = answers.map(is_cookie).collect();
     assert_eq!(cookies, [false, false, true, false, true]);
     until("three half-open SAs", || {
-        b.service.log.read(|s| s.sas().len()) == 3
+        b.service.parts.log.read(|s| s.sas().len()) == 3
     })
     .await;
 }
@@ -169,6 +170,7 @@ async fn a_first_message_that_is_too_long_makes_no_sa() {
     net.send(from, to, &with(MAX_INIT));
     until("it is dropped", || {
         b.service
+            .parts
             .admission
             .drops
             .nonzero()
@@ -192,7 +194,7 @@ async fn who_fails_leaves_nothing_that_is_replicated_and_counts_as_half_open() {
     let b = Host::start(&net, B, &(limits(0, 2) + &config(B, A, ""))).await;
     for n in 1..=2 {
         up(&a).await.unwrap_err();
-        assert_eq!(b.service.log.read(|s| s.sas().len()), 0, "after {n}");
+        assert_eq!(b.service.parts.log.read(|s| s.sas().len()), 0, "after {n}");
     }
     // The response can still be retransmitted.
     let (from, to, request) = {
@@ -212,6 +214,7 @@ async fn who_fails_leaves_nothing_that_is_replicated_and_counts_as_half_open() {
     let third = up(&a);
     let blocked = until("the source is blocked", || {
         b.service
+            .parts
             .admission
             .drops
             .nonzero()
@@ -260,7 +263,7 @@ async fn a_flood_for_a_half_open_sa_is_not_looked_at() {
         ..answer
     };
     let counted = |reason: &str| {
-        let mut all = b.service.admission.drops.nonzero();
+        let mut all = b.service.parts.admission.drops.nonzero();
         all.find(|(what, _)| *what == reason).map_or(0, |(_, n)| n)
     };
     (0..1000).for_each(|_| net.send(from, to, &emit(&nonsense, &[])));
@@ -285,15 +288,16 @@ async fn the_oldest_half_open_sa_gives_way_to_who_returns_a_cookie() {
         net.send(from, to, &message);
     }
     until("there is no room", || {
-        b.service.log.read(|s| s.sas().len()) == 8
+        b.service.parts.log.read(|s| s.sas().len()) == 8
     })
     .await;
     let a = Host::start(&net, A, &config(A, B, "")).await;
     up(&a).await.unwrap();
     agree(&a, &b).await;
     until("one has given way", || {
-        b.service.log.read(|s| s.sas().len()) == 8
+        b.service.parts.log.read(|s| s.sas().len()) == 8
             && b.service
+                .parts
                 .admission
                 .drops
                 .nonzero()
@@ -361,7 +365,7 @@ async fn strays_are_counted_and_answered_sparingly() {
     }
     net.send(from, to, &stray[..27]);
     until("they are counted", || {
-        let drops: Vec<_> = b.service.admission.drops.nonzero().collect();
+        let drops: Vec<_> = b.service.parts.admission.drops.nonzero().collect();
         drops == [("malformed", 1), ("unknown_spi", 20)] && net.sent_by(B).len() > before
     })
     .await;
@@ -395,6 +399,7 @@ async fn another_version_is_answered_with_ours() {
     }
     until("it is counted", || {
         b.service
+            .parts
             .admission
             .drops
             .nonzero()

@@ -33,7 +33,7 @@ impl GatewaySupervisor {
         self.begun.insert(gateway, epoch);
         let started = Instant::now();
         let preinstalled = self.standby.take(gateway);
-        let service = GatewayService::new(&self.gateways.parts, gateway, epoch, &preinstalled);
+        let service = preinstalled.new_service(&self.gateways.parts, gateway, epoch);
         // Hold packets that arrive before the lease.
         let held = HandoverQueue::new(&service, &self.gateways.handovers);
         held.ike(&service);
@@ -94,13 +94,13 @@ impl GatewaySupervisor {
     /// (invariant 9). In a handover they wait at the former owner, which keeps them in order, and a
     /// load balancer goes by no announcement.
     fn may_announce_early(&self, service: &GatewayService, held: &HandoverQueue) -> bool {
-        let policy = service.policy.load();
+        let policy = service.parts.policy.load();
         // Without inner addresses, the outer ones attract cleartext too. If its own SA is not
         // installed yet, a wider one of another gateway would take it.
         let has_inner = policy
             .gateway(service.gateway)
             .is_some_and(|g| !g.inner.is_empty());
-        service.plane.capabilities().holds_esp
+        service.parts.plane.capabilities().holds_esp
             && (has_inner || self.assigned.is_empty())
             && held.has_addresses()
             && !policy.is_forwarded(service.gateway)
@@ -126,7 +126,7 @@ impl GatewaySupervisor {
             biased;
             installed = &mut installing => installed,
             () = leased => {
-                self.address_manager.take_outer(&service.policy.load(), service.gateway);
+                self.address_manager.take_outer(&service.parts.policy.load(), service.gateway);
                 installing.await
             }
         };

@@ -281,11 +281,11 @@ impl GatewaySupervisor {
 /// whether it succeeded.
 async fn commit_end(replica: &Replica, service: &GatewayService, last: Command) -> bool {
     let gateway = service.gateway;
-    let spis: Vec<u32> = service.log.read(|state| {
+    let spis: Vec<u32> = service.parts.log.read(|state| {
         let children = state.sas_of(gateway).flat_map(|sa| sa.children());
         children.map(|child| child.spi_in).collect()
     });
-    let edges = service.plane.replay_edges(&spis);
+    let edges = service.parts.plane.replay_edges(&spis);
     let report = Command::ReportReplayEdges {
         gateway,
         epoch: service.epoch,

@@ -76,7 +76,7 @@ impl Holdovers {
             is_active: false,
         });
         gateway.permission = gateway.decide(now, lease, || {
-            let policy = service.policy.load();
+            let policy = service.parts.policy.load();
             let is_announced = !policy.is_forwarded(service.gateway);
             let config = policy.gateway(service.gateway).filter(|_| is_announced)?;
             self.detector.as_mut()?.watch(config)
@@ -165,7 +165,11 @@ impl GatewayHoldover {
         if std::mem::replace(&mut self.is_active, is_active) == is_active {
             return;
         }
-        let (gateway, epoch, policy) = (service.gateway.0, service.epoch, service.policy.load());
+        let (gateway, epoch, policy) = (
+            service.gateway.0,
+            service.epoch,
+            service.parts.policy.load(),
+        );
         let name = policy.gateway(service.gateway).map_or("", |g| &g.name);
         if is_active {
             return warn!(

@@ -1,0 +1,14 @@
+//! The initiator's state that other tasks and operators use.
+
+use super::{acquire::AcquireQueue, missing::MissingChildren, uncovered::UncoveredChildren};
+
+/// The Child SAs of a gateway that are wanted and not up.
+#[derive(Default)]
+pub struct InitiatorState {
+    /// Pending acquires: packets that need a Child SA.
+    pub(crate) acquires: AcquireQueue,
+    /// Child SAs that should be up but are down.
+    pub missing: MissingChildren,
+    /// Children that should be up, and have Child SAs for only some of their networks.
+    pub uncovered: UncoveredChildren,
+}
