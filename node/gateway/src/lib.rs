@@ -25,8 +25,8 @@ pub mod children;
 pub mod dhcp;
 pub mod lifetimes;
 pub mod sessions;
+mod sweep;
 pub mod takeover;
-mod walk;
 
 // Reports to operators.
 pub mod events;

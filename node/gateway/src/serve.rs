@@ -2,13 +2,13 @@
 
 use crate::{
     dhcp, initiator,
-    lifetimes::{endings, inactivity, one_sided, standing, volume},
+    lifetimes::{endings, standing},
     service::{
         GatewayService,
         mailbox::{WorkerMessage, worker_of},
         strays,
     },
-    sessions,
+    sessions, sweep,
     takeover::{replay_edges, replay_sync, standby::Preinstalled},
     worker::Worker,
 };
@@ -24,7 +24,7 @@ use tracing::info;
 const MANY: usize = 1024;
 
 /// Time for each SA, and in all, for which the tasks of a gateway leave the CPUs to packets that
-/// have queued up while its SAs were installed. Most of them begin with a look at every SA.
+/// have queued up while its SAs were installed. Several begin by reading every SA.
 const PAUSE_PER_SA: Duration = Duration::from_micros(30);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
@@ -136,14 +136,12 @@ impl PreparedGateway {
         let preinstalled = self.preinstalled;
         later.spawn(async move { drop(preinstalled) });
         later.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
-        later.spawn(volume::run(Arc::clone(&service), stop.clone()));
-        later.spawn(inactivity::run(Arc::clone(&service), stop.clone()));
+        later.spawn(sweep::run(Arc::clone(&service), stop.clone()));
         later.spawn(sessions::run(Arc::clone(&service), stop.clone()));
         later.spawn(strays::run(Arc::clone(&service), stop.clone()));
         later.spawn(endings::run(Arc::clone(&service), stop.clone()));
         later.spawn(dhcp::run(Arc::clone(&service), stop.clone()));
         later.spawn(standing::run(Arc::clone(&service), stop.clone()));
-        later.spawn(one_sided::run(Arc::clone(&service), stop.clone()));
         later.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
         later.spawn(replay_edges::run(service, stop.clone()));
     }

@@ -1,5 +1,6 @@
 //! Installs Child SAs from records into the data plane.
 
+pub(crate) mod counters;
 pub mod protection;
 pub mod reservations;
 pub(crate) mod transport;

@@ -44,7 +44,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// Interval between checks, in addition to those triggered by events.
+/// Interval between checks, in addition to those triggered by events. There are none while the
+/// policy has no child that this gateway initiates.
 const PERIOD: Duration = Duration::from_millis(500);
 /// Maximum number of attempts started at once. The rest wait for the next check.
 const AT_ONCE: usize = 64;
@@ -89,11 +90,18 @@ pub(crate) async fn run(
         mesh: mesh::MeshInitiator::default(),
         rng: SystemEntropy,
     };
+    let mut is_idle = false;
     loop {
         let mut is_reason = tokio::select! {
             () = stop.cancelled() => return,
             () = service.passive.cancelled() => return,
-            _ = period.tick() => true,
+            _ = period.tick(), if !is_idle => true,
+            () = service.initiator.policy_changed.notified(), if is_idle => {
+                // The delay lets the member add the addresses of the new policy first.
+                period.reset();
+                is_idle = false;
+                false
+            }
             () = service.initiator.acquires.wait() => true,
             Some(item) = events.next() => initiator.on_event(&item),
             Some(done) = initiator.starting.join_next() => {
@@ -109,10 +117,12 @@ pub(crate) async fn run(
         while let Some(item) = events.try_next() {
             is_reason |= initiator.on_event(&item);
         }
+        is_idle &= !is_reason;
         if is_reason && service.may_send() {
             initiator.reconcile();
             initiator.complete();
             let intents = &initiator.intents;
+            is_idle = intents.is_empty();
             (service.initiator.missing)
                 .retried(|target| intents.get(target).map(ChildIntent::retries));
         }

@@ -1,12 +1,15 @@
 //! The initiator's state that other tasks and operators use.
 
 use super::{acquire::AcquireQueue, missing::MissingChildren, uncovered::UncoveredChildren};
+use tokio::sync::Notify;
 
 /// The Child SAs of a gateway that are wanted and not up.
 #[derive(Default)]
 pub struct InitiatorState {
     /// Pending acquires: packets that need a Child SA.
     pub(crate) acquires: AcquireQueue,
+    /// Wakes an initiator that has had no child to keep up.
+    pub(crate) policy_changed: Notify,
     /// Child SAs that should be up but are down.
     pub missing: MissingChildren,
     /// Children that should be up, and have Child SAs for only some of their networks.

@@ -78,32 +78,55 @@ fn untold(service: &GatewayService, state: &State) -> Vec<(SaKey, SaId, Deadline
         .collect()
 }
 
-/// Stops the packets of all Child SAs that have reached their deadline. For a gateway that still
-/// forwards while its workers end, and so run no timers.
-pub fn stop_overdue(service: &GatewayService) {
-    let now = service.parts.local.clock.now();
-    let overdue: Vec<u32> = service.parts.log.read(|state| {
-        let sas = state.sas_of(service.gateway);
-        let all = sas.flat_map(|sa| sa.children().iter().map(move |child| (sa, child)));
-        let overdue = all.filter(|(sa, child)| is_overdue(state, sa, child, now));
-        overdue.map(|(_, child)| child.spi_in).collect()
-    });
-    for spi_in in overdue {
-        // It may be gone already.
-        let _ = children::remove(service, spi_in, Duration::ZERO);
+/// Stops the packets of each Child SA at its deadline, or at most `slack` later. For a gateway that
+/// still forwards while its workers end, and so run no timers. Never returns.
+pub async fn enforce_deadlines(service: &GatewayService, slack: Duration) {
+    let version = |state: &State| (state.changes(), Vec::from_iter(state.endings()));
+    // Workers usually end at once, and then a handover does not pay for a pass over all SAs.
+    sleep(slack).await;
+    loop {
+        let seen = service.parts.log.read(version);
+        let next = stop_overdue(service);
+        sleep(slack).await;
+        service.wait_for(next, |state| version(state) != seen).await;
     }
 }
 
-/// Whether a Child SA must no longer carry packets, by its record or by a decision that the record
-/// does not have yet.
+/// Stops the packets of all Child SAs that have reached their deadline. Returns the next deadline.
+fn stop_overdue(service: &GatewayService) -> Option<UnixMillis> {
+    let now = service.parts.local.clock.now();
+    let deadlines: Vec<(u32, UnixMillis)> = service.parts.log.read(|state| {
+        let sas = state.sas_of(service.gateway);
+        let all = sas.flat_map(|sa| sa.children().iter().map(move |child| (sa, child)));
+        all.filter_map(|(sa, child)| Some((child.spi_in, deadline_of(state, sa, child)?)))
+            .collect()
+    });
+    for (spi_in, _) in deadlines.iter().filter(|(_, at)| *at <= now) {
+        // It may be gone already.
+        let _ = children::remove(service, *spi_in, Duration::ZERO);
+    }
+    deadlines
+        .into_iter()
+        .map(|(_, at)| at)
+        .filter(|at| *at > now)
+        .min()
+}
+
+/// Whether a Child SA must no longer carry packets.
 pub(crate) fn is_overdue(
     state: &State,
     record: &Record,
     child: &ChildRecord,
     now: UnixMillis,
 ) -> bool {
+    deadline_of(state, record, child).is_some_and(|at| at <= now)
+}
+
+/// The time at which a Child SA's packets stop, by its record or by a decision that the record does
+/// not have yet.
+fn deadline_of(state: &State, record: &Record, child: &ChildRecord) -> Option<UnixMillis> {
     let recorded = (record.phase.established()).and_then(|e| e.last_packet_of(child));
     let keys = [SaKey::Ike(record.id), SaKey::Child(child.spi_in)];
     let decided = keys.into_iter().filter_map(|key| state.ending(key));
-    (decided.map(|deadline| deadline.at).chain(recorded)).any(|at| at <= now)
+    decided.map(|deadline| deadline.at).chain(recorded).min()
 }

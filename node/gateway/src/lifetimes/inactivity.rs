@@ -3,21 +3,19 @@
 //! The time belongs to a tunnel and not to an SA, so a rekey does not restart it. A takeover does:
 //! the successor cannot know when its predecessor last saw a packet.
 
-use crate::service::GatewayService;
-use evergate_ike::{policy::Policy, record::ChildState, sa::SaCommand};
+use crate::{children::counters::ChildCounters, service::GatewayService};
+use evergate_ike::{
+    policy::{ChildConfig, Connection},
+    record::{ChildState, Record},
+    sa::SaCommand,
+};
 use evergate_model::SaId;
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet, HashMap},
     hash::{BuildHasher, RandomState},
-    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
-use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
 use tracing::info;
-
-/// Interval between checks.
-const PERIOD: Duration = Duration::from_secs(1);
 
 /// Identifies a tunnel across rekeys of its Child SA and its IKE SA: a hash of its names, peer and
 /// selectors.
@@ -30,6 +28,8 @@ struct Tunnel {
     children: Vec<(SaId, u32)>,
     /// Whether one of them sends.
     is_live: bool,
+    /// The time of their last packet, which may lag.
+    last_packet: Option<SystemTime>,
 }
 
 /// The last packet of each tunnel by the data plane's clock, and when it was noticed by ours. The
@@ -49,23 +49,66 @@ impl IdleTimes {
     }
 }
 
-/// Checks for idle tunnels until the member stops.
-pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
-    let mut period = interval(PERIOD);
-    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut times, hasher) = (IdleTimes::default(), RandomState::new());
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = service.passive.cancelled() => return,
-            _ = period.tick() => {}
+/// Whether a child has an `inactivity`.
+pub(crate) fn has_limit(child: &ChildConfig) -> bool {
+    !child.inactivity.is_zero()
+}
+
+/// Tracks the idle times of a gateway's tunnels.
+#[derive(Default)]
+pub(crate) struct InactivityCheck {
+    times: IdleTimes,
+    hasher: RandomState,
+    /// The tunnels that this round has visited.
+    visited: BTreeMap<TunnelKey, Tunnel>,
+    /// The tunnels of the previous round. They keep their times, because a round can miss an IKE SA
+    /// that is rekeyed meanwhile.
+    previous: BTreeSet<TunnelKey>,
+}
+
+impl InactivityCheck {
+    /// Reads the last packets of an IKE SA's Child SAs. Returns whether any of them has a limit.
+    pub(crate) fn visit(
+        &mut self,
+        connection: &Connection,
+        record: &Record,
+        counters: &mut ChildCounters<'_>,
+    ) -> bool {
+        let mut is_limited = false;
+        for child in record.children() {
+            let Some(config) = connection.child(&child.name).filter(|c| has_limit(c)) else {
+                continue;
+            };
+            is_limited = true;
+            let names = (&connection.name, &child.name, record.identities());
+            let key = self
+                .hasher
+                .hash_one((names, &child.local_ts, &child.remote_ts));
+            let tunnel = self.visited.entry(key).or_insert(Tunnel {
+                limit: config.inactivity,
+                children: Vec::new(),
+                is_live: false,
+                last_packet: None,
+            });
+            tunnel.children.push((record.id, child.spi_in));
+            tunnel.is_live |= child.state == ChildState::Live;
+            let last = counters.last_packets(child.spi_in).unwrap_or_default();
+            tunnel.last_packet = tunnel.last_packet.max(last.inbound).max(last.outbound);
         }
-        let tunnels = limited(&service, &service.parts.policy.load_full(), &hasher);
-        times.0.retain(|key, _| tunnels.contains_key(key));
+        is_limited
+    }
+
+    /// Deletes the tunnels that this round has found idle for their limit.
+    pub(crate) async fn finish(&mut self, service: &GatewayService) {
+        let tunnels = std::mem::take(&mut self.visited);
+        let previous = std::mem::replace(&mut self.previous, tunnels.keys().copied().collect());
+        self.times
+            .0
+            .retain(|key, _| tunnels.contains_key(key) || previous.contains(key));
         for (key, tunnel) in tunnels {
-            if is_over(&service, &mut times, key, &tunnel) {
-                times.0.remove(&key);
-                delete(&service, &tunnel).await;
+            if is_over(service, &mut self.times, key, &tunnel) {
+                self.times.0.remove(&key);
+                delete(service, &tunnel).await;
             }
         }
     }
@@ -78,15 +121,15 @@ fn is_over(
     key: TunnelKey,
     tunnel: &Tunnel,
 ) -> bool {
-    let (now, plane) = (Instant::now(), &service.parts.plane);
-    let spis = || tunnel.children.iter().map(|(_, spi)| *spi);
-    let cached = spis().filter_map(|spi| plane.last_packets(spi));
-    let last = cached.filter_map(|l| l.inbound.max(l.outbound)).max();
-    if times.idle_for(key, last, now) < tunnel.limit || !tunnel.is_live {
+    let now = Instant::now();
+    if times.idle_for(key, tunnel.last_packet, now) < tunnel.limit || !tunnel.is_live {
         return false;
     }
     // The kernel's times lag, and fresh ones cost two queries.
-    let fresh = spis().filter_map(|spi| plane.stats(spi));
+    let fresh = tunnel
+        .children
+        .iter()
+        .filter_map(|(_, spi)| service.parts.plane.stats(*spi));
     let last = fresh.filter_map(|s| s.last_inbound.max(s.last_outbound));
     times.idle_for(key, last.max(), now) >= tunnel.limit
 }
@@ -103,45 +146,6 @@ async fn delete(service: &GatewayService, tunnel: &Tunnel) {
         let command = SaCommand::DeleteChild(spi_in);
         service.workers.command(sa, command).await;
     }
-}
-
-/// The gateway's tunnels that have an `inactivity`.
-fn limited(
-    service: &GatewayService,
-    policy: &Policy,
-    hasher: &RandomState,
-) -> HashMap<TunnelKey, Tunnel> {
-    let mut tunnels = HashMap::<TunnelKey, Tunnel>::new();
-    for connection in &policy.connections {
-        if connection.children.iter().all(|c| c.inactivity.is_zero()) {
-            continue;
-        }
-        // Nothing is applied while the state is read, so the hashing is done afterwards.
-        let records: Vec<_> = service.parts.log.read(|state| {
-            let all = state.sas_for(&connection.name);
-            all.filter(|r| r.gateway == service.gateway)
-                .cloned()
-                .collect()
-        });
-        for record in records {
-            for child in record.children() {
-                let limit = connection.child(&child.name).map(|c| c.inactivity);
-                let Some(limit) = limit.filter(|limit| !limit.is_zero()) else {
-                    continue;
-                };
-                let names = (&connection.name, &child.name, record.identities());
-                let key = hasher.hash_one((names, &child.local_ts, &child.remote_ts));
-                let tunnel = tunnels.entry(key).or_insert(Tunnel {
-                    limit,
-                    children: Vec::new(),
-                    is_live: false,
-                });
-                tunnel.children.push((record.id, child.spi_in));
-                tunnel.is_live |= child.state == ChildState::Live;
-            }
-        }
-    }
-    tunnels
 }
 
 #[cfg(test)]

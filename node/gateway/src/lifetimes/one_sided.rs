@@ -6,45 +6,57 @@
 //! of a few minutes would close SAs that could have survived it.
 
 use crate::{
+    children::counters::ChildCounters,
     service::{GatewayService, mailbox::WorkerMessage},
-    walk,
 };
 use evergate_dataplane::LastPackets;
 use evergate_ike::{
-    policy::{Policy, StartAction},
+    policy::{Connection, StartAction},
     record::{Phase, Record},
     sa::SILENCE,
 };
 use evergate_model::SaId;
 use evergate_state::State;
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
-use tokio::{
-    task::coop::consume_budget,
-    time::{MissedTickBehavior, interval},
-};
-use tokio_util::sync::CancellationToken;
+use std::time::{Duration, SystemTime};
 
-/// Interval between scans, each of which covers one shard of the IKE SAs.
-const PERIOD: Duration = Duration::from_secs(1);
-/// Number of shards. A few seconds' delay in scanning an SA matters little.
-const PARTS: u64 = 5;
 /// Time for which traffic may be outbound only.
 const ONE_SIDED: Duration = SILENCE;
 
-/// Scans until the member stops.
-pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
-    let mut period = interval(PERIOD);
-    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for part in (0..PARTS).cycle() {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = service.passive.cancelled() => return,
-            _ = period.tick() => {}
+/// Finds the IKE SAs that need a liveness check.
+#[derive(Default)]
+pub(crate) struct DpdCheck {
+    /// Those that this round has found.
+    silent: Vec<SaId>,
+}
+
+impl DpdCheck {
+    /// Reads the last packets of an IKE SA if a liveness check could help, and returns whether it
+    /// could. `connection` may be left out unless it [has an action](has_action).
+    pub(crate) fn visit(
+        &mut self,
+        service: &GatewayService,
+        connection: Option<&Connection>,
+        record: &Record,
+        counters: &mut ChildCounters<'_>,
+    ) -> bool {
+        if !service
+            .parts
+            .log
+            .read(|state| has_remedy(state, connection, record))
+        {
+            return false;
         }
-        for sa in silent(&service, part).await {
+        let children = record.children().iter();
+        let last = children.filter_map(|child| counters.last_packets(child.spi_in));
+        if is_one_sided(last, SystemTime::now()) {
+            self.silent.push(record.id);
+        }
+        true
+    }
+
+    /// Starts the liveness checks that this round has found necessary.
+    pub(crate) async fn finish(&mut self, service: &GatewayService) {
+        for sa in std::mem::take(&mut self.silent) {
             if let Some(worker) = service.workers.of(sa) {
                 let _ = worker.send(WorkerMessage::OneSided(sa)).await;
             }
@@ -52,23 +64,12 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     }
 }
 
-/// Returns the IKE SAs in a shard that need a liveness check.
-async fn silent(service: &GatewayService, part: u64) -> Vec<SaId> {
-    let mut records = Vec::new();
-    let ids = walk::part(part, PARTS);
-    walk::each_sa(service, ids, |_, record| records.push(Arc::clone(record))).await;
-    let (now, policy) = (SystemTime::now(), service.parts.policy.load_full());
-    let mut silent = Vec::new();
-    for record in records {
-        let children = record.children().iter();
-        let last = children.filter_map(|child| service.parts.plane.last_packets(child.spi_in));
-        let has_remedy = |state: &State| has_remedy(state, &policy, &record);
-        if is_one_sided(last, now) && service.parts.log.read(has_remedy) {
-            silent.push(record.id);
-        }
-        consume_budget().await;
-    }
-    silent
+/// Whether a child of the connection has a `dpd_action`.
+pub(crate) fn has_action(connection: &Connection) -> bool {
+    connection
+        .children
+        .iter()
+        .any(|child| child.dpd_action != StartAction::None)
 }
 
 /// Whether these packet times show recent outbound traffic but no recent inbound traffic.
@@ -85,11 +86,10 @@ fn is_one_sided(times: impl Iterator<Item = LastPackets>, now: SystemTime) -> bo
 
 /// Whether detecting a dead peer would help: a Child SA would be initiated again, or another IKE SA
 /// with the peer would take over.
-fn has_remedy(state: &State, policy: &Policy, record: &Record) -> bool {
+fn has_remedy(state: &State, connection: Option<&Connection>, record: &Record) -> bool {
     let Phase::Established(established) = &record.phase else {
         return false;
     };
-    let connection = policy.connection(&record.connection);
     let acts = |name: &str| {
         let child = connection.and_then(|c| c.child(name));
         child.is_some_and(|c| c.dpd_action != StartAction::None)

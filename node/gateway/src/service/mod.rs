@@ -1,6 +1,7 @@
 //! The service of one virtual gateway in one epoch: state shared by its workers and other tasks.
 
 pub mod authenticator;
+mod changes;
 pub mod local;
 pub mod mailbox;
 pub(crate) mod outer;
@@ -272,6 +273,7 @@ impl GatewayService {
 
     /// Notifies the service that the policy changed.
     pub async fn policy_changed(&self) {
+        self.initiator.policy_changed.notify_one();
         for worker in self.workers.all() {
             let _ = worker.send(WorkerMessage::PolicyChanged).await;
         }

@@ -5,8 +5,9 @@
 //! repeated says the same from any member.
 
 use super::{
-    Rounds, accounting_on, command,
+    accounting_on,
     record::{AccountingRecord, RecordKind},
+    supervision::{COALESCE, command, version},
 };
 use crate::service::GatewayService;
 use evergate_ike::policy::Policy;
@@ -19,7 +20,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 /// Records of one gateway that are under way to one RADIUS group. The rest wait in the state.
@@ -27,6 +28,12 @@ const MAX_UNDER_WAY: usize = 256;
 
 /// Pause for a group after none of its servers has answered.
 const BACK_OFF: Duration = Duration::from_secs(1);
+
+/// Least time between two passes over the sessions for interim updates and retries.
+const RESCAN: Duration = Duration::from_secs(1);
+
+/// Interval at which the gateway's lease and the back-offs are checked while records are pending.
+const RECHECK: Duration = Duration::from_millis(100);
 
 /// Time that a handover waits for acknowledgements, so that the successor repeats nothing.
 const DRAIN: Duration = Duration::from_millis(250);
@@ -37,17 +44,48 @@ fn owed(
     policy: &Policy,
     now: UnixMillis,
 ) -> Option<(RecordKind, UnixMillis)> {
-    let group = session.accounted_by.as_deref()?;
+    session.accounted_by.as_ref()?;
     match (session.accounted_at, session.stage) {
         (None, _) => Some((RecordKind::Start, session.started)),
         (_, SessionStage::Settled(cause, at)) => Some((RecordKind::Stop(cause), at)),
-        (Some(last), SessionStage::Live) => {
-            // What is configured here overrides the server (RFC 2869 §2.1).
-            let configured = policy.radius_group(group)?.interim_interval;
-            let interval = configured.or(session.interim_interval)?;
-            (!interval.is_zero() && last + interval <= now).then_some((RecordKind::Interim, now))
-        }
-        _ => None,
+        _ => (next_interim(session, policy)? <= now).then_some((RecordKind::Interim, now)),
+    }
+}
+
+/// The time at which a live session owes its next interim update.
+fn next_interim(session: &AccountingSession, policy: &Policy) -> Option<UnixMillis> {
+    let last = session
+        .accounted_at
+        .filter(|_| session.stage == SessionStage::Live)?;
+    // What is configured here overrides the server (RFC 2869 §2.1).
+    let configured = policy
+        .radius_group(session.accounted_by.as_deref()?)?
+        .interim_interval;
+    let interval = configured.or(session.interim_interval)?;
+    (!interval.is_zero()).then(|| last + interval)
+}
+
+/// The last pass over the sessions, which decides when the next one is due.
+#[derive(Clone, Copy)]
+struct Pass {
+    /// The [`version`] of the sessions that it saw.
+    seen: (u64, u64),
+    /// The earliest time of the next pass, if a change causes it.
+    rests_until: Instant,
+    /// The earliest time of the next pass, if `owed_at` causes it.
+    rescan_at: UnixMillis,
+    /// The time from which a session may owe a record although the version is the same.
+    owed_at: Option<UnixMillis>,
+}
+
+impl Pass {
+    /// Resolves when the next pass is due.
+    async fn next_is_due(self, service: &GatewayService) {
+        sleep_until(self.rests_until.into()).await;
+        let deadline = self.owed_at.map(|at| at.max(self.rescan_at));
+        service
+            .wait_for(deadline, |state| version(state) != self.seen)
+            .await;
     }
 }
 
@@ -81,19 +119,16 @@ pub(super) async fn run(service: &GatewayService, stop: &CancellationToken) {
         under_way: FuturesUnordered::new(),
         leased: CancellationToken::new(),
     };
-    let (mut rounds, mut next) = (Rounds::new(), Instant::now());
+    let mut pass = outbox.collect();
     loop {
-        tokio::select! {
-            () = stop.cancelled() => break,
-            Some(done) = outbox.under_way.next() => outbox.finish(done),
-            () = sleep_until(next.into()) => {
-                if rounds.due(service).is_some() {
-                    outbox.collect();
-                }
-                next = Instant::now() + rounds.pause();
-            }
-        }
         outbox.dispatch();
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => break,
+            () = pass.next_is_due(service) => pass = outbox.collect(),
+            Some(done) = outbox.under_way.next() => outbox.finish(done, &mut pass),
+            () = sleep(RECHECK), if outbox.has_pending() => {}
+        }
     }
     let _ = timeout(DRAIN, outbox.under_way.count()).await;
 }
@@ -101,7 +136,7 @@ pub(super) async fn run(service: &GatewayService, stop: &CancellationToken) {
 impl Outbox<'_> {
     /// Queues the sessions that owe a record. One that failed goes to the end, so that a record
     /// which the servers will never take holds up no other.
-    fn collect(&mut self) {
+    fn collect(&mut self) -> Pass {
         let service = self.service;
         let now = service.parts.local.clock.now();
         service.parts.log.read(|state| {
@@ -109,16 +144,33 @@ impl Outbox<'_> {
                 let queue = self.queues.entry(group).or_default();
                 queue.first.get_or_insert((nas, false));
             }
+            let mut owed_at = None;
             for (id, session) in state.sessions_of(service.gateway) {
-                if let Some(group) = &session.accounted_by
-                    && owed(session, state.policy(), now).is_some()
-                    && self.known.insert(id)
-                {
+                let Some(group) = &session.accounted_by else {
+                    continue;
+                };
+                if owed(session, state.policy(), now).is_none() {
+                    owed_at = owed_at
+                        .into_iter()
+                        .chain(next_interim(session, state.policy()))
+                        .min();
+                } else if self.known.insert(id) {
                     let queue = self.queues.entry(group.clone()).or_default();
                     queue.waiting.push_back(id);
                 }
             }
-        });
+            Pass {
+                seen: version(state),
+                rests_until: Instant::now() + COALESCE,
+                rescan_at: now + RESCAN,
+                owed_at,
+            }
+        })
+    }
+
+    /// Whether a record waits or is under way.
+    fn has_pending(&self) -> bool {
+        !self.known.is_empty() || self.queues.values().any(|queue| queue.first.is_some())
     }
 
     fn dispatch(&mut self) {
@@ -150,13 +202,16 @@ impl Outbox<'_> {
         }
     }
 
-    fn finish(&mut self, (group, id, is_done): (String, Option<SaId>, bool)) {
+    fn finish(&mut self, (group, id, is_done): (String, Option<SaId>, bool), pass: &mut Pass) {
         let queue = self.queues.entry(group).or_default();
         let Some(id) = id else {
             queue.first = None;
             // Another address may be next, and no Start may get ahead of it.
-            return self.collect();
+            *pass = self.collect();
+            return;
         };
+        // The session may owe the same record again, or its next one.
+        pass.owed_at = Some(pass.rescan_at);
         self.known.remove(&id);
         queue.under_way = queue.under_way.saturating_sub(1);
         queue.paused_until = (!is_done).then(|| Instant::now() + BACK_OFF);

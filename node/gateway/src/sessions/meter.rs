@@ -1,13 +1,13 @@
 //! Counts the traffic of sessions. The data plane counts for each Child SA, from when this process
 //! installed it; the meter adds those up, on top of what earlier epochs have reported.
 
-use evergate_dataplane::{ChildStats, DataPlane};
+use crate::children::counters::ChildCounters;
+use evergate_dataplane::DataPlane;
 use evergate_model::SaId;
 use evergate_state::Traffic;
 use std::{
     collections::HashMap,
     sync::{Mutex, MutexGuard, PoisonError},
-    time::SystemTime,
 };
 
 /// The traffic of a gateway's sessions, each known by its first IKE SA.
@@ -45,17 +45,22 @@ impl Meter {
     pub(crate) fn retire(&self, plane: &dyn DataPlane, spi_in: u32) {
         let owner = self.lock().owners.get(&spi_in).copied();
         if let Some(id) = owner {
-            self.read(plane, id, true);
+            self.read(&mut ChildCounters::new(plane), id, true);
         }
     }
 
     /// A session's traffic; `None` if it has had no Child SA here. Unless it must be `exact`, Child
     /// SAs that seem idle are passed over, because the kernel's cost two queries each.
-    pub(super) fn read(&self, plane: &dyn DataPlane, id: SaId, exact: bool) -> Option<Traffic> {
+    pub(super) fn read(
+        &self,
+        counters: &mut ChildCounters<'_>,
+        id: SaId,
+        exact: bool,
+    ) -> Option<Traffic> {
         self.count(id, |spi_in, before| {
-            match !exact && plane.last_packets(spi_in)?.is_idle(SystemTime::now()) {
+            match !exact && counters.is_idle(spi_in)? {
                 true => Some(before),
-                false => plane.stats(spi_in).as_ref().map(counters),
+                false => counters.traffic(spi_in),
             }
         })
     }
@@ -74,7 +79,11 @@ impl Meter {
     }
 
     /// Adds what each Child SA has carried since it was last read, and forgets those that are gone.
-    fn count(&self, id: SaId, read: impl Fn(u32, Traffic) -> Option<Traffic>) -> Option<Traffic> {
+    fn count(
+        &self,
+        id: SaId,
+        mut read: impl FnMut(u32, Traffic) -> Option<Traffic>,
+    ) -> Option<Traffic> {
         let Tallies { sessions, owners } = &mut *self.lock();
         let Tally { total, children } = sessions.get_mut(&id)?;
         children.retain_mut(|(spi_in, before)| {
@@ -92,15 +101,6 @@ impl Meter {
 
     fn lock(&self) -> MutexGuard<'_, Tallies> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-pub(super) fn counters(stats: &ChildStats) -> Traffic {
-    Traffic {
-        bytes_in: stats.bytes_in,
-        bytes_out: stats.bytes_out,
-        packets_in: stats.packets_in,
-        packets_out: stats.packets_out,
     }
 }
 

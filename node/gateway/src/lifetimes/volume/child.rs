@@ -1,11 +1,11 @@
 //! Volume limits of a Child SA, counted in its busier direction. On reaching them it is rekeyed or
 //! deleted.
 
-use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin};
-use crate::{service::GatewayService, walk};
+use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, margin};
+use crate::{children::counters::ChildCounters, service::GatewayService};
 use evergate_ike::{
-    policy::{ChildConfig, Policy, Volume},
-    record::{ChildState, CloseReason, Deadline, Phase},
+    policy::{ChildConfig, Connection, Volume},
+    record::{ChildState, CloseReason, Deadline, Phase, Record},
     sa::SaCommand,
 };
 use evergate_model::SaId;
@@ -17,23 +17,61 @@ use std::{
 
 /// Tracks the usage of all Child SAs of a gateway and enforces their limits.
 #[derive(Default)]
-pub(super) struct ChildLimiter {
+pub(crate) struct ChildLimiter {
     requested: RequestedActions<u32>,
     counts: ChildUsageMap,
+    /// The limited Child SAs that this round has visited.
+    visited: HashSet<u32>,
+    /// Those among them that have recent traffic.
+    active: Vec<LimitedChild>,
 }
 
 /// Usage per Child SA: before this epoch, and as last reported.
 type ChildUsageMap = HashMap<u32, (Usage, Usage)>;
 
 impl ChildLimiter {
-    pub(super) async fn enforce(&mut self, service: &GatewayService, policy: &Policy) {
-        if !is_limited(policy) {
-            self.counts.clear();
-            return;
+    /// Reads the usage of an IKE SA's Child SAs. Returns whether any of them has a limit.
+    pub(crate) fn visit(
+        &mut self,
+        service: &GatewayService,
+        connection: &Connection,
+        record: &Record,
+        counters: &mut ChildCounters<'_>,
+    ) -> bool {
+        let mut is_limited = false;
+        for child in record
+            .children()
+            .iter()
+            .filter(|c| c.state == ChildState::Live)
+        {
+            let Some(config) = connection.child(&child.name).filter(|c| has_limit(c)) else {
+                continue;
+            };
+            is_limited = true;
+            self.visited.insert(child.spi_in);
+            let Some(traffic) = counters.traffic_unless_idle(child.spi_in) else {
+                continue;
+            };
+            self.active.push(LimitedChild {
+                sa: record.id,
+                initiated: matches!(&record.phase, Phase::Established(e) if e.initiated),
+                spi_in: child.spi_in,
+                bytes: config.bytes,
+                packets: config.packets,
+                before: service.parts.log.read(|state| state.usage(child.spi_in)),
+                carried: Usage {
+                    bytes: traffic.bytes_in.max(traffic.bytes_out),
+                    packets: traffic.packets_in.max(traffic.packets_out),
+                },
+            });
         }
-        let mut limited = all_limited(service, policy).await;
-        let there: HashSet<u32> = limited.iter().map(|l| l.spi_in).collect();
-        limited.retain_mut(|child| child.count(service));
+        is_limited
+    }
+
+    /// Reports the usage that this round has read, and acts on the limits that are reached.
+    pub(crate) async fn finish(&mut self, service: &GatewayService) {
+        let there = std::mem::take(&mut self.visited);
+        let mut limited = std::mem::take(&mut self.active);
         self.counts.retain(|spi, _| there.contains(spi));
         for some in reports(&mut limited, &mut self.counts).chunks(AT_ONCE) {
             let command = Command::ReportUsage {
@@ -60,21 +98,14 @@ impl ChildLimiter {
                 _ => SaCommand::VolumeLimit(Some(spi_in)),
             };
             if self.requested.is_new(spi_in, due, now) {
-                ask(service, child.sa, command).await;
+                service.workers.command(child.sa, command).await;
             }
         }
     }
 }
 
-/// Whether any child has a volume limit.
-fn is_limited(policy: &Policy) -> bool {
-    policy
-        .connections
-        .iter()
-        .any(|c| c.children.iter().any(has_limit))
-}
-
-fn has_limit(child: &ChildConfig) -> bool {
+/// Whether a child has a volume limit.
+pub(crate) fn has_limit(child: &ChildConfig) -> bool {
     let limits = [child.bytes, child.packets];
     limits.iter().any(|v| v.rekey != 0 || v.life != 0)
 }
@@ -94,18 +125,6 @@ struct LimitedChild {
 }
 
 impl LimitedChild {
-    /// Reads the local usage. Returns `false` if the SA is not in the data plane or is idle.
-    fn count(&mut self, service: &GatewayService) -> bool {
-        let Some(stats) = active_stats(service, self.spi_in) else {
-            return false;
-        };
-        self.carried = Usage {
-            bytes: stats.bytes_in.max(stats.bytes_out),
-            packets: stats.packets_in.max(stats.packets_out),
-        };
-        true
-    }
-
     /// Returns the action that is due. `late` means it has been due for a while.
     fn due(&self, late: bool) -> Option<VolumeAction> {
         let by_bytes = of_volume(self.bytes, self.spi_in, self.carried.bytes);
@@ -119,35 +138,6 @@ impl LimitedChild {
             due => Some(due),
         }
     }
-}
-
-/// Returns the gateway's Child SAs that have a volume limit.
-async fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedChild> {
-    let mut found = Vec::new();
-    walk::each_sa(service, walk::ALL, |state, record| {
-        let Some(connection) = policy.connection(&record.connection) else {
-            return;
-        };
-        let initiated = matches!(&record.phase, Phase::Established(e) if e.initiated);
-        let live = record
-            .children()
-            .iter()
-            .filter(|c| c.state == ChildState::Live);
-        found.extend(live.filter_map(|c| {
-            let config = connection.child(&c.name).filter(|c| has_limit(c))?;
-            Some(LimitedChild {
-                sa: record.id,
-                initiated,
-                spi_in: c.spi_in,
-                bytes: config.bytes,
-                packets: config.packets,
-                before: state.usage(c.spi_in),
-                carried: Usage::default(),
-            })
-        }));
-    })
-    .await;
-    found
 }
 
 /// Adds the usage from earlier epochs, and returns the Child SAs whose usage has grown enough to

@@ -1,10 +1,10 @@
 //! Volume limits of an IKE SA, counted over all its Child SAs in both directions. On reaching them
 //! it is rekeyed, reauthenticated or deleted.
 
-use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, active_stats, ask, margin};
-use crate::{service::GatewayService, walk};
+use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, margin};
+use crate::{children::counters::ChildCounters, service::GatewayService};
 use evergate_ike::{
-    policy::{Connection, IkeVolume, Policy},
+    policy::{Connection, IkeVolume},
     record::{Phase, Record},
     sa::SaCommand,
 };
@@ -17,9 +17,13 @@ use std::{
 
 /// Tracks the usage of all IKE SAs of a gateway and enforces their limits.
 #[derive(Default)]
-pub(super) struct IkeLimiter {
+pub(crate) struct IkeLimiter {
     requested: RequestedActions<SaId>,
     counts: IkeTallies,
+    /// The limited IKE SAs that this round has visited.
+    visited: Vec<LimitedIke>,
+    /// The usage in this process of those of their Child SAs that have recent traffic.
+    carried: HashMap<u32, Usage>,
 }
 
 /// An IKE SA with a limit on the total volume of its Child SAs.
@@ -39,18 +43,45 @@ struct LimitedIke {
 }
 
 impl IkeLimiter {
-    pub(super) async fn enforce(&mut self, service: &GatewayService, policy: &Policy) {
-        if !policy.connections.iter().any(is_limited) {
-            return;
-        }
-        let limited = all_limited(service, policy).await;
-        let carried = |spi| {
-            let stats = active_stats(service, spi)?;
-            Some(Usage {
-                bytes: stats.bytes_in.saturating_add(stats.bytes_out),
-                packets: stats.packets_in.saturating_add(stats.packets_out),
-            })
+    /// Reads the usage of an IKE SA. Returns whether it has a limit.
+    pub(crate) fn visit(
+        &mut self,
+        service: &GatewayService,
+        connection: &Connection,
+        record: &Record,
+        counters: &mut ChildCounters<'_>,
+    ) -> bool {
+        let Phase::Established(e) = &record.phase else {
+            return false;
         };
+        if e.replaced_by.is_some() || !is_limited(connection) {
+            return false;
+        }
+        self.carried.extend(e.children.iter().filter_map(|child| {
+            let traffic = counters.traffic_unless_idle(child.spi_in)?;
+            let usage = Usage {
+                bytes: traffic.bytes_in.saturating_add(traffic.bytes_out),
+                packets: traffic.packets_in.saturating_add(traffic.packets_out),
+            };
+            Some((child.spi_in, usage))
+        }));
+        self.visited.push(LimitedIke {
+            sa: record.id,
+            initiated: e.initiated,
+            bytes: connection.bytes,
+            packets: connection.packets,
+            children: e.children.iter().map(|c| c.spi_in).collect(),
+            reported: service.parts.log.read(|state| state.ike_usage(record.id)),
+            is_ending: e.reauthenticates(service.parts.local.clock.now()),
+        });
+        true
+    }
+
+    /// Reports the usage that this round has read, and acts on the limits that are reached.
+    pub(crate) async fn finish(&mut self, service: &GatewayService) {
+        let limited = std::mem::take(&mut self.visited);
+        let usage = std::mem::take(&mut self.carried);
+        let carried = |spi| usage.get(&spi).copied();
         for some in self.counts.count(&limited, carried).chunks(AT_ONCE) {
             let command = Command::ReportIkeUsage {
                 gateway: service.gateway,
@@ -75,41 +106,16 @@ impl IkeLimiter {
                 VolumeAction::Delete => SaCommand::Delete,
             };
             if self.requested.is_new(ike.sa, due, now) {
-                ask(service, ike.sa, command).await;
+                service.workers.command(ike.sa, command).await;
             }
         }
     }
 }
 
-fn is_limited(c: &Connection) -> bool {
+/// Whether the IKE SAs of a connection have a volume limit.
+pub(crate) fn is_limited(c: &Connection) -> bool {
     let limits = [c.bytes, c.packets];
     limits.iter().any(|v| v.rekey != 0 || v.reauth != 0)
-}
-
-/// Returns the gateway's IKE SAs that have a volume limit.
-async fn all_limited(service: &GatewayService, policy: &Policy) -> Vec<LimitedIke> {
-    let of = |record: &Record, reported: IkeSaUsage, now| {
-        let Phase::Established(e) = &record.phase else {
-            return None;
-        };
-        let connection = policy.connection(&record.connection)?;
-        (e.replaced_by.is_none() && is_limited(connection)).then(|| LimitedIke {
-            sa: record.id,
-            initiated: e.initiated,
-            bytes: connection.bytes,
-            packets: connection.packets,
-            children: e.children.iter().map(|c| c.spi_in).collect(),
-            reported,
-            is_ending: e.reauthenticates(now),
-        })
-    };
-    let now = service.parts.local.clock.now();
-    let mut found = Vec::new();
-    walk::each_sa(service, walk::ALL, |state, record| {
-        found.extend(of(record, state.ike_usage(record.id), now));
-    })
-    .await;
-    found
 }
 
 impl LimitedIke {

@@ -5,24 +5,14 @@
 //! Usage accumulates across epochs: it is reported periodically, and a successor continues from the
 //! last report. Reports are advisory, like those of replay edges.
 
-mod child;
-mod ike;
+pub(crate) mod child;
+pub(crate) mod ike;
 
-use crate::service::{GatewayService, mailbox::WorkerMessage};
-use evergate_dataplane::ChildStats;
-use evergate_ike::sa::SaCommand;
-use evergate_model::SaId;
 use std::{
     collections::HashMap,
     hash::Hash,
-    sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
-use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
-
-/// Interval between checks.
-const PERIOD: Duration = Duration::from_secs(1);
 
 /// Retry interval for an action that has not taken effect. Also the time allowed for replacing an
 /// SA past its limit before it is deleted.
@@ -40,25 +30,6 @@ enum VolumeAction {
     Rekey,
     Reauthenticate,
     Delete,
-}
-
-/// Checks usage until the member stops.
-pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
-    let mut period = interval(PERIOD);
-    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut child_limiter = child::ChildLimiter::default();
-    let mut ike_limiter = ike::IkeLimiter::default();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = service.passive.cancelled() => return,
-            _ = period.tick() => {
-                let policy = service.parts.policy.load_full();
-                child_limiter.enforce(&service, &policy).await;
-                ike_limiter.enforce(&service, &policy).await;
-            }
-        }
-    }
 }
 
 /// Requested actions by SA: the latest action, when it was requested, and the start of its grace
@@ -99,26 +70,6 @@ impl<Id: Eq + Hash> RequestedActions<Id> {
         let first = before.map_or(now, |(.., first)| first);
         self.0.insert(id, (due, now, first));
         true
-    }
-}
-
-/// Returns a Child SA's counters unless it is idle. There may be a hundred thousand idle SAs, and
-/// with the kernel data plane each costs two queries.
-fn active_stats(service: &GatewayService, spi_in: u32) -> Option<ChildStats> {
-    let last = service.parts.plane.last_packets(spi_in)?;
-    let passes = !last.is_idle(SystemTime::now());
-    passes.then(|| service.parts.plane.stats(spi_in)).flatten()
-}
-
-async fn ask(service: &GatewayService, sa: SaId, command: SaCommand) {
-    let message = WorkerMessage::Command {
-        sa,
-        command,
-        watcher: None,
-        reply: None,
-    };
-    if let Some(worker) = service.workers.of(sa) {
-        let _ = worker.send(message).await;
     }
 }
 

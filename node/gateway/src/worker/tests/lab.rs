@@ -58,6 +58,7 @@ struct OnDisk {
     state: RwLock<State>,
     is_full: AtomicBool,
     hangs: watch::Sender<bool>,
+    applied: watch::Sender<u64>,
     rival: Mutex<Option<Command>>,
 }
 
@@ -77,6 +78,11 @@ impl Disk {
         self.0.hangs.receiver_count() > 0
     }
 
+    /// The number of tasks that wait for entries.
+    pub(super) fn watchers(&self) -> usize {
+        self.0.applied.receiver_count()
+    }
+
     /// Makes all further writes fail.
     pub(super) fn fill(&self) {
         self.0.is_full.store(true, Ordering::Relaxed);
@@ -91,7 +97,9 @@ impl Disk {
             at: calendar(),
             commands: vec![command],
         };
-        Ok(self.0.state.write().unwrap().apply(&entry).remove(0))
+        let outcome = self.0.state.write().unwrap().apply(&entry).remove(0);
+        self.0.applied.send_modify(|index| *index += 1);
+        Ok(outcome)
     }
 
     /// Assigns the gateway to a new process of a member and returns its epoch.
@@ -212,6 +220,7 @@ pub(super) struct Rules {
     /// Cancelled once they are made.
     pub(super) made: CancellationToken,
     can_commit: watch::Sender<bool>,
+    disk: Disk,
 }
 
 impl Process for Rules {
@@ -221,7 +230,7 @@ impl Process for Rules {
     }
 
     fn applied(&self) -> watch::Receiver<u64> {
-        watch::Sender::default().subscribe()
+        self.disk.0.applied.subscribe()
     }
 
     fn can_commit(&self) -> watch::Receiver<bool> {
@@ -307,7 +316,10 @@ impl Spare {
             half_open_limits(&config.limits),
             cookies,
         ));
-        let rules = Arc::new(Rules::default());
+        let rules = Arc::new(Rules {
+            disk: disk.clone(),
+            ..Rules::default()
+        });
         rules.can_commit.send_replace(true);
         let parts = ServiceParts {
             log,
@@ -420,6 +432,19 @@ impl Host {
     /// Starts another process on the same log, with room for so many preinstalled Child SAs.
     pub(super) fn spare(&self, net: &Arc<Net>, limit: usize) -> Spare {
         Spare::new(net, self.address, &self.text, self.disk.clone(), limit)
+    }
+
+    /// Commits the policy of another configuration, and puts it in force.
+    pub(super) async fn apply(&self, text: &str) {
+        let policy = Arc::new(parse(text, std::path::Path::new(".")).unwrap().policy);
+        let set = Command::SetPolicy {
+            author: String::new(),
+            expected: self.service.parts.log.read(State::policy_version),
+            policy: Arc::clone(&policy),
+        };
+        assert_eq!(self.disk.commit(set).unwrap(), Outcome::Applied);
+        self.service.parts.policy.store(policy);
+        self.service.policy_changed().await;
     }
 
     /// Kills the member.

@@ -10,7 +10,9 @@ mod qcd;
 mod replay_sync;
 mod resumption;
 mod standby;
+mod sweep;
 mod unauthenticated;
+mod wake_ups;
 
 use super::effects::still_answers;
 use crate::{

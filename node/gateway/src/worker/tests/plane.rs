@@ -2,8 +2,8 @@
 
 use super::net::Net;
 use evergate_dataplane::{
-    Activation, Capabilities, ChildSa, ChildStats, DataPlane, HeldPacket, Hold, OuterEndpoints,
-    PlaneError, StandbyPlane, Totals,
+    Activation, Capabilities, ChildSa, ChildStats, DataPlane, HeldPacket, Hold, LastPackets,
+    OuterEndpoints, PlaneError, StandbyPlane, Totals,
 };
 use evergate_host::protection::ProtectedPrefix;
 use evergate_model::{Endpoints, TcpEnd};
@@ -33,6 +33,8 @@ pub(super) struct Plane {
     pub(super) skipped: Mutex<Vec<(u32, u64)>>,
     /// The statistics that every Child SA reports.
     pub(super) stats: Mutex<ChildStats>,
+    /// The numbers of calls of `stats` and of `last_packets`.
+    pub(super) reads: Mutex<(usize, usize)>,
     /// The error of the next attempt to raise a replay edge.
     pub(super) edge_error: Mutex<Option<PlaneError>>,
 }
@@ -126,7 +128,17 @@ impl DataPlane for Plane {
         Ok(())
     }
 
+    fn last_packets(&self, spi_in: u32) -> Option<LastPackets> {
+        self.reads.lock().unwrap().1 += 1;
+        self.children.lock().unwrap().get(&spi_in)?;
+        let stats = self.stats.lock().unwrap();
+        Some(LastPackets {
+            inbound: stats.last_inbound,
+            outbound: stats.last_outbound,
+        })
+    }
     fn stats(&self, spi_in: u32) -> Option<ChildStats> {
+        self.reads.lock().unwrap().0 += 1;
         self.children
             .lock()
             .unwrap()

@@ -10,7 +10,8 @@ use crate::cluster::{
 use evergate_cluster::Replica;
 use evergate_cluster::leadership::HandOver;
 use evergate_gateway::{
-    children::uninstall, lifetimes::endings, service::GatewayService, sessions::last_report,
+    children::uninstall, lifetimes::endings, service::GatewayService,
+    sessions::supervision::last_report,
 };
 use evergate_model::GatewayId;
 use evergate_state::{Command, Outcome};
@@ -142,8 +143,10 @@ impl GatewaySupervisor {
         assignment.stop.cancel();
         tasks.close();
         let ended = async {
-            while timeout(DEADLINE_SLACK, tasks.wait()).await.is_err() {
-                endings::stop_overdue(&service);
+            tokio::select! {
+                biased;
+                () = tasks.wait() => {}
+                () = endings::enforce_deadlines(&service, DEADLINE_SLACK) => {}
             }
         };
         if self.while_leased(&service, ended).await.is_none() {
