@@ -14,7 +14,7 @@
 use crate::{log, plane, store, unsent::SendHistory};
 use evergate_cluster::raft::sealed_proposals;
 use evergate_dataplane::PlaneEvent;
-use evergate_gateway::{log::Log, service::ServiceParts};
+use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
 use evergate_ike::wire::{ExchangeType, Header};
 use evergate_model::SaId;
 use evergate_state::Outcome;
@@ -105,7 +105,7 @@ impl FailPoint {
     pub(crate) fn on_arrivals(
         &self,
         mut events: Receiver<PlaneEvent>,
-        log: Log,
+        log: ReplicatedLog,
     ) -> Receiver<PlaneEvent> {
         let point = self.clone();
         // The plane's own queue stays the one that fills up.
@@ -149,7 +149,7 @@ impl FailPoint {
 }
 
 /// Whether a message neither begins an SA nor belongs to one.
-fn is_stray(header: &Header, log: &Log) -> bool {
+fn is_stray(header: &Header, log: &ReplicatedLog) -> bool {
     let spis = [header.initiator_spi, header.responder_spi];
     !header.exchange.is_first()
         && log.read(|state| spis.iter().all(|spi| state.sa(SaId(*spi)).is_none()))

@@ -1,7 +1,7 @@
 //! The key log: keys of SAs in Wireshark's tables, for checkers on the wire.
 
 use crate::{lock, log, plane};
-use evergate_gateway::{log::Log, service::ServiceParts, wireshark};
+use evergate_gateway::{log::ReplicatedLog, service::ServiceParts, wireshark};
 use evergate_ike::record::Record;
 use evergate_model::SaId;
 use evergate_state::Command;
@@ -75,7 +75,7 @@ impl KeyLog {
         }
     }
 
-    fn write_child(&self, spi_in: u32, log: &Log) {
+    fn write_child(&self, spi_in: u32, log: &ReplicatedLog) {
         let Some(record) = log.read(|state| state.sa(state.spi_owner(spi_in)?).cloned()) else {
             return;
         };

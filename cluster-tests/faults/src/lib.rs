@@ -26,7 +26,7 @@ use evergate_dataplane::PlaneEvent;
 use evergate_fencer::Post;
 use evergate_gateway::{
     clock::{ClusterClock, calendar},
-    log::Log,
+    log::ReplicatedLog,
     service::ServiceParts,
 };
 use evergate_host::Switch;
@@ -156,7 +156,11 @@ impl PartDecorator for Faults {
         parts
     }
 
-    fn plane_events(&self, events: Receiver<PlaneEvent>, log: &Log) -> Receiver<PlaneEvent> {
+    fn plane_events(
+        &self,
+        events: Receiver<PlaneEvent>,
+        log: &ReplicatedLog,
+    ) -> Receiver<PlaneEvent> {
         match &self.fail_point {
             Some(point) => point.on_arrivals(events, log.clone()),
             None => events,

@@ -1,7 +1,7 @@
 //! A decorator for the replicated log.
 
 use evergate_gateway::{
-    log::{Log, LogFailed, Replicated},
+    log::{LogFailed, Replicated, ReplicatedLog},
     service::ServiceParts,
 };
 use evergate_state::{Command, Outcome, State};
@@ -13,18 +13,20 @@ pub(crate) type PendingOutcome = BoxFuture<'static, Result<Outcome, LogFailed>>;
 /// Routes every proposal through `propose`, which is given the wrapped log.
 pub(crate) fn on_propose(
     parts: &mut ServiceParts,
-    propose: impl Fn(&Log, Command) -> PendingOutcome + Send + Sync + 'static,
+    propose: impl Fn(&ReplicatedLog, Command) -> PendingOutcome + Send + Sync + 'static,
 ) {
     let inner = parts.log.clone();
-    parts.log = Log::new(InterceptedLog { inner, propose });
+    parts.log = ReplicatedLog::new(InterceptedLog { inner, propose });
 }
 
 struct InterceptedLog<F> {
-    inner: Log,
+    inner: ReplicatedLog,
     propose: F,
 }
 
-impl<F: Fn(&Log, Command) -> PendingOutcome + Send + Sync> Replicated for InterceptedLog<F> {
+impl<F: Fn(&ReplicatedLog, Command) -> PendingOutcome + Send + Sync> Replicated
+    for InterceptedLog<F>
+{
     fn propose(&self, command: Command) -> PendingOutcome {
         (self.propose)(&self.inner, command)
     }

@@ -9,7 +9,7 @@ use crate::{
 use evergate_cluster::{ApplyEntry, raft::sealed_proposals};
 use evergate_fencer::{Ending, FencerError, Post};
 use evergate_gateway::{
-    log::{Log, Replicated},
+    log::{Replicated, ReplicatedLog},
     service::ServiceParts,
 };
 use evergate_host::{HostError, Switch};
@@ -170,7 +170,7 @@ fn answer_anew(parts: &mut ServiceParts) {
 }
 
 /// Makes all peers look like one to the pools, so that each takes over another's address.
-fn lease_to_anybody(log: &Log, mut command: Command) -> PendingOutcome {
+fn lease_to_anybody(log: &ReplicatedLog, mut command: Command) -> PendingOutcome {
     if let Command::LeaseAddresses {
         identity,
         takes_over,
@@ -192,7 +192,7 @@ fn ignore_strays(parts: &mut ServiceParts) {
 }
 
 fn forget_foreign_sas(parts: &mut ServiceParts) {
-    parts.log = Log::new(ForgetfulLog {
+    parts.log = ReplicatedLog::new(ForgetfulLog {
         inner: parts.log.clone(),
         own: Mutex::default(),
     });
@@ -200,7 +200,7 @@ fn forget_foreign_sas(parts: &mut ServiceParts) {
 
 /// A log that shows only the SAs that this process has proposed.
 struct ForgetfulLog {
-    inner: Log,
+    inner: ReplicatedLog,
     own: Mutex<BTreeSet<SaId>>,
 }
 

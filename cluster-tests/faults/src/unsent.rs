@@ -5,7 +5,7 @@
 //! liveness checks are sent without a commit, and reach the log with a later record.
 
 use crate::{lock, plane};
-use evergate_gateway::{log::Log, service::ServiceParts};
+use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
 use evergate_ike::{
     record::{Phase, Record},
     wire::Header,
@@ -40,7 +40,11 @@ impl SendHistory {
     }
 
     /// The datagrams that wait for a command, responses first.
-    pub(crate) fn waiting_for(&self, command: &Command, log: &Log) -> Vec<UnsentDatagram> {
+    pub(crate) fn waiting_for(
+        &self,
+        command: &Command,
+        log: &ReplicatedLog,
+    ) -> Vec<UnsentDatagram> {
         let record = match command {
             // Further records are those of SAs that the first one has created.
             Command::PutSas { records, .. } => records.first().cloned(),

@@ -82,7 +82,7 @@ pub(crate) async fn here(node: &RunningMember, request: &ListConnectionsRequest)
     });
     let missing = services
         .iter()
-        .flat_map(|service| service.initiator.missing.all());
+        .flat_map(|service| service.initiator.down.all());
     let missing = missing.filter(|m| is_asked(&m.target.0));
     let missing = missing.take(MAX_EXPLAINED).map(|m| MissingChild {
         connection: m.target.0,

@@ -21,10 +21,10 @@ pub mod initiator;
 pub mod operations;
 
 // Established SAs.
+pub mod accounting;
 pub mod children;
 pub mod dhcp;
 pub mod lifetimes;
-pub mod sessions;
 mod sweep;
 pub mod takeover;
 

@@ -27,9 +27,9 @@ pub trait Replicated: Send + Sync {
 
 /// The replicated log.
 #[derive(Clone)]
-pub struct Log(Arc<dyn Replicated>);
+pub struct ReplicatedLog(Arc<dyn Replicated>);
 
-impl Log {
+impl ReplicatedLog {
     /// Wraps a log implementation.
     pub fn new(log: impl Replicated + 'static) -> Self {
         Self(Arc::new(log))

@@ -137,7 +137,7 @@ fn queue_init(init_responder: &InitResponder, first: IncomingInit) {
     }
     if let Some(first) = init_responder.take(first) {
         first.dropped(
-            IkeDrop::NewcomersBusy,
+            IkeDrop::UnauthenticatedBusy,
             &"too many IKE_SA_INIT requests are queued",
         );
     }

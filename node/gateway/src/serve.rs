@@ -1,14 +1,14 @@
 //! Starts serving a virtual gateway: installs its SAs, then starts its workers and other tasks.
 
 use crate::{
-    dhcp, initiator,
-    lifetimes::{endings, standing},
+    accounting, dhcp, initiator,
+    lifetimes::{reauthorization, terminations},
     service::{
         GatewayService,
         mailbox::{WorkerMessage, worker_of},
-        strays,
+        unknown_spi,
     },
-    sessions, sweep,
+    sweep,
     takeover::{replay_edges, replay_sync, standby::Preinstalled},
     worker::Worker,
 };
@@ -137,11 +137,11 @@ impl PreparedGateway {
         later.spawn(async move { drop(preinstalled) });
         later.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
         later.spawn(sweep::run(Arc::clone(&service), stop.clone()));
-        later.spawn(sessions::run(Arc::clone(&service), stop.clone()));
-        later.spawn(strays::run(Arc::clone(&service), stop.clone()));
-        later.spawn(endings::run(Arc::clone(&service), stop.clone()));
+        later.spawn(accounting::run(Arc::clone(&service), stop.clone()));
+        later.spawn(unknown_spi::run(Arc::clone(&service), stop.clone()));
+        later.spawn(terminations::run(Arc::clone(&service), stop.clone()));
         later.spawn(dhcp::run(Arc::clone(&service), stop.clone()));
-        later.spawn(standing::run(Arc::clone(&service), stop.clone()));
+        later.spawn(reauthorization::run(Arc::clone(&service), stop.clone()));
         later.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
         later.spawn(replay_edges::run(service, stop.clone()));
     }

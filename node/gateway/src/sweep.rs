@@ -6,17 +6,17 @@
 //! replicated state changes.
 
 use crate::{
+    accounting::supervision::SessionCheck,
     children::counters::ChildCounters,
     lifetimes::{
+        dpd_on_demand::{self, DpdCheck},
         inactivity::{self, InactivityCheck},
-        one_sided::{self, DpdCheck},
         volume::{
             child::{self, ChildLimiter},
             ike::{self, IkeLimiter},
         },
     },
     service::GatewayService,
-    sessions::supervision::SessionCheck,
 };
 use evergate_ike::{policy::Connection, record::Record};
 use evergate_model::SaId;
@@ -96,7 +96,7 @@ impl Sweep {
     ) -> bool {
         let policy = service.parts.log.read(|state| Arc::clone(state.policy()));
         let connections: HashMap<&str, &Connection> = (policy.connections.iter())
-            .filter(|connection| has_limit(connection) || one_sided::has_action(connection))
+            .filter(|connection| has_limit(connection) || dpd_on_demand::has_action(connection))
             .map(|connection| (connection.name.as_str(), connection))
             .collect();
         let has_sessions = self.sessions.begin(service);

@@ -2,7 +2,7 @@
 
 use evergate_cluster::raft::RaftConfig;
 use evergate_dataplane::PlaneEvent;
-use evergate_gateway::{clock::ClusterClock, log::Log, service::ServiceParts};
+use evergate_gateway::{clock::ClusterClock, log::ReplicatedLog, service::ServiceParts};
 use evergate_host::Switch;
 use tokio::sync::mpsc::Receiver;
 
@@ -25,7 +25,11 @@ pub trait PartDecorator: Sync {
     }
 
     /// Wraps the events of the data plane.
-    fn plane_events(&self, events: Receiver<PlaneEvent>, _log: &Log) -> Receiver<PlaneEvent> {
+    fn plane_events(
+        &self,
+        events: Receiver<PlaneEvent>,
+        _log: &ReplicatedLog,
+    ) -> Receiver<PlaneEvent> {
         events
     }
 

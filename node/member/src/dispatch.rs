@@ -71,7 +71,7 @@ impl Dispatcher {
                 debug!(event = "esp-unknown-spi", spi = format_args!("{spi:08x}"), %local, peer = %remote, "ESP with an unknown SPI");
                 let gateway = self.gateways.at(local.ip());
                 if let Some(service) = gateway.and_then(|g| self.gateways.get(g)) {
-                    service.stray_esp(spi, local, remote);
+                    service.unknown_esp_spi(spi, local, remote);
                 }
             }
             PlaneEvent::NoChild {

@@ -5,7 +5,7 @@ use crate::{capabilities, health::Health};
 use anyhow::Context;
 use evergate_cluster::{Replica, raft::DeathCertificate};
 use evergate_dataplane::DataPlane;
-use evergate_gateway::{clock::SystemEntropy, log::Log};
+use evergate_gateway::{clock::SystemEntropy, log::ReplicatedLog};
 use evergate_ike::env::Entropy;
 use evergate_model::GatewayId;
 use evergate_state::{Command, LeaseTerms, MemberPlacement, Outcome, Owner};
@@ -132,7 +132,7 @@ fn new_process(member: &str) -> (Owner, DeathCertificate) {
 
 /// Announces this member's zone and weight, until the replicated state has them.
 pub(crate) async fn put_in_place(
-    (log, health): (Log, Health),
+    (log, health): (ReplicatedLog, Health),
     me: Owner,
     place: MemberPlacement,
     stop: CancellationToken,

@@ -43,7 +43,7 @@ use evergate_gateway::{
     clock::ClusterClock,
     events::EventBus,
     hooks::Hooks,
-    log::Log,
+    log::ReplicatedLog,
     responder::InitResponder,
     service::{
         GatewayService, ServiceParts,
@@ -197,7 +197,7 @@ pub async fn start_on(
 /// Components that a member lends to its gateways behind traits, and uses itself by their concrete
 /// types.
 struct MemberParts {
-    log: Log,
+    log: ReplicatedLog,
     destinations: Arc<ClusterDestinations>,
     credentials: Arc<PkiAuthenticator>,
     radius: Arc<Radius>,
@@ -209,7 +209,7 @@ struct MemberParts {
 impl MemberParts {
     fn new(config: &Config, replica: &Replica, coordinator: &Coordinator) -> Self {
         let health = Health::default();
-        let log = Log::new(MemberLog {
+        let log = ReplicatedLog::new(MemberLog {
             replica: replica.clone(),
             health: health.clone(),
         });

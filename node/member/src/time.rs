@@ -1,6 +1,6 @@
 //! The time that all members of a cluster have in common.
 
-use evergate_gateway::{clock::ClusterClock, log::Log};
+use evergate_gateway::{clock::ClusterClock, log::ReplicatedLog};
 use evergate_model::UnixMillis;
 use evergate_state::{Command, State};
 use std::{sync::Arc, time::Duration};
@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// Keeps the members' clocks in sync until cancelled. A process that starts on an idle log lags
 /// behind, and must have caught up when it learns of a deadline (invariant 11).
 pub(crate) async fn keep(
-    log: Log,
+    log: ReplicatedLog,
     applied: watch::Receiver<u64>,
     clock: Arc<ClusterClock>,
     stop: CancellationToken,
@@ -39,7 +39,7 @@ async fn follow(
 }
 
 /// Records the time with a no-op entry whenever the log has been idle for a while.
-async fn record(log: &Log, clock: &ClusterClock) {
+async fn record(log: &ReplicatedLog, clock: &ClusterClock) {
     let mut period = tokio::time::interval(POLL_INTERVAL);
     loop {
         period.tick().await;

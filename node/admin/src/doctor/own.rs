@@ -148,9 +148,9 @@ fn missing(node: &RunningMember) -> Vec<(Severity, String)> {
     let services = node.gateways.all();
     let failures = node.gateways.parts.events.failures.connections.all();
     let failures: BTreeMap<_, _> = failures.into_iter().collect();
-    let lacking = services.iter().flat_map(|s| s.initiator.missing.all());
+    let lacking = services.iter().flat_map(|s| s.initiator.down.all());
     let long = lacking.filter(|lack| lack.since.elapsed() >= TUNNEL_GRACE);
-    let say = |lack: evergate_gateway::initiator::missing::MissingChild| {
+    let say = |lack: evergate_gateway::initiator::down::DownChild| {
         let (connection, child) = &lack.target;
         let why = lack.why.as_deref();
         let why = why.unwrap_or("see the log for failed attempts");
@@ -173,7 +173,7 @@ fn uncovered(node: &RunningMember) -> Vec<(Severity, String)> {
     let services = node.gateways.all();
     let all = services
         .iter()
-        .flat_map(|s| s.initiator.uncovered.lasting(TUNNEL_GRACE));
+        .flat_map(|s| s.initiator.incomplete.lasting(TUNNEL_GRACE));
     all.map(|((connection, _), what)| {
         let text = format!("in connection {connection:?}, {what}: the peer does not grant them");
         (Severity::Warning, text)
@@ -284,7 +284,7 @@ fn uplinks(node: &RunningMember) -> Vec<(Severity, String)> {
 /// Reports connections for a known peer that have no Child SA, because its attempts fail.
 fn refused(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
     let services = node.gateways.all();
-    let missing = services.iter().flat_map(|s| s.initiator.missing.all());
+    let missing = services.iter().flat_map(|s| s.initiator.down.all());
     let missing: BTreeSet<String> = missing.map(|lack| lack.target.0).collect();
     let failures = node.gateways.parts.events.failures.connections.all();
     let lasting = failures.into_iter().filter(|(name, last)| {

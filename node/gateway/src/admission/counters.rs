@@ -31,7 +31,7 @@ ike_drops! {
     /// The queue of a worker was full.
     WorkerBusy = "worker_busy",
     /// IKE_SA_INIT requests or key exchanges arrived faster than they were processed.
-    NewcomersBusy = "newcomers_busy",
+    UnauthenticatedBusy = "unauthenticated_busy",
     /// Too many inputs were queued behind one SA's commit.
     SaBusy = "sa_busy",
     /// There were too many half-open SAs.

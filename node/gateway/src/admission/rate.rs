@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_strangers_say_is_cut_short() {
+    fn text_from_unauthenticated_peers_is_truncated() {
         assert_eq!(TruncatedText("ä name").to_string(), "ä name");
         let long = TruncatedText("ä".repeat(2000)).to_string();
         assert_eq!(long, "ä".repeat(MAX_LINE) + "…");

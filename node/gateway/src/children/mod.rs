@@ -5,7 +5,7 @@ pub mod protection;
 pub mod reservations;
 pub(crate) mod transport;
 
-use crate::{service::GatewayService, sessions};
+use crate::{accounting, service::GatewayService};
 use evergate_dataplane::{Activation, ChildSa, Gate, InboundActivity, OuterEndpoints, PlaneError};
 use evergate_host::local_address_within;
 use evergate_ike::{
@@ -129,7 +129,7 @@ pub(crate) fn install(
     connection: &str,
 ) -> Result<(), PlaneError> {
     if let Some(so_far) = service.parts.plane.stats(child.spi_in) {
-        sessions::watch(service, child.spi_in, Some(&so_far));
+        accounting::watch(service, child.spi_in, Some(&so_far));
         return (service.parts.plane).set_outbound(child.spi_in, child.state == ChildState::Live);
     }
     let (policy, now) = (service.parts.policy.load(), service.parts.local.clock.now());
@@ -149,7 +149,7 @@ pub(crate) fn install(
         source_hint: protect(service, child),
         ..sa.with(activation)
     })?;
-    sessions::watch(service, child.spi_in, None);
+    accounting::watch(service, child.spi_in, None);
     Ok(())
 }
 

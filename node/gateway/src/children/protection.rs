@@ -6,7 +6,7 @@
 //! A selector that is limited to a protocol or port protects its whole prefix: routes know no
 //! ports, and what does not match a Child SA is dropped rather than let out (fail closed).
 
-use crate::log::Log;
+use crate::log::ReplicatedLog;
 use evergate_dataplane::{DataPlane, PlaneError};
 use evergate_host::{interfaces::InterfaceSpec, protection::ProtectedPrefix};
 use evergate_ike::{
@@ -61,7 +61,7 @@ type Needs = Vec<(SaId, BTreeSet<IpNet>)>;
 impl PrefixTracker {
     /// Replaces the protected prefixes with those of a new policy, plus those the cluster's SAs
     /// need.
-    pub fn set_policy(&self, plane: &Arc<dyn DataPlane>, policy: &Policy, log: &Log) {
+    pub fn set_policy(&self, plane: &Arc<dyn DataPlane>, policy: &Policy, log: &ReplicatedLog) {
         let mut inner = self.lock();
         inner.policy = ProtectedPrefixes::of(policy);
         inner.begun = true;
@@ -99,7 +99,7 @@ impl PrefixTracker {
 
     /// Updates protection for SAs that changed since the last call, whichever member serves them:
     /// traffic to their peers may be routed through this member.
-    pub fn follow(&self, plane: &Arc<dyn DataPlane>, log: &Log) {
+    pub fn follow(&self, plane: &Arc<dyn DataPlane>, log: &ReplicatedLog) {
         let mut inner = self.lock();
         let seen = inner.seen;
         let (now, news) = log.read(|state| {

@@ -153,7 +153,7 @@ impl EventBus {
         log::write(&event, is_unauthenticated, self);
         self.watchers.notify(event.record.id, &event.what);
         if is_unauthenticated {
-            self.notices.of_stranger(&event);
+            self.notices.of_unauthenticated_peer(&event);
         }
         if matches!(event.what, sa::IkeEvent::IkeEstablished { .. }) {
             self.established.fetch_add(1, Ordering::Relaxed);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_strangers_cause_is_for_no_subscriber() {
+    fn events_of_unauthenticated_peers_reach_no_subscriber() {
         let events = events();
         let mut all = events.subscribe();
         events.publish(closed(1), true);

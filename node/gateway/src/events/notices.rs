@@ -92,7 +92,7 @@ impl Notices {
     }
 
     /// Passes on an event of an unauthenticated peer, if it is a failure.
-    pub(super) fn of_stranger(&self, event: &SaEvent) {
+    pub(super) fn of_unauthenticated_peer(&self, event: &SaEvent) {
         let budget = || self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(event.what, IkeEvent::Failed { .. })
             && let Some(suppressed) = budget().pass(Instant::now())

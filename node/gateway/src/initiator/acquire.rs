@@ -2,7 +2,7 @@
 //!
 //! The triggering packet is dropped; its retransmissions pass once the tunnel is up.
 
-use crate::initiator::missing::Target;
+use crate::initiator::down::Target;
 use evergate_ike::{
     policy::{ChildConfig, Connection, Policy, StartAction},
     sa::TriggerFlow,

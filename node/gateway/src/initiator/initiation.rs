@@ -34,8 +34,8 @@ pub(crate) async fn begin(
     worker.send(message).await.ok()?;
     let answer = answer.await.ok()?;
     match (&answer, &unknown) {
-        (Err(_), Some(why)) => service.initiator.missing.failed(connection, why),
-        (Err(failure), None) => service.initiator.missing.failed(connection, failure),
+        (Err(_), Some(why)) => service.initiator.down.failed(connection, why),
+        (Err(failure), None) => service.initiator.down.failed(connection, failure),
         (Ok(_), _) => {}
     }
     Some(answer)

@@ -1,6 +1,6 @@
 //! The desired state and retry schedule of one Child SA.
 
-use crate::initiator::{missing::Retries, narrowed};
+use crate::initiator::{down::Retries, narrowing};
 use evergate_ike::{
     policy::{ChildConfig, Connection, StartAction},
     record::CloseReason,
@@ -96,13 +96,13 @@ pub(super) struct ChildIntent {
     /// The packet that triggered an acquire, if any.
     pub(super) triggered: Option<TriggerFlow>,
     /// Backoff for packets that requested additional Child SAs.
-    pub(super) backoff: narrowed::AcquireBackoff,
+    pub(super) backoff: narrowing::AcquireBackoff,
     /// Whether an attempt is being started.
     pub(super) busy: bool,
     pub(super) attempts: u32,
     /// Whether all attempts are used up.
     pub(super) gave_up: bool,
-    /// Whether it is reported as missing in [`crate::initiator::missing::MissingChildren`].
+    /// Whether it is reported as missing in [`crate::initiator::down::DownChildren`].
     pub(super) reported_missing: bool,
     /// Whether it was up at the last check.
     pub(super) was_up: bool,
@@ -116,7 +116,7 @@ impl ChildIntent {
             actions,
             mode: actions.start.into(),
             triggered: None,
-            backoff: narrowed::AcquireBackoff::default(),
+            backoff: narrowing::AcquireBackoff::default(),
             busy: false,
             attempts: 0,
             gave_up: false,

@@ -3,7 +3,7 @@
 //! Nothing is retried here. Traffic that continues asks again.
 
 use crate::{
-    initiator::missing::Target,
+    initiator::down::Target,
     operations::is_usable,
     service::{GatewayService, mailbox::WorkerMessage, outer},
 };

@@ -6,20 +6,20 @@
 //! the meantime are initiated again.
 
 pub mod acquire;
+pub mod down;
+pub mod incomplete;
 pub(crate) mod initiation;
 mod intent;
 mod mesh;
-pub mod missing;
-mod narrowed;
-mod partial;
+mod missing_pairs;
+mod narrowing;
 pub mod state;
-pub mod uncovered;
 
 use crate::{
     admission::rate::TruncatedText,
     clock::SystemEntropy,
     events::{self, GatewayEvent, SaEvent, StreamItem, Subscription},
-    initiator::missing::Target,
+    initiator::down::Target,
     operations::is_usable,
     service::{GatewayService, mailbox::WorkerMessage},
 };
@@ -66,7 +66,7 @@ struct ChildInitiator {
     service: Arc<GatewayService>,
     child_events: ChildEvents,
     intents: BTreeMap<Target, ChildIntent>,
-    partial: partial::PartialChildren,
+    missing_pairs: missing_pairs::MissingPairRequests,
     starting: JoinSet<Target>,
     mesh: mesh::MeshInitiator,
     rng: SystemEntropy,
@@ -85,7 +85,7 @@ pub(crate) async fn run(
         service: Arc::clone(&service),
         child_events: ChildEvents::default(),
         intents: BTreeMap::new(),
-        partial: partial::PartialChildren::default(),
+        missing_pairs: missing_pairs::MissingPairRequests::default(),
         starting: JoinSet::new(),
         mesh: mesh::MeshInitiator::default(),
         rng: SystemEntropy,
@@ -123,7 +123,7 @@ pub(crate) async fn run(
             initiator.complete();
             let intents = &initiator.intents;
             is_idle = intents.is_empty();
-            (service.initiator.missing)
+            (service.initiator.down)
                 .retried(|target| intents.get(target).map(ChildIntent::retries));
         }
     }
@@ -153,7 +153,7 @@ impl ChildInitiator {
             sa::IkeEvent::Failed { what } => {
                 self.service
                     .initiator
-                    .missing
+                    .down
                     .failed(&record.connection, &TruncatedText(what));
                 false
             }
@@ -168,7 +168,7 @@ impl ChildInitiator {
         child_events.traffic = self.service.initiator.acquires.take();
         (self.mesh).call_hosts(&self.service, &policy, &child_events.traffic);
         if self.intents.is_empty() {
-            return self.service.initiator.missing.note(Vec::new(), |_| false);
+            return self.service.initiator.down.note(Vec::new(), |_| false);
         }
         let mut newly_missing = Vec::new();
         let statuses = self
@@ -177,9 +177,9 @@ impl ChildInitiator {
             .log
             .read(|state| statuses(state, &self.intents));
         let is_up = |target: &Target| statuses.get(target) == Some(&ChildStatus::Up);
-        let uncovered = match child_events.traffic.keys().any(is_up) {
+        let unmatched = match child_events.traffic.keys().any(is_up) {
             true => (self.service.parts.log)
-                .read(|state| narrowed::uncovered(state, &child_events.traffic)),
+                .read(|state| narrowing::unmatched_flows(state, &child_events.traffic)),
             false => HashMap::new(),
         };
         let now = Instant::now();
@@ -203,7 +203,7 @@ impl ChildInitiator {
             let sa = match status {
                 ChildStatus::Up => {
                     intent.up();
-                    if let Some(left) = uncovered.get(target).filter(|_| has_room)
+                    if let Some(left) = unmatched.get(target).filter(|_| has_room)
                         && let Some(sa) = left.ike_sa
                         && let Some(flow) = intent.backoff.choose(left, now)
                     {
@@ -236,7 +236,7 @@ impl ChildInitiator {
             }
         }
         let still = |target: &Target| self.intents.get(target).is_some_and(|d| d.reported_missing);
-        self.service.initiator.missing.note(newly_missing, still);
+        self.service.initiator.down.note(newly_missing, still);
     }
 
     /// Completes the children that are to stay up, and are up in part.
@@ -244,7 +244,7 @@ impl ChildInitiator {
         let wanted = self.intents.iter();
         let wanted = wanted.filter(|(_, i)| i.mode == IntentMode::Wanted && i.was_up);
         let (service, policy) = (&self.service, self.service.parts.policy.load_full());
-        (self.partial).complete(service, &policy, wanted.map(|(target, _)| target));
+        (self.missing_pairs).complete(service, &policy, wanted.map(|(target, _)| target));
     }
 
     /// Updates the intents from the policy. Children with unchanged configuration keep their state.

@@ -1,6 +1,6 @@
 //! The initiator's state that other tasks and operators use.
 
-use super::{acquire::AcquireQueue, missing::MissingChildren, uncovered::UncoveredChildren};
+use super::{acquire::AcquireQueue, down::DownChildren, incomplete::IncompleteChildren};
 use tokio::sync::Notify;
 
 /// The Child SAs of a gateway that are wanted and not up.
@@ -11,7 +11,7 @@ pub struct InitiatorState {
     /// Wakes an initiator that has had no child to keep up.
     pub(crate) policy_changed: Notify,
     /// Child SAs that should be up but are down.
-    pub missing: MissingChildren,
+    pub down: DownChildren,
     /// Children that should be up, and have Child SAs for only some of their networks.
-    pub uncovered: UncoveredChildren,
+    pub incomplete: IncompleteChildren,
 }

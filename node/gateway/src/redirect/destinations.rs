@@ -21,11 +21,12 @@ pub struct RedirectCandidate<'a> {
 ///
 /// Every answer is an outer address of an eligible gateway: one that has a lease, is not draining,
 /// and is not the peer's present one. The address is of the peer's family, and a connection for
-/// the peer covers it. Strangers cause calls at any rate, so calls must be cheap and not block.
+/// the peer covers it. Unauthenticated peers cause calls at any rate, so calls must be cheap and
+/// not block.
 pub trait Destinations: Send + Sync {
     /// Returns the address that a new peer should go to, to even out the load; `None` if it should
     /// stay. It is asked once per setup, and never about a peer that was just redirected.
-    fn for_newcomer(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
+    fn for_new_peer(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
 
     /// The address of this gateway, if it is eligible.
     fn address_of(&self, gateway: GatewayId, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;

@@ -27,7 +27,7 @@ impl<'a> RedirectCandidate<'a> {
 impl GatewayService {
     /// The redirect that answers a first message, if its addresses tell that the peer belongs
     /// elsewhere. The message is not parsed unless something asks for redirects.
-    pub(crate) fn redirect_newcomer(
+    pub(crate) fn redirect_new_peer(
         &self,
         request: &[u8],
         ends: Endpoints,
@@ -75,7 +75,7 @@ impl GatewayService {
             RedirectPolicy::Load => self
                 .parts
                 .destinations
-                .for_newcomer(peer)
+                .for_new_peer(peer)
                 .map(GatewayIdentity::Address),
             pinned => self.destination(pinned, peer),
         }

@@ -94,7 +94,7 @@ impl IncomingInit {
         }
         // A redirect is cheaper than a cookie, so it comes first even under load.
         if let Some(redirect) =
-            service.redirect_newcomer(&self.bytes, self.ends, self.initiator_spi)
+            service.redirect_new_peer(&self.bytes, self.ends, self.initiator_spi)
         {
             return self.send(&redirect);
         }
@@ -117,7 +117,10 @@ impl IncomingInit {
         };
         let waited = now.since(asked);
         if !self.resumes && !service.parts.exchanges.have_room() {
-            return self.dropped(IkeDrop::NewcomersBusy, &"too many key exchanges are queued");
+            return self.dropped(
+                IkeDrop::UnauthenticatedBusy,
+                &"too many key exchanges are queued",
+            );
         }
         let sa = random_spi();
         let evict = service.evictor(sa);
@@ -146,7 +149,7 @@ impl IncomingInit {
         if accepted.request.resumes {
             accepted.compute();
         } else if !service.parts.exchanges.first(move || accepted.compute()) {
-            admission.drops.count(IkeDrop::NewcomersBusy);
+            admission.drops.count(IkeDrop::UnauthenticatedBusy);
         }
     }
 

@@ -72,7 +72,7 @@ pub(crate) enum WorkerMessage {
     /// The policy changed, which may affect timers.
     PolicyChanged,
     /// Packets are being sent to the SA's peer, but none has arrived for a long time.
-    OneSided(SaId),
+    CheckLiveness(SaId),
     /// Asks for the SAs whose peers do not answer.
     Unresponsive(oneshot::Sender<Vec<UnresponsivePeer>>),
     /// This host's addresses or routes changed.

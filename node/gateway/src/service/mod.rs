@@ -5,10 +5,11 @@ mod changes;
 pub mod local;
 pub mod mailbox;
 pub(crate) mod outer;
-pub(crate) mod strays;
+pub(crate) mod unknown_spi;
 mod unresponsive;
 
 use crate::{
+    accounting::{meter::Meter, record::Accounting},
     admission::{
         AdmissionControl, counters::IkeDrop, exchanges::KeyExchangePool, half_open::EvictFn,
         inits::InitTable,
@@ -16,16 +17,15 @@ use crate::{
     children::protection::PrefixTracker,
     dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},
     events::EventBus,
-    initiator::{acquire::TriggerPacket, missing::Target, state::InitiatorState},
-    log::Log,
+    initiator::{acquire::TriggerPacket, down::Target, state::InitiatorState},
+    log::ReplicatedLog,
     redirect::destinations::Destinations,
     service::{
         authenticator::Authenticator,
         local::LocalContext,
         mailbox::{Mailboxes, WorkerMessage},
-        strays::StrayQueue,
+        unknown_spi::UnknownSpiQueue,
     },
-    sessions::{meter::Meter, record::Accounting},
     takeover::replay_state::ReplayState,
 };
 use arc_swap::ArcSwap;
@@ -81,7 +81,7 @@ pub type TakenRule = fn(&GatewayService, &Policy, IpAddr) -> bool;
 /// Process-wide components, shared by all gateway services.
 pub struct ServiceParts {
     /// The replicated log.
-    pub log: Log,
+    pub log: ReplicatedLog,
     /// The data plane.
     pub plane: Arc<dyn DataPlane>,
     /// The protected prefixes.
@@ -136,7 +136,7 @@ pub struct GatewayService {
     /// The IKE_SA_INIT requests that have an SA.
     pub(crate) inits: Arc<InitTable>,
     /// Packets without an SA that wait for their answers.
-    strays: StrayQueue,
+    unknown_spis: UnknownSpiQueue,
     /// The Child SAs that are wanted and not up.
     pub initiator: InitiatorState,
     /// The state of replay protection across takeovers.
@@ -170,7 +170,7 @@ impl GatewayService {
             }),
             workers: Mailboxes::new(parts.workers),
             inits: Arc::default(),
-            strays: StrayQueue::default(),
+            unknown_spis: UnknownSpiQueue::default(),
             initiator: InitiatorState::default(),
             replay: ReplayState::new(activity),
             meter: Meter::default(),

@@ -5,7 +5,7 @@ use super::{
     slot::{QueuedInput, SaSlot},
 };
 use crate::{
-    admission::counters::IkeDrop, children, events::SaEvent, lifetimes::endings,
+    admission::counters::IkeDrop, children, events::SaEvent, lifetimes::terminations,
     service::GatewayService, takeover::replay_sync,
 };
 use evergate_dataplane::PlaneError;
@@ -334,7 +334,8 @@ impl Worker {
         let mut missing = 0;
         let now = self.service.parts.local.clock.now();
         for child in record.children() {
-            if (self.service.parts.log).read(|state| endings::is_overdue(state, record, child, now))
+            if (self.service.parts.log)
+                .read(|state| terminations::is_overdue(state, record, child, now))
             {
                 self.remove_child(record.id, child.spi_in, Duration::ZERO);
             } else if !activated.contains(&child.spi_in) {

@@ -213,7 +213,7 @@ impl Worker {
                 }
                 self.roam_all();
             }
-            WorkerMessage::OneSided(sa) => self.one_sided(sa),
+            WorkerMessage::CheckLiveness(sa) => self.check_liveness(sa),
             WorkerMessage::Unresponsive(reply) => drop(reply.send(self.unresponsive())),
             WorkerMessage::NetworkChanged => self.roam_all(),
             WorkerMessage::EspFrom {
@@ -234,7 +234,7 @@ impl Worker {
     }
 
     /// Schedules a liveness check, unless the peer was heard over IKE.
-    fn one_sided(&mut self, sa: SaId) {
+    fn check_liveness(&mut self, sa: SaId) {
         let now = self.service.parts.local.clock.now();
         if let Some(slot) = self.slots.get_mut(&sa) {
             slot.sa.check_liveness_if_silent(now);
@@ -290,7 +290,7 @@ impl Worker {
             }
             return;
         }
-        let reason = self.service.stray_message(&bytes, ends);
+        let reason = self.service.unknown_ike_spi(&bytes, ends);
         self.service.parts.admission.dropped(
             reason,
             ends.local,

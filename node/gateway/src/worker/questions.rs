@@ -185,7 +185,11 @@ impl Worker {
         let exchange = self.service.parts.exchanges.additional(group, theirs);
         exchange.map(move |exchanged: Option<_>| {
             if exchanged.is_none() {
-                service.parts.admission.drops.count(IkeDrop::NewcomersBusy);
+                service
+                    .parts
+                    .admission
+                    .drops
+                    .count(IkeDrop::UnauthenticatedBusy);
             }
             QueuedInput::Exchanged(exchanged)
         })

@@ -5,7 +5,7 @@ pub(crate) mod shed;
 
 use evergate_cluster::balance::{Balancer, LoadedGateway, LoadedMember, Reachable};
 use evergate_gateway::{
-    log::Log,
+    log::ReplicatedLog,
     redirect::destinations::{Destinations, RedirectCandidate},
 };
 use evergate_host::boot_time;
@@ -26,7 +26,7 @@ const FRESH: Duration = Duration::from_millis(10);
 
 /// Chooses among the gateways of this cluster.
 pub(crate) struct ClusterDestinations {
-    log: Log,
+    log: ReplicatedLog,
     view: Mutex<LoadView>,
 }
 
@@ -41,7 +41,7 @@ struct LoadView {
 }
 
 impl ClusterDestinations {
-    pub(crate) fn new(log: Log) -> Self {
+    pub(crate) fn new(log: ReplicatedLog) -> Self {
         let view = Mutex::default();
         Self { log, view }
     }
@@ -96,7 +96,7 @@ impl ClusterDestinations {
 }
 
 impl Destinations for ClusterDestinations {
-    fn for_newcomer(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr> {
+    fn for_new_peer(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr> {
         self.choose(peer, |balancer, reachable| {
             balancer.place(peer.gateway, request_of(peer), reachable)
         })

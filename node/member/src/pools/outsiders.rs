@@ -2,7 +2,7 @@
 //! pools go by address, so they must be told of these.
 
 use crate::machine::Outsiders;
-use evergate_gateway::log::Log;
+use evergate_gateway::log::ReplicatedLog;
 use evergate_ike::{
     policy::{Policy, PoolClient},
     record::Record,
@@ -25,7 +25,7 @@ pub(crate) struct OutsiderTracker {
 
 impl OutsiderTracker {
     /// Catches up with the state. There are no outsiders unless a pool has a rule for them.
-    pub(crate) fn follow(&mut self, policy: &Arc<Policy>, log: &Log) -> &Outsiders {
+    pub(crate) fn follow(&mut self, policy: &Arc<Policy>, log: &ReplicatedLog) -> &Outsiders {
         if !self.policy.as_ref().is_some_and(|p| Arc::ptr_eq(p, policy)) {
             *self = Self::default();
         }

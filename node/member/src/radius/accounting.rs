@@ -5,8 +5,8 @@ use super::{
     nas::{self, NasPort},
 };
 use evergate_gateway::{
+    accounting::record::{Accounting, AccountingRecord, RecordKind},
     clock::calendar,
-    sessions::record::{Accounting, AccountingRecord, RecordKind},
 };
 use evergate_ike::policy::{Policy, RadiusGroup};
 use evergate_model::SaId;

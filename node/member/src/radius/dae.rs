@@ -7,7 +7,7 @@
 use super::{Group, Radius, UPKEEP_PERIOD, grant::MAX_CLASSES, lock, nas::NasPort};
 use aws_lc_rs::digest::{Context, SHA256};
 use evergate_gateway::{
-    admission::rate::PerSecondLimit, clock::calendar, log::Log, service::ServiceParts,
+    admission::rate::PerSecondLimit, clock::calendar, log::ReplicatedLog, service::ServiceParts,
 };
 use evergate_ike::policy::{DynamicAuthorization, Policy};
 use evergate_model::Secret;
@@ -285,7 +285,7 @@ fn id(packet: &Packet, from: SocketAddr) -> [u8; 16] {
 }
 
 async fn carry_out(
-    log: &Log,
+    log: &ReplicatedLog,
     groups: &[Arc<Group>],
     request: Request<'_>,
     id: [u8; 16],

@@ -15,7 +15,7 @@ mod relay;
 pub use dae::DaeResult;
 
 use evergate_cluster::names;
-use evergate_gateway::{log::Log, service::ServiceParts};
+use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
 use evergate_ike::policy::{Policy, PublicCredential, RadiusGroup, RadiusServer};
 use evergate_model::Secret;
 use evergate_radius::{
@@ -236,7 +236,7 @@ impl Radius {
     }
 
     /// Replicates which servers are silent, for the leader's alerts.
-    async fn report_silent(&self, policy: &Policy, log: &Log) {
+    async fn report_silent(&self, policy: &Policy, log: &ReplicatedLog) {
         let (me, mut servers) = (&self.me, self.servers(policy));
         servers.retain(|(_, server)| server.silence.is_some());
         servers.truncate(MAX_ALERTS);

@@ -2,9 +2,9 @@
 
 use super::sa::StandbySa;
 use crate::{
+    accounting,
     children::activation,
     service::{GatewayService, ServiceParts},
-    sessions,
 };
 use evergate_dataplane::{Gate, InboundActivity, StandbyPlane};
 use evergate_model::{GatewayId, SaId};
@@ -100,7 +100,7 @@ impl Preinstalled {
         let mut activated = HashSet::with_capacity(all.len());
         for (spi_in, activation) in all {
             if plane.activate(spi_in, activation).is_ok() {
-                sessions::watch(service, spi_in, None);
+                accounting::watch(service, spi_in, None);
                 activated.insert(spi_in);
             } else {
                 plane.discard(spi_in);

@@ -6,7 +6,7 @@ use crate::{
     clock::{ClusterClock, calendar},
     dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},
     events::EventBus,
-    log::{Log, LogFailed, Replicated},
+    log::{LogFailed, Replicated, ReplicatedLog},
     redirect::destinations::{Destinations, RedirectCandidate},
     responder::InitResponder,
     routing::route,
@@ -257,7 +257,7 @@ impl Process for Rules {
 /// A process without RADIUS and other gateways.
 struct Alone;
 
-impl crate::sessions::record::Accounting for Alone {
+impl crate::accounting::record::Accounting for Alone {
     fn announce(&self, _: Arc<Policy>, _: &str, _: IpAddr) -> BoxFuture<'static, bool> {
         std::future::ready(true).boxed()
     }
@@ -265,14 +265,14 @@ impl crate::sessions::record::Accounting for Alone {
     fn send(
         &self,
         _: Arc<Policy>,
-        _: crate::sessions::record::AccountingRecord,
+        _: crate::accounting::record::AccountingRecord,
     ) -> BoxFuture<'static, bool> {
         Box::pin(std::future::pending())
     }
 }
 
 impl Destinations for Alone {
-    fn for_newcomer(&self, _: &RedirectCandidate<'_>) -> Option<IpAddr> {
+    fn for_new_peer(&self, _: &RedirectCandidate<'_>) -> Option<IpAddr> {
         None
     }
 
@@ -301,7 +301,7 @@ pub(super) struct Spare {
 impl Spare {
     fn new(net: &Arc<Net>, address: &'static str, text: &str, disk: Disk, limit: usize) -> Self {
         let config = parse(text, std::path::Path::new(".")).unwrap();
-        let (log, policy) = (Log::new(disk.clone()), Arc::new(config.policy));
+        let (log, policy) = (ReplicatedLog::new(disk.clone()), Arc::new(config.policy));
         let plane = Arc::new(Plane {
             net: Arc::clone(net),
             ..Plane::default()

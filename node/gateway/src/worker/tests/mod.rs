@@ -1,6 +1,5 @@
 //! End-to-end gateway tests over an in-memory network.
 
-mod endings;
 mod holdover;
 mod lab;
 mod net;
@@ -11,6 +10,7 @@ mod replay_sync;
 mod resumption;
 mod standby;
 mod sweep;
+mod terminations;
 mod unauthenticated;
 mod wake_ups;
 

@@ -19,7 +19,7 @@ fn ask(net: &Net, b: &Host, spi_i: u64, spi_r: u64) -> IkeDrop {
     request[..8].copy_from_slice(&spi_i.to_be_bytes());
     request[8..16].copy_from_slice(&spi_r.to_be_bytes());
     b.service
-        .stray_message(&request, Endpoints::udp(at(B), at(A)))
+        .unknown_ike_spi(&request, Endpoints::udp(at(B), at(A)))
 }
 
 /// The responder's SPIs for which `b` has sent a token in the clear.
@@ -106,7 +106,7 @@ async fn one_esp_packet_ends_an_sa_that_the_gateway_has_removed() {
     };
     b.disk.commit(remove).unwrap();
     let b = b.killed_and_started(&net).await;
-    b.service.stray_esp(spi, at(B), at(A));
+    b.service.unknown_esp_spi(spi, at(B), at(A));
     until("the peer has let go", || a.established().is_empty()).await;
 }
 

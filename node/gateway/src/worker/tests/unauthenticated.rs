@@ -91,28 +91,28 @@ async fn a_repeated_first_message_gets_the_same_bytes_and_no_second_sa() {
 /// Unauthenticated peers can trigger the policy's most expensive key exchange. Established peers'
 /// requests do not wait for it.
 #[tokio::test]
-async fn key_exchanges_of_strangers_keep_no_peer_waiting() {
-    const STRANGERS: u8 = 16;
+async fn unauthenticated_key_exchanges_keep_no_peer_waiting() {
+    const ATTACKERS: u8 = 16;
     let (net, a, b) = pair_with("x25519-modp6144").await;
     up(&a).await.unwrap();
     agree(&a, &b).await;
     let (from, to, message) = first_message_with(&net, "192.0.2.77", "modp6144").await;
     let at = |host: u8| IpAddr::from([198, 51, 100, host]);
-    for host in 0..STRANGERS {
+    for host in 0..ATTACKERS {
         let mut message = message.clone();
         message[0] = host;
         net.send(SocketAddr::new(at(host), from.port()), to, &message);
     }
     rekey_child(&a, a.only().1).await.unwrap();
     // The original sender may also get its response in the meantime.
-    let is_theirs = |to: SocketAddr| (0..STRANGERS).any(|host| to.ip() == at(host));
+    let is_theirs = |to: SocketAddr| (0..ATTACKERS).any(|host| to.ip() == at(host));
     let answered = || {
         let sent = net.sent.lock().unwrap();
         sent.iter().filter(|(_, to, _)| is_theirs(*to)).count()
     };
-    assert!(answered() < usize::from(STRANGERS), "the peer came last");
-    until("strangers are answered, too", || {
-        answered() == usize::from(STRANGERS)
+    assert!(answered() < usize::from(ATTACKERS), "the peer came last");
+    until("the attackers are answered, too", || {
+        answered() == usize::from(ATTACKERS)
     })
     .await;
 }
@@ -182,7 +182,7 @@ async fn a_first_message_that_is_too_long_makes_no_sa() {
 }
 
 /// A host whose secret differs from its peer's.
-async fn stranger(net: &Arc<Net>) -> Host {
+async fn unknown_peer(net: &Arc<Net>) -> Host {
     let wrong = config(A, B, "").replace("secret = 'secret'", "secret = 'other'");
     Host::start(net, A, &wrong).await
 }
@@ -190,7 +190,7 @@ async fn stranger(net: &Arc<Net>) -> Host {
 #[tokio::test]
 async fn who_fails_leaves_nothing_that_is_replicated_and_counts_as_half_open() {
     let net = Arc::new(Net::default());
-    let a = stranger(&net).await;
+    let a = unknown_peer(&net).await;
     let b = Host::start(&net, B, &(limits(0, 2) + &config(B, A, ""))).await;
     for n in 1..=2 {
         up(&a).await.unwrap_err();
@@ -231,7 +231,7 @@ async fn who_fails_leaves_nothing_that_is_replicated_and_counts_as_half_open() {
 #[tokio::test]
 async fn who_fails_keeps_nobody_else_out_behind_its_address() {
     let net = Arc::new(Net::default());
-    let a = stranger(&net).await;
+    let a = unknown_peer(&net).await;
     // Failures outlast every attempt here, so a peer that gets in does so while they still count.
     let limits = limits(0, 2) + "half_open_timeout = '10m'\n";
     let b = Host::start(&net, B, &(limits + &config(B, A, ""))).await;

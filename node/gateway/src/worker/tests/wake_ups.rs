@@ -5,7 +5,7 @@ use super::{
     lab::{A, B, config, until},
     pair, tunnel,
 };
-use crate::lifetimes::endings::enforce_deadlines;
+use crate::lifetimes::terminations::enforce_deadlines;
 use evergate_state::{Command, SaKey, State};
 use futures::poll;
 use std::{cell::Cell, pin::pin, time::Duration};

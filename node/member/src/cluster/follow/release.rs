@@ -10,8 +10,8 @@ use crate::cluster::{
 use evergate_cluster::Replica;
 use evergate_cluster::leadership::HandOver;
 use evergate_gateway::{
-    children::uninstall, lifetimes::endings, service::GatewayService,
-    sessions::supervision::last_report,
+    accounting::supervision::last_report, children::uninstall, lifetimes::terminations,
+    service::GatewayService,
 };
 use evergate_model::GatewayId;
 use evergate_state::{Command, Outcome};
@@ -146,7 +146,7 @@ impl GatewaySupervisor {
             tokio::select! {
                 biased;
                 () = tasks.wait() => {}
-                () = endings::enforce_deadlines(&service, DEADLINE_SLACK) => {}
+                () = terminations::enforce_deadlines(&service, DEADLINE_SLACK) => {}
             }
         };
         if self.while_leased(&service, ended).await.is_none() {

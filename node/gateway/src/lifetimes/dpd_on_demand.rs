@@ -20,7 +20,7 @@ use evergate_state::State;
 use std::time::{Duration, SystemTime};
 
 /// Time for which traffic may be outbound only.
-const ONE_SIDED: Duration = SILENCE;
+const OUTBOUND_ONLY: Duration = SILENCE;
 
 /// Finds the IKE SAs that need a liveness check.
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl DpdCheck {
         }
         let children = record.children().iter();
         let last = children.filter_map(|child| counters.last_packets(child.spi_in));
-        if is_one_sided(last, SystemTime::now()) {
+        if is_outbound_only(last, SystemTime::now()) {
             self.silent.push(record.id);
         }
         true
@@ -58,7 +58,7 @@ impl DpdCheck {
     pub(crate) async fn finish(&mut self, service: &GatewayService) {
         for sa in std::mem::take(&mut self.silent) {
             if let Some(worker) = service.workers.of(sa) {
-                let _ = worker.send(WorkerMessage::OneSided(sa)).await;
+                let _ = worker.send(WorkerMessage::CheckLiveness(sa)).await;
             }
         }
     }
@@ -73,15 +73,15 @@ pub(crate) fn has_action(connection: &Connection) -> bool {
 }
 
 /// Whether these packet times show recent outbound traffic but no recent inbound traffic.
-fn is_one_sided(times: impl Iterator<Item = LastPackets>, now: SystemTime) -> bool {
+fn is_outbound_only(times: impl Iterator<Item = LastPackets>, now: SystemTime) -> bool {
     let last = times.fold(LastPackets::default(), |last, child| LastPackets {
         inbound: last.inbound.max(child.inbound),
         outbound: last.outbound.max(child.outbound),
     });
     // Draw no conclusions from a clock that was set back.
     let ago = |at: SystemTime| now.duration_since(at).unwrap_or_default();
-    let sends = last.outbound.is_some_and(|at| ago(at) < ONE_SIDED);
-    sends && last.inbound.is_none_or(|at| ago(at) >= ONE_SIDED)
+    let sends = last.outbound.is_some_and(|at| ago(at) < OUTBOUND_ONLY);
+    sends && last.inbound.is_none_or(|at| ago(at) >= OUTBOUND_ONLY)
 }
 
 /// Whether detecting a dead peer would help: a Child SA would be initiated again, or another IKE SA
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_traffic_that_goes_on_and_is_not_answered_is_one_sided() {
+    fn only_recent_traffic_without_an_answer_is_outbound_only() {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1000);
         let ago = |secs: u64| Some(now - Duration::from_secs(secs));
         for (children, expected) in [
@@ -119,7 +119,7 @@ mod tests {
         ] {
             let times = children.iter();
             let times = times.map(|&(inbound, outbound)| LastPackets { inbound, outbound });
-            let is = is_one_sided(times, now);
+            let is = is_outbound_only(times, now);
             assert_eq!(is, expected, "{children:?}");
         }
     }

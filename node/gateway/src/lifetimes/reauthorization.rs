@@ -36,7 +36,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
         biased;
         () = stop.cancelled() => {}
         () = service.passive.cancelled() => {}
-        () = Review::new(&service, uris).run() => {}
+        () = Reauthorizer::new(&service, uris).run() => {}
         () = follow_crls(&service, wanted) => {}
     }
 }
@@ -55,7 +55,7 @@ async fn follow_crls(service: &GatewayService, mut wanted: watch::Receiver<BTree
 }
 
 /// The state of a service's judgements.
-struct Review<'a> {
+struct Reauthorizer<'a> {
     service: &'a GatewayService,
     judge: Judge,
     fetched: watch::Receiver<FetchedCrls>,
@@ -71,7 +71,7 @@ struct Review<'a> {
     followed: watch::Sender<BTreeSet<String>>,
 }
 
-impl<'a> Review<'a> {
+impl<'a> Reauthorizer<'a> {
     fn new(service: &'a GatewayService, followed: watch::Sender<BTreeSet<String>>) -> Self {
         Self {
             service,

@@ -1,6 +1,6 @@
 //! Children that are configured to be up, but have no Child SA for some of their networks.
 
-use crate::initiator::missing::Target;
+use crate::initiator::down::Target;
 use evergate_ike::sa::MissingPairs;
 use std::{
     collections::BTreeMap,
@@ -11,9 +11,9 @@ use std::{
 /// The coverage that those children lack, with the time it was first missing, for reporting to
 /// operators.
 #[derive(Debug, Default)]
-pub struct UncoveredChildren(Mutex<BTreeMap<Target, (Instant, String)>>);
+pub struct IncompleteChildren(Mutex<BTreeMap<Target, (Instant, String)>>);
 
-impl UncoveredChildren {
+impl IncompleteChildren {
     /// Replaces the list. A child that stays in it keeps its time.
     pub(crate) fn replace<'a>(&self, all: impl Iterator<Item = (&'a Target, &'a MissingPairs)>) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -38,13 +38,13 @@ const IKE_PORT: u16 = 500;
 
 /// A packet that belongs to no SA of this gateway.
 #[derive(Clone, Copy, PartialEq)]
-enum Stray {
+enum UnknownSpi {
     Request(StrayRequest),
     /// ESP with this SPI.
     Esp(u32),
 }
 
-impl Stray {
+impl UnknownSpi {
     /// Whether it names an SA of any gateway, whichever way round.
     fn is_known(self, state: &State) -> bool {
         match self {
@@ -54,63 +54,67 @@ impl Stray {
     }
 }
 
-/// The strays that wait for the next barrier.
+/// The packets that wait for the next barrier.
 #[derive(Default)]
-pub(crate) struct StrayQueue {
-    waiting: Mutex<Vec<(Stray, Endpoints)>>,
+pub(crate) struct UnknownSpiQueue {
+    waiting: Mutex<Vec<(UnknownSpi, Endpoints)>>,
     filled: Notify,
 }
 
-impl StrayQueue {
-    /// Queues a stray if the limits allow. Otherwise the peer's next packet gets another chance.
-    fn put(&self, stray: Stray, ends: Endpoints) {
+impl UnknownSpiQueue {
+    /// Queues a packet if the limits allow. Otherwise the peer's next packet gets another chance.
+    fn put(&self, packet: UnknownSpi, ends: Endpoints) {
         // ESP leaves room for the requests that its answers provoke.
-        let divisor = if matches!(stray, Stray::Esp(_)) { 2 } else { 1 };
+        let divisor = if matches!(packet, UnknownSpi::Esp(_)) {
+            2
+        } else {
+            1
+        };
         let mut waiting = self.waiting();
         let same_address = waiting
             .iter()
             .filter(|(_, e)| e.remote.ip() == ends.remote.ip());
         if waiting.len() < MAX_BATCH / divisor
             && same_address.count() < MAX_PER_ADDRESS / divisor
-            && !waiting.contains(&(stray, ends))
+            && !waiting.contains(&(packet, ends))
         {
-            waiting.push((stray, ends));
+            waiting.push((packet, ends));
             self.filled.notify_one();
         }
     }
 
-    async fn next_batch(&self) -> Vec<(Stray, Endpoints)> {
+    async fn next_batch(&self) -> Vec<(UnknownSpi, Endpoints)> {
         while self.waiting().is_empty() {
             self.filled.notified().await;
         }
         std::mem::take(&mut self.waiting())
     }
 
-    fn waiting(&self) -> MutexGuard<'_, Vec<(Stray, Endpoints)>> {
+    fn waiting(&self) -> MutexGuard<'_, Vec<(UnknownSpi, Endpoints)>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl GatewayService {
     /// Handles an ESP packet with an unknown SPI. The ports are zero for ESP without UDP.
-    pub fn stray_esp(&self, spi: u32, mut local: SocketAddr, mut remote: SocketAddr) {
+    pub fn unknown_esp_spi(&self, spi: u32, mut local: SocketAddr, mut remote: SocketAddr) {
         if local.port() == 0 {
             local.set_port(self.parts.local.ports.ike);
             remote.set_port(IKE_PORT);
         }
         if self.detects_crashes() {
-            self.strays
-                .put(Stray::Esp(spi), Endpoints::udp(local, remote));
+            self.unknown_spis
+                .put(UnknownSpi::Esp(spi), Endpoints::udp(local, remote));
         }
     }
 
     /// Handles an IKE message that no SA of this gateway takes, and returns why it is dropped.
-    pub(crate) fn stray_message(&self, bytes: &[u8], ends: Endpoints) -> IkeDrop {
-        if let Some(stray) = StrayRequest::parse(bytes).map(Stray::Request) {
-            if self.parts.log.read(|state| stray.is_known(state)) {
+    pub(crate) fn unknown_ike_spi(&self, bytes: &[u8], ends: Endpoints) -> IkeDrop {
+        if let Some(packet) = StrayRequest::parse(bytes).map(UnknownSpi::Request) {
+            if self.parts.log.read(|state| packet.is_known(state)) {
                 return IkeDrop::Misdirected;
             }
-            self.strays.put(stray, ends);
+            self.unknown_spis.put(packet, ends);
         }
         IkeDrop::UnknownSpi
     }
@@ -153,11 +157,11 @@ impl GatewayService {
     }
 }
 
-/// Answers strays until the member stops or the gateway is lost.
+/// Answers packets with unknown SPIs until the member stops or the gateway is lost.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let answering = async {
         loop {
-            let batch = service.strays.next_batch().await;
+            let batch = service.unknown_spis.next_batch().await;
             if service.may_send() && barrier(&service).await {
                 answer(&service, batch);
             }
@@ -182,17 +186,17 @@ async fn barrier(service: &GatewayService) -> bool {
     matches!(outcome.await, Ok(Outcome::Applied))
 }
 
-fn answer(service: &GatewayService, mut batch: Vec<(Stray, Endpoints)>) {
+fn answer(service: &GatewayService, mut batch: Vec<(UnknownSpi, Endpoints)>) {
     let with_tokens = service.detects_crashes();
     let secrets: Vec<Secret> = service.parts.log.read(|state| {
-        batch.retain(|(stray, _)| !stray.is_known(state));
+        batch.retain(|(packet, _)| !packet.is_known(state));
         let secrets = state.secrets().of(SecretPurpose::QcdTokens).valid();
         secrets.filter(|_| with_tokens).cloned().collect()
     });
-    for (stray, ends) in batch {
-        let answer = match stray {
-            Stray::Request(request) => request.answer(ends.local.ip(), &secrets),
-            Stray::Esp(spi) => sa::invalid_spi(spi),
+    for (packet, ends) in batch {
+        let answer = match packet {
+            UnknownSpi::Request(request) => request.answer(ends.local.ip(), &secrets),
+            UnknownSpi::Esp(spi) => sa::invalid_spi(spi),
         };
         // The packet is already counted as dropped.
         let _ = service.send_ike(ends, &answer);
@@ -205,10 +209,11 @@ mod tests {
 
     #[test]
     fn a_batch_is_bounded_for_each_address_and_in_total() {
-        let queue = StrayQueue::default();
+        let queue = UnknownSpiQueue::default();
         let flood = |host: u8| {
             let address = SocketAddr::from(([192, 0, 2, host], 500));
-            (0..10).for_each(|spi| queue.put(Stray::Esp(spi), Endpoints::udp(address, address)));
+            (0..10)
+                .for_each(|spi| queue.put(UnknownSpi::Esp(spi), Endpoints::udp(address, address)));
         };
         flood(0);
         assert_eq!(queue.waiting().len(), MAX_PER_ADDRESS / 2);

@@ -13,11 +13,11 @@ pub type Target = (String, String);
 /// The missing Child SAs, for reporting to operators. Only configured children are tracked, which
 /// bounds the size.
 #[derive(Debug, Default)]
-pub struct MissingChildren(Mutex<BTreeMap<Target, MissingChild>>);
+pub struct DownChildren(Mutex<BTreeMap<Target, DownChild>>);
 
 /// A Child SA that should be up but is down.
 #[derive(Clone, Debug)]
-pub struct MissingChild {
+pub struct DownChild {
     /// The connection and child.
     pub target: Target,
     /// The time this process first saw it down.
@@ -39,13 +39,13 @@ pub struct Retries {
     pub gave_up: bool,
 }
 
-impl MissingChildren {
+impl DownChildren {
     /// Adds newly missing targets, and keeps earlier ones that are `still` missing.
     pub(crate) fn note(&self, news: Vec<Target>, still: impl Fn(&Target) -> bool) {
         let mut lacking = self.lock();
         lacking.retain(|target, _| still(target));
         for target in news {
-            let lack = MissingChild {
+            let lack = DownChild {
                 target: target.clone(),
                 since: Instant::now(),
                 why: None,
@@ -73,11 +73,11 @@ impl MissingChildren {
     }
 
     /// Returns all missing Child SAs.
-    pub fn all(&self) -> Vec<MissingChild> {
+    pub fn all(&self) -> Vec<DownChild> {
         self.lock().values().cloned().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Target, MissingChild>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Target, DownChild>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn what_is_wanted_and_not_up_is_known_with_the_reason() {
-        let lacking = MissingChildren::default();
+        let lacking = DownChildren::default();
         let target = |connection: &str, child: &str| (connection.to_owned(), child.to_owned());
         let all = ["a", "b", "ba"].map(|c| target(c, "x"));
         lacking.note(all.to_vec(), |_| true);

@@ -1,7 +1,7 @@
 //! Additional Child SAs after narrowing. Packets that match a child but none of its Child SAs,
 //! because the peer narrowed them, trigger more Child SAs in the same IKE SA (RFC 7296 §2.9).
 
-use crate::initiator::missing::Target;
+use crate::initiator::down::Target;
 use evergate_ike::{
     record::{ChildRecord, RequestScope},
     sa::TriggerFlow,
@@ -56,7 +56,7 @@ pub(crate) struct AcquireBackoff {
 
 impl AcquireBackoff {
     /// Picks a packet that may trigger a request now, if any, and starts its backoff.
-    pub(crate) fn choose(&mut self, left: &UncoveredFlows, now: Instant) -> Option<TriggerFlow> {
+    pub(crate) fn choose(&mut self, left: &UnmatchedFlows, now: Instant) -> Option<TriggerFlow> {
         if left.child_sas > self.child_sas {
             self.pause = None;
         }
@@ -87,7 +87,7 @@ impl AcquireBackoff {
 
 /// Packets that none of a child's Child SAs carries.
 #[derive(Debug)]
-pub(crate) struct UncoveredFlows {
+pub(crate) struct UnmatchedFlows {
     flows: Vec<TriggerFlow>,
     /// Number of existing Child SAs.
     child_sas: usize,
@@ -96,11 +96,11 @@ pub(crate) struct UncoveredFlows {
 }
 
 /// Returns, for each child that has a Child SA, the packets that none of its Child SAs carries.
-pub(crate) fn uncovered<'a>(
+pub(crate) fn unmatched_flows<'a>(
     state: &State,
     traffic: &'a HashMap<Target, Vec<TriggerFlow>>,
-) -> HashMap<&'a Target, UncoveredFlows> {
-    let mut found: HashMap<&Target, UncoveredFlows> = HashMap::new();
+) -> HashMap<&'a Target, UnmatchedFlows> {
+    let mut found: HashMap<&Target, UnmatchedFlows> = HashMap::new();
     for (target, flows) in traffic {
         let established = state.sas_for(&target.0);
         for record in established.filter(|r| r.identities().is_some()) {
@@ -109,7 +109,7 @@ pub(crate) fn uncovered<'a>(
             if alike.is_empty() {
                 continue;
             }
-            let left = found.entry(target).or_insert_with(|| UncoveredFlows {
+            let left = found.entry(target).or_insert_with(|| UnmatchedFlows {
                 flows: flows.to_vec(),
                 child_sas: 0,
                 ike_sa: None,
@@ -141,8 +141,8 @@ mod tests {
         }
     }
 
-    fn left(flows: Vec<TriggerFlow>, alike: usize) -> UncoveredFlows {
-        UncoveredFlows {
+    fn left(flows: Vec<TriggerFlow>, alike: usize) -> UnmatchedFlows {
+        UnmatchedFlows {
             flows,
             child_sas: alike,
             ike_sa: None,

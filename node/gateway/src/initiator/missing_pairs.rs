@@ -1,7 +1,7 @@
 //! Children that are to stay up, but have Child SAs for only some of their pairs of networks: the
 //! peer has closed or refused the others, or they were added to the policy.
 
-use crate::{initiator::missing::Target, operations::is_usable, service::GatewayService};
+use crate::{initiator::down::Target, operations::is_usable, service::GatewayService};
 use evergate_ike::{
     policy::Policy,
     record::{AnyPhase, Established, Record},
@@ -23,19 +23,19 @@ const LONGEST_RETRY: Duration = Duration::from_secs(900);
 
 /// The children that are up in part.
 #[derive(Debug, Default)]
-pub(super) struct PartialChildren {
+pub(super) struct MissingPairRequests {
     checked: Option<Instant>,
-    known: HashMap<Target, Partial>,
+    known: HashMap<Target, PairRequest>,
 }
 
 #[derive(Debug)]
-struct Partial {
+struct PairRequest {
     missing: MissingPairs,
     /// The time of the next request, and the delay after that.
     next: (Instant, Duration),
 }
 
-impl Partial {
+impl PairRequest {
     /// Notes what is missing now. Once we have asked, only a loss begins the delays anew: a peer
     /// that closes one pair for each that it grants would otherwise be asked without end.
     fn after(before: Option<Self>, missing: MissingPairs, now: Instant) -> Self {
@@ -59,7 +59,7 @@ impl Partial {
     }
 }
 
-impl PartialChildren {
+impl MissingPairRequests {
     /// Has the IKE SAs of the `wanted` children ask for what is missing, and notes that for
     /// operators.
     pub(super) fn complete<'a>(
@@ -91,7 +91,7 @@ impl PartialChildren {
             let Some(missing) = MissingPairs::of(config, &sas) else {
                 continue;
             };
-            let mut partial = Partial::after(before.remove(target), missing, now);
+            let mut partial = PairRequest::after(before.remove(target), missing, now);
             if let Some(record) = records.iter().max_by_key(|r| r.created)
                 && partial.due(now)
             {
@@ -101,7 +101,7 @@ impl PartialChildren {
             self.known.insert(target.clone(), partial);
         }
         let all = self.known.iter().map(|(target, p)| (target, &p.missing));
-        service.initiator.uncovered.replace(all);
+        service.initiator.incomplete.replace(all);
     }
 }
 
@@ -134,18 +134,18 @@ mod tests {
     fn a_peer_that_trades_one_pair_for_another_is_left_in_peace_but_a_loss_is_mended() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut partial = Partial::after(None, missing(&[1]), start);
+        let mut partial = PairRequest::after(None, missing(&[1]), start);
         assert!(partial.due(at(2)));
-        let mut partial = Partial::after(Some(partial), missing(&[2]), at(4));
+        let mut partial = PairRequest::after(Some(partial), missing(&[2]), at(4));
         assert!(!partial.due(at(6)));
-        let mut partial = Partial::after(Some(partial), missing(&[2, 3]), at(8));
+        let mut partial = PairRequest::after(Some(partial), missing(&[2, 3]), at(8));
         assert!(partial.due(at(10)));
     }
 
     #[test]
     fn what_the_peer_keeps_refusing_is_asked_for_ever_less_often() {
         let start = Instant::now();
-        let mut partial = Partial {
+        let mut partial = PairRequest {
             missing: MissingPairs {
                 child: String::new(),
                 pairs: Vec::new(),

@@ -2,7 +2,7 @@
 //! deadline already, so neither this task's delay nor a takeover moves the end. An SA whose address
 //! is contested ends only if its peer does not answer.
 
-use crate::{children, service::GatewayService, sessions};
+use crate::{accounting, children, service::GatewayService};
 use evergate_ike::{
     record::{AnyPhase, ChildRecord, Deadline, Record},
     sa::SaCommand,
@@ -29,7 +29,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
             let before = std::mem::take(&mut told);
             for (key, sa, deadline) in untold {
                 if key == SaKey::Ike(sa) && !before.contains(&key) {
-                    sessions::log_ending(&service, sa);
+                    accounting::log_ending(&service, sa);
                 }
                 told.insert(key);
                 let command = match key {

@@ -4,9 +4,9 @@
 //! Every decision is committed before it takes effect, so a successor only has to look at the
 //! replicated sessions and go on.
 
-mod accounting;
 mod accounting_on;
 pub(crate) mod meter;
+mod outbox;
 pub mod record;
 pub mod supervision;
 
@@ -21,7 +21,7 @@ use tracing::info;
 /// Serves the sessions until the service stops.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let settling = stop.run_until_cancelled(supervision::settle(&service));
-    let both = async { tokio::join!(settling, accounting::run(&service, &stop)) };
+    let both = async { tokio::join!(settling, outbox::run(&service, &stop)) };
     service.passive.run_until_cancelled(both).await;
 }
 
