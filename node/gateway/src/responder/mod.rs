@@ -2,8 +2,9 @@
 //!
 //! Anyone can send these at any rate, so a dedicated thread screens them and sends the cheap
 //! responses ([`IncomingInit`]). Its queue is bounded; a real peer retransmits a dropped request.
-//! Admitted requests are queued for [`KeyExchangePool`](crate::admission::exchanges::KeyExchangePool). The
-//! SA's worker then receives it with its keys, and commits it before responding.
+//! Admitted requests are queued for
+//! [`KeyExchangePool`](crate::admission::exchanges::KeyExchangePool). The SA's worker then receives
+//! it with its keys, and commits it before responding.
 
 mod cookie_times;
 mod request;
