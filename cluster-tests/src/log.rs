@@ -47,11 +47,11 @@ mod tests {
 
     #[test]
     fn the_first_line_after_a_time_counts() {
-        let log = "1970-01-01T00:00:01.000000Z event=\"leads\"\n\
+        let log = "1970-01-01T00:00:01.000000Z event=\"leader-elected\"\n\
                    1970-01-01T00:00:02.000000Z event=\"assigning\"\n\
-                   1970-01-01T00:00:03.000000Z event=\"leads\"";
-        assert_eq!(first(log, "leads", 0), Some(1_000_000));
-        assert_eq!(first(log, "leads", 1_000_000), Some(3_000_000));
-        assert_eq!(first(log, "leads", 3_000_000), None);
+                   1970-01-01T00:00:03.000000Z event=\"leader-elected\"";
+        assert_eq!(first(log, "leader-elected", 0), Some(1_000_000));
+        assert_eq!(first(log, "leader-elected", 1_000_000), Some(3_000_000));
+        assert_eq!(first(log, "leader-elected", 3_000_000), None);
     }
 }

@@ -44,7 +44,7 @@ fn measure(mut crowd: Crowd) -> Result<()> {
         let mut log = String::new();
         until(secs(600), "the SAs are judged", || {
             log = member.log()?.split_off(before);
-            Ok(log.contains("sas-judged"))
+            Ok(log.contains("sas-rechecked"))
         })?;
         let time = began..flow.elapsed();
         let delays = flow
@@ -100,9 +100,9 @@ fn replace_keys(member: &Member, ids: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// A number in the log event `sas-judged`.
+/// A number in the log event `sas-rechecked`.
 fn field(log: &str, name: &str) -> Result<f64> {
-    let line = log.lines().find(|line| line.contains("sas-judged"));
+    let line = log.lines().find(|line| line.contains("sas-rechecked"));
     let mut words = line.into_iter().flat_map(str::split_whitespace);
     let value = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='));
     Ok(value

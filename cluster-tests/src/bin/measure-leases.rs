@@ -16,7 +16,11 @@ use std::thread::{sleep, spawn};
 use std::time::Instant;
 
 /// The log events that are counted: a lost lease, an election, and a takeover.
-const EVENTS: [&[&str]; 3] = [&["lease-over", "holdover"], &["leads"], &["assigning"]];
+const EVENTS: [&[&str]; 3] = [
+    &["lease-expired", "holdover"],
+    &["leader-elected"],
+    &["assigning"],
+];
 
 /// The longest stall of a CPU since it was last read, in milliseconds.
 static STALL_MS: AtomicU64 = AtomicU64::new(0);

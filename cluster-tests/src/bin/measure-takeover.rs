@@ -111,7 +111,7 @@ fn kill(trio: &mut Trio, gateway: &str, victim: Victim) -> Result<Value> {
         "takeover": takeover,
         "successor": successor + 1,
         "gap_ms": gap.as_secs_f64() * 1000.0,
-        "elected_ms": when("leads").map(|at| between(killed, at)),
+        "elected_ms": when("leader-elected").map(|at| between(killed, at)),
         "lost": [report.forth.lost, report.back.lost],
     });
     if takeover {

@@ -317,7 +317,7 @@ pub(crate) fn is_unanswered(duo: &Duo) -> Result<()> {
 fn is_not_served(duo: &Duo, seconds: u32, cause: &str) -> Result<()> {
     refused(duo.peer.initiate_within(C1, seconds))?;
     // A cause is logged once, which may have been at an earlier try.
-    let tells = |line: &str| line.contains("event=\"failed\"") && line.contains(cause);
+    let tells = |line: &str| line.contains("event=\"negotiation-failed\"") && line.contains(cause);
     until(secs(20), cause, || Ok(duo.member.log()?.lines().any(tells)))
 }
 

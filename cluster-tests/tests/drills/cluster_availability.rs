@@ -99,7 +99,9 @@ fn the_switch_between_members_fails_and_their_second_path_carries_everything() -
     trio.doctor_says(0, &["nothing is wrong"])?;
     trio.lost_nothing(&flow.stop())?;
     let log = trio.members[owner].log()?;
-    ensure!(trio.active(G)? == owner && !log.contains("lease-over") && !log.contains("holdover"));
+    ensure!(
+        trio.active(G)? == owner && !log.contains("lease-expired") && !log.contains("holdover")
+    );
 
     // A takeover and a start need no first path either.
     switch(&trio, "down")?;

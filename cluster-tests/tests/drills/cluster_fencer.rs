@@ -137,7 +137,7 @@ impl Run {
         };
         let times = [
             "member-dead",
-            "leads",
+            "leader-elected",
             "assigning",
             "gateway-prepared",
             "gateway-taken",

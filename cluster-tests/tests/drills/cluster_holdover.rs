@@ -40,7 +40,7 @@ fn the_only_switch_between_members_fails_and_no_packet_is_lost() -> Result<()> {
     refuses_a_rekey(&trio)?;
     trio.doctor_says(owner, &["gateway g1 is in holdover", "2 of 3 voters"])?;
     switch(&trio, "up")?;
-    logged(&trio.members[owner], "majority-back", failed)?;
+    logged(&trio.members[owner], "majority-restored", failed)?;
     let rekeyed = trio.agree_on(G, 1, |now| now.child != up.child)?;
     rekeyed.ike_only().are_still(&up.ike_only())?;
     trio.lost_nothing(&flow.stop())?;
@@ -96,7 +96,7 @@ fn an_owner_that_missed_the_announcement_finds_its_successor() -> Result<()> {
     let entry = format!("192.0.2.2 dev up0 lladdr {} nud reachable", mac.trim());
     trio.lab.ip("peer1", &format!("neigh replace {entry}"))?;
     nft(&trio, "delete table netdev deaf")?;
-    logged(&trio.members[owner], "lease-over", cut)?;
+    logged(&trio.members[owner], "lease-expired", cut)?;
     let flow = trio.traffic(V4, 5)?;
     flow.runs(50, secs(10))?;
     let found = now();

@@ -109,9 +109,14 @@ fn the_doctor_sees_a_stall_and_the_leaders_host_is_replaced_in_one_election() ->
         logs = crowd.logs_but(gone, &offsets)?;
         Ok(log::first(&logs, "gateway-taken", 0).is_some())
     })?;
-    ensure!(logs.matches("event=\"leads\"").count() == 1, "{logs}");
+    ensure!(
+        logs.matches("event=\"leader-elected\"").count() == 1,
+        "{logs}"
+    );
     until(secs(30), "the former leader has noticed", || {
-        Ok(crowd.members[gone].log()?.contains("event=\"lease-over\""))
+        Ok(crowd.members[gone]
+            .log()?
+            .contains("event=\"lease-expired\""))
     })?;
     doomed.bury(&mut crowd)?;
     crowd.lab.passed();
@@ -148,7 +153,7 @@ fn a_lease_is_changed_member_by_member() -> Result<()> {
     })?;
     let cut = now();
     trio.cut(0, true)?;
-    let silent = logged(&trio.members[0], "lease-over", cut)?;
+    let silent = logged(&trio.members[0], "lease-expired", cut)?;
     until(secs(60), "another member serves", || {
         Ok(trio.serves(1, G)? || trio.serves(2, G)?)
     })?;

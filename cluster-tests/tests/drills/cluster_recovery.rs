@@ -199,7 +199,7 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
         "its lease is over",
         || Ok(!trio.serves(owner, G)?),
     )?;
-    logs(&trio, owner, "lease-over")?;
+    logs(&trio, owner, "lease-expired")?;
     logs(&trio, owner, "majority-lost")?;
     // Earlier packets were allowed. From now on neither the member nor its kernel sends anything,
     // although the protected network keeps sending.
@@ -223,7 +223,7 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
 
     trio.start_again(others(&[owner])[0])?;
     trio.active(G)?;
-    logs(&trio, owner, "majority-back")?;
+    logs(&trio, owner, "majority-restored")?;
     let flow = trio.traffic(V4, 5)?;
     flow.runs(50, secs(20))?;
     flow.stop().has_no_duplicate()?;

@@ -119,7 +119,7 @@ fn read_again(trio: &mut Trio, times: usize) -> Result<()> {
     until(secs(20), "all members have read their certificates", || {
         (0..MEMBERS).try_fold(true, |all, n| {
             let log = trio.members[n].log()?;
-            Ok(all && log.matches("event=\"credentials\"").count() >= times)
+            Ok(all && log.matches("event=\"credentials-reloaded\"").count() >= times)
         })
     })
 }

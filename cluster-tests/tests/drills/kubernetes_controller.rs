@@ -227,7 +227,7 @@ fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
     // The next pod is deleted too early, and waits.
     let mut hook = release.begin_pre_stop(1)?;
     until(secs(60), "the pod waits for a majority of others", || {
-        Ok(release.controller_log(1)?.contains("pre-stop-waits"))
+        Ok(release.controller_log(1)?.contains("pre-stop-waiting"))
     })?;
     ensure!(hook.ended()?.is_none());
     release.start_pod(0)?;
@@ -277,7 +277,7 @@ fn tunnels_go_on_while_the_api_server_hangs_or_forbids() -> Result<()> {
     let log = release.controller_log(leading)?;
     let alerts = log.matches("kubernetes-api-lost").count();
     ensure!(
-        alerts == log.matches("kubernetes-api-back").count() && alerts <= 2,
+        alerts == log.matches("kubernetes-api-recovered").count() && alerts <= 2,
         "{log}"
     );
     ensure!(release.members[leading].status()?["policy_version"] == version);

@@ -346,7 +346,7 @@ fn only_the_owner_answers_for_a_peer_and_a_successor_announces_it() -> Result<()
         )
     };
     rival("add")?;
-    evergate_cluster_tests::fencer::logged(&trio.members[second], "lease-over", cut)?;
+    evergate_cluster_tests::fencer::logged(&trio.members[second], "lease-expired", cut)?;
     rival("del")?;
     until(
         secs(30),

@@ -43,7 +43,7 @@ fn groups_that_are_added_to_a_connection_reach_its_sessions() -> Result<()> {
     let said = apply(&duo, &[])?;
     ensure!(said.contains("applied") && !said.contains("lose"), "{said}");
     until(secs(20), "the SA is judged", || {
-        Ok(duo.member.log()?.contains("sas-judged"))
+        Ok(duo.member.log()?.contains("sas-rechecked"))
     })?;
 
     duo.member.reconfigure("['staff']", "['admins']")?;

@@ -56,7 +56,7 @@ fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() 
         &["  down  ", "  yes  ", " s (no. ", why],
     )?;
     shows(|| other.ctl(&["doctor"]), &["should be up", why])?;
-    for event in ["initiating", "failed", "ike-closed"] {
+    for event in ["initiating", "negotiation-failed", "ike-closed"] {
         let log = owner.log()?;
         ensure!(
             log.matches(&format!("event={event:?}")).count() == 1,

@@ -80,7 +80,7 @@ impl Ends {
     /// Checks that the member has logged no failure.
     fn finish(mut self) -> Result<()> {
         let log = self.member.log()?;
-        ensure!(!log.contains("event=\"failed\""), "{log}");
+        ensure!(!log.contains("event=\"negotiation-failed\""), "{log}");
         self.lab.passed();
         Ok(())
     }

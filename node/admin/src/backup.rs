@@ -48,7 +48,7 @@ pub(super) async fn take(
         .seal(&ring)
         .map_err(|e| AdminError::Internal(e.to_string()))?;
     info!(
-        event = "backup",
+        event = "backup-taken",
         policy = backup.state.policy_version(),
         bytes = file.len(),
         "a backup was taken, with policy version {}",

@@ -181,7 +181,7 @@ async fn answer(
 ) -> Result<Answer, AdminError> {
     let said = |what: &str| {
         info!(
-            event = "forwarded",
+            event = "request-forwarded",
             from, "handling a request to {what}, forwarded by {from}"
         );
     };

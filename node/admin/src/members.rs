@@ -415,7 +415,7 @@ impl MembershipEditor<'_> {
 
     async fn withdraw(&self, name: &str) -> Result<RemoveMemberResponse, AdminError> {
         info!(
-            event = "token-withdrawn",
+            event = "token-revoked",
             member = name,
             "the token for {name:?} was revoked"
         );

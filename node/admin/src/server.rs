@@ -102,7 +102,7 @@ pub async fn serve(
         let served = stop.clone().run_until_cancelled_owned(served);
         async move {
             if let Some(Err(e)) = served.await {
-                error!(event = "admin-failed", "the administration API ended: {e}");
+                error!(event = "api-failed", "the administration API ended: {e}");
             }
         }
     };
@@ -178,7 +178,7 @@ pub(crate) async fn listen(path: &Path) -> io::Result<UnixListener> {
 pub(crate) fn remove(path: &PathBuf) {
     if let Err(e) = fs::remove_file(path) {
         warn!(
-            event = "admin-socket",
+            event = "api-socket-kept",
             "cannot remove {}: {e}",
             path.display()
         );

@@ -160,7 +160,7 @@ impl LogFilter for Reloadable {
         };
         let (filter, mut current) = (parse(text)?, self.text());
         info!(
-            event = "log-filter",
+            event = "log-filter-changed",
             from = *current,
             to = text,
             "changing the log filter"

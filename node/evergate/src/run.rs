@@ -103,7 +103,7 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     for warning in review::warnings(&config, &config.policy, calendar()) {
         let path = arguments.config.display().to_string();
         warn!(
-            event = "config",
+            event = "config-warning",
             "{}",
             evergate_config::render(&path, &[warning])
         );

@@ -146,7 +146,10 @@ impl Post for HostPost {
         // The switch keeps an address silent that cannot be removed, as it does without a fencer.
         let removed = self.addresses.set(&[], &self.contacts.addresses);
         for e in removed.map_or_else(|e| vec![e], |changes| changes.errors) {
-            warn!(event = "address-failed", "an address of a gateway: {e}");
+            warn!(
+                event = "fence-address-failed",
+                "an address of a gateway: {e}"
+            );
         }
         closed.map_err(FencerError::from)
     }

@@ -48,7 +48,7 @@ async fn report(service: &GatewayService, reported: &mut BTreeMap<u32, u64>) {
         };
         match service.log.propose(command).await {
             Ok(Outcome::Refused(refusal)) => {
-                tracing::debug!(event = "refused", "a report was refused: {refusal}");
+                tracing::debug!(event = "report-refused", "a report was refused: {refusal}");
             }
             Ok(_) => {}
             Err(failed) => return service.go_passive(&failed),

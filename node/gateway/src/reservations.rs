@@ -63,7 +63,7 @@ async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
         }
         Ok(Outcome::Refused(refusal)) if refusal.is_loss() => service.go_passive(&refusal),
         Ok(other) => warn!(
-            event = "extend-refused",
+            event = "reservation-refused",
             spi_in = format_args!("{spi_in:08x}"),
             "no sequence numbers were reserved: {other:?}"
         ),
@@ -74,7 +74,7 @@ async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
 fn log_refusal(spi_in: u32, done: Result<(), PlaneError>) {
     if let Err(e) = done {
         warn!(
-            event = "extend-refused",
+            event = "reservation-refused",
             spi_in = format_args!("{spi_in:08x}"),
             "the data plane refused a sequence number reservation: {e}"
         );
@@ -91,7 +91,7 @@ fn rekey_if_short(service: &GatewayService, spi_in: u32) {
 
 fn rekey(service: &GatewayService, spi_in: u32) {
     if let Some(sa) = service.log.read(|state| state.spi_owner(spi_in)) {
-        info!(event = "sequence-space-short", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
+        info!(event = "sequence-numbers-low", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
         // The caller may be the worker, which must not wait for its own queue.
         tokio::spawn(
             service

@@ -451,7 +451,7 @@ impl GatewayService {
     pub(crate) fn go_passive(&self, why: &dyn std::fmt::Display) {
         if !self.passive.is_cancelled() {
             error!(
-                event = "passive",
+                event = "gateway-halted",
                 gateway = self.gateway.0,
                 epoch = self.epoch,
                 "no longer serving: {why}"

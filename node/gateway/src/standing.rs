@@ -154,7 +154,7 @@ impl<'a> Review<'a> {
         if sas > 0 {
             let (gateway, micros) = (self.service.gateway.0, began.elapsed().as_micros());
             info!(
-                event = "sas-judged",
+                event = "sas-rechecked",
                 gateway, sas, micros, "judged {sas} IKE SAs again"
             );
         }

@@ -103,7 +103,7 @@ impl Shield {
             && let Err(error) = self.clamp_mss()
         {
             tracing::warn!(
-                event = "mss-unclamped",
+                event = "mss-clamp-failed",
                 "the TCP MSS in tunnels is not clamped: {error}"
             );
         }

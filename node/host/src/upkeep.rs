@@ -60,7 +60,7 @@ impl Upkeep {
         if why.is_empty() {
             if inner.broken.remove(&part).is_some() {
                 info!(
-                    event = "kernel-mended",
+                    event = "kernel-repaired",
                     ?part,
                     "network configuration changed by another program has been restored"
                 );
@@ -70,7 +70,7 @@ impl Upkeep {
         let why = why.join("; ");
         if inner.broken.insert(part, why.clone()).is_none() {
             error!(
-                event = "kernel-broken",
+                event = "kernel-repair-failed",
                 ?part,
                 "network configuration was changed by another program and cannot be restored: {why}"
             );

@@ -149,7 +149,10 @@ impl ApiServer {
     fn succeeded(&self) {
         let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
         if failed.take_if(|at| at.elapsed() > RECOVERY).is_some() {
-            info!(event = "kubernetes-api-back", "the API server works again");
+            info!(
+                event = "kubernetes-api-recovered",
+                "the API server works again"
+            );
         }
     }
 

@@ -260,7 +260,7 @@ async fn repeat(announcer: &Announcer, taken: &[AssignedAddress]) {
         before = *at;
         for address in taken {
             if let Err(e) = announcer.announce(address) {
-                debug!(event = "announce-failed", address = %address.address, "cannot announce again: {e}");
+                debug!(event = "neighbour-discovery-failed", address = %address.address, "cannot announce again: {e}");
             }
         }
     }

@@ -61,7 +61,7 @@ pub async fn start_on(
     };
     let replica = Replica::join(decorator.raft(raft)).await?;
     info!(
-        event = "started",
+        event = "arbiter-started",
         member = member.name,
         "running as an arbiter"
     );
@@ -96,7 +96,7 @@ async fn log_leaders(replica: &Replica) {
     while leaders.changed().await.is_ok() {
         if let Some(leader) = &*leaders.borrow_and_update() {
             let (member, term) = (&leader.name, leader.term);
-            info!(event = "leader-known", member, term, "{member} leads");
+            info!(event = "leader-changed", member, term, "{member} leads");
         }
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: MemberCapabilities) -> Arc<Pol
             let lack = lack(child, can);
             if let Some(lack) = lack {
                 warn!(
-                    event = "not-for-all-planes",
+                    event = "child-unsupported",
                     connection = name,
                     child = child.name,
                     "child {} of connection {name} is left out: not all members support {lack}",

@@ -47,7 +47,7 @@ impl Dispatcher {
                 rate,
             } => {
                 debug!(
-                    event = "low-reservation",
+                    event = "reservation-low",
                     spi_in = format_args!("{spi_in:08x}"),
                     remaining,
                     rate,
@@ -63,7 +63,7 @@ impl Dispatcher {
                 remote,
                 transport,
             } => {
-                trace!(event = "esp-from-elsewhere", spi_in = format_args!("{spi_in:08x}"), peer = %remote, "ESP came from another address");
+                trace!(event = "esp-source-changed", spi_in = format_args!("{spi_in:08x}"), peer = %remote, "ESP came from another address");
                 self.esp_from(spi_in, remote, transport);
             }
             PlaneEvent::UnknownSpi { spi, local, remote } => {

@@ -55,7 +55,7 @@ pub async fn until_curable(member: &RunningMember) {
 pub(crate) async fn until_restartable(replica: &Replica, state_dir: &Path) {
     if replica.is_excluded() {
         error!(
-            event = "passive",
+            event = "member-failed",
             "this member has stopped serving; waiting to be stopped"
         );
         return pending().await;

@@ -25,7 +25,7 @@ impl Health {
     /// Marks the process as failed, and stops all serving.
     pub(crate) fn fail(&self, why: &dyn Display) {
         if !self.halted.is_cancelled() {
-            error!(event = "passive", "no longer serving: {why}");
+            error!(event = "member-failed", "no longer serving: {why}");
             self.halted.cancel();
         }
     }

@@ -57,7 +57,7 @@ pub(crate) fn reload(replica: &Replica, path: &Path) {
         Ok(Some(ids)) => {
             let keys: Vec<String> = ids.iter().map(ToString::to_string).collect();
             info!(
-                event = "cluster-keys",
+                event = "cluster-keys-reloaded",
                 keys = keys.join(" "),
                 "cluster keys: {}",
                 keys.join(" ")

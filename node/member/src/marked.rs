@@ -71,7 +71,7 @@ pub fn mark(socket: &impl AsFd) {
     {
         REFUSED.call_once(|| {
             warn!(
-                event = "unmarked",
+                event = "socket-mark-failed",
                 "cannot mark this member's own connections, so they follow protected routes that match their destination: {error} (needs CAP_NET_ADMIN)"
             );
         });

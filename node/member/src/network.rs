@@ -26,7 +26,7 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
     let (tell, mut changes) = mpsc::channel(1);
     if let Err(e) = spawn(&context, &tun, tell, stop.clone()) {
         warn!(
-            event = "network-unwatched",
+            event = "network-watch-failed",
             "cannot watch addresses, routes and rules for changes: {e}"
         );
         return;
@@ -61,9 +61,9 @@ fn let_peers_in(peers: &[IpAddr]) {
     }
     match loosen_filters(peers, marked::current()) {
         Ok(links) => links.iter().for_each(|link| {
-            info!(event = "filter-loosened", link, "set rp_filter of {link} to 2: a remote_ts contains the address of a peer, whose packets a strict filter would drop");
+            info!(event = "rp-filter-loosened", link, "set rp_filter of {link} to 2: a remote_ts contains the address of a peer, whose packets a strict filter would drop");
         }),
-        Err(error) => warn!(event = "filter-loosened", "{error}"),
+        Err(error) => warn!(event = "rp-filter-failed", "{error}"),
     }
 }
 
@@ -105,7 +105,7 @@ fn spawn(
                 }
                 Err(e) => {
                     warn!(
-                        event = "network-unwatched",
+                        event = "network-watch-failed",
                         "no longer watching addresses, routes and rules for changes: {e}"
                     );
                     return;

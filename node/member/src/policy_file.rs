@@ -133,7 +133,7 @@ fn report_kept(replica: &Replica, config: &Config, member: &MemberTable, is_news
         );
     } else if differs {
         info!(
-            event = "policy-kept",
+            event = "policy-file-unchanged",
             version,
             "the configuration file is unchanged; keeping the policy that was applied later"
         );

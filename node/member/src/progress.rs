@@ -59,7 +59,7 @@ impl ProgressWatch {
                 event = "workers-stalled",
                 "the workers make no progress: gateways go to another member if one can take them"
             ),
-            (true, false) => info!(event = "workers-back", "no worker is stalled any more"),
+            (true, false) => info!(event = "workers-recovered", "no worker is stalled any more"),
             _ => {}
         }
         self.delays.pop_front();

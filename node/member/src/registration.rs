@@ -145,10 +145,10 @@ pub(crate) async fn put_in_place(
         });
         match stop.run_until_cancelled(told).await {
             Some(Ok(Outcome::Refused(refusal))) => {
-                warn!(event = "place-refused", "zone and weight: {refusal}");
+                warn!(event = "placement-refused", "zone and weight: {refusal}");
                 return;
             }
-            Some(Err(why)) => debug!(event = "place-waits", "zone and weight: {why}"),
+            Some(Err(why)) => debug!(event = "placement-waiting", "zone and weight: {why}"),
             Some(Ok(_)) => continue,
             None => return,
         }

@@ -132,7 +132,7 @@ fn renew(replica: &Replica, coordinator: Option<&Coordinator>, config: &ClusterC
                 note_expiry(coordinator, config);
             }
             info!(
-                event = "credentials",
+                event = "credentials-reloaded",
                 "certificate and key were reloaded for new connections with other members"
             );
         }

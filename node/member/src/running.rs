@@ -121,10 +121,7 @@ impl RunningMember {
         if !self.keep_closed
             && let Err(e) = plane.unprotect_all()
         {
-            error!(
-                event = "protect-failed",
-                "cannot remove routes and rules: {e}"
-            );
+            error!(event = "routes-kept", "cannot remove routes and rules: {e}");
         }
         let plane = Arc::clone(plane);
         let _ = spawn_blocking(move || plane.shutdown()).await;

@@ -132,7 +132,7 @@ pub(crate) fn watch(
     };
     if let Err(error) = start() {
         warn!(
-            event = "network-unwatched",
+            event = "network-watch-failed",
             "cannot check links and routes: {error}"
         );
     }
@@ -146,7 +146,7 @@ fn log_changes(before: &BTreeSet<UplinkFault>, now: &BTreeSet<UplinkFault>) {
         );
     }
     for fault in before.difference(now) {
-        info!(event = "uplink-back", "no longer so: {fault}");
+        info!(event = "uplink-recovered", "no longer so: {fault}");
     }
 }
 

@@ -291,7 +291,7 @@ impl Server {
         if health.silent.take().is_some() {
             let server = self.name();
             info!(
-                event = "radius-answers",
+                event = "radius-recovered",
                 server, "RADIUS server {server} answers again"
             );
         }

@@ -266,7 +266,7 @@ fn trace(logs: &str, struck: Option<u64>, window: &Value) -> Result<Value> {
     let soonest = number(&window["soonest_ms"]);
     let last = number(&window["first_answer"]["worst_ms"]);
     Ok(json!({
-        "elected_ms": when("leads").filter(|at| *at <= assigned).map(|at| between(killed, at)),
+        "elected_ms": when("leader-elected").filter(|at| *at <= assigned).map(|at| between(killed, at)),
         "detection_ms": between(killed, assigned),
         "commit_ms": between(assigned, prepared),
         "address_ms": between(prepared, taken),

@@ -143,7 +143,7 @@ impl ApiTls {
         if files != self.current().files {
             self.trust.store(Arc::new(Trust::new(files)?));
             info!(
-                event = "credentials",
+                event = "api-tls-reloaded",
                 "the TLS files of the API were reloaded"
             );
         }
@@ -177,7 +177,7 @@ impl ApiTls {
             let wrong = self.reload().err().map(|error| format!("{error:#}"));
             if let Some(error) = wrong.as_ref().filter(|_| wrong != said) {
                 warn!(
-                    event = "credentials-refused",
+                    event = "api-tls-refused",
                     "cannot reload the TLS files of the API, keeping the old ones: {error}"
                 );
             }

@@ -85,7 +85,7 @@ pub(crate) fn begin(
         );
     } else {
         info!(
-            event = "capture-begun",
+            event = "capture-started",
             subject, "a capture of {subject} started"
         );
     }

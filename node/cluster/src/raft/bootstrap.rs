@@ -231,7 +231,7 @@ async fn request_admission(
                         return Err(JoinError::Refused(why));
                     }
                     if why != last_logged {
-                        tracing::info!(event = "join-waits", "not admitted yet: {why}");
+                        tracing::info!(event = "join-waiting", "not admitted yet: {why}");
                         last_logged = why;
                     }
                 }
@@ -281,7 +281,7 @@ async fn join(
                 Err(status) => {
                     let why = status.message().to_owned();
                     tracing::info!(
-                        event = "join-waits",
+                        event = "join-waiting",
                         "not admitted yet: {}: {why}",
                         node.name
                     );

@@ -280,7 +280,7 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
 /// the joint configuration needs two majorities and blocks other changes.
 async fn finish(cluster: &Cluster, shared: &ReplicaContext) {
     info!(
-        event = "members-change",
+        event = "membership-changing",
         "completing a membership change started by a former leader"
     );
     // An empty change only leaves the joint configuration.
@@ -316,7 +316,7 @@ async fn take(
     match step {
         MembershipStep::Learn(id, node) => {
             info!(
-                event = "member-learns",
+                event = "learner-added",
                 member = node.name,
                 node = id,
                 address = node.address,
@@ -354,7 +354,7 @@ async fn take(
         MembershipStep::Change { voters, gone } => {
             let named = voters.values().map(|n| n.name.as_str());
             info!(
-                event = "members-change",
+                event = "membership-changing",
                 votes = named.collect::<Vec<_>>().join(" "),
                 ?gone,
                 "adding voters or removing members"

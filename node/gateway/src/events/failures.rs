@@ -207,7 +207,7 @@ impl FailureLog {
             None => failure.to_string(),
         };
         warn!(
-            event = "failed",
+            event = "negotiation-failed",
             sa = %record.id,
             connection = record.connection,
             %peer,

@@ -50,7 +50,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
             info!(event = "replay-counter-sync", %sa, connection, %peer, delta, "the peer has failed over, and asks to skip {delta} sequence numbers")
         }
         IkeEvent::Postponed { why } => {
-            debug!(event = "postponed", %sa, connection, %peer, "the peer has to ask again: {why}")
+            debug!(event = "request-postponed", %sa, connection, %peer, "the peer has to ask again: {why}")
         }
         IkeEvent::IkeClosed { .. } if is_unauthenticated => {}
         IkeEvent::IkeClosed { reason } => ike_closed(event, *reason, bus),
@@ -69,7 +69,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
             if enabled!(Level::DEBUG)
                 && let Some(suppressed) = bus.unauth_log_limit.pass(Instant::now())
             {
-                debug!(event = "ignored", %sa, connection, %peer, suppressed, "ignored a message: {what}");
+                debug!(event = "ike-ignored", %sa, connection, %peer, suppressed, "ignored a message: {what}");
             }
         }
         IkeEvent::Failed { .. } => {}
@@ -94,13 +94,13 @@ fn other_way(event: &SaEvent) {
             info!(event = "next-address", %sa, connection, %from, %to, "trying the peer at {to}: {why}")
         }
         IkeEvent::Resuming { by } => {
-            info!(event = "resuming", %sa, connection, %peer, %by, "the peer answers; presenting the ticket again")
+            info!(event = "resumption-retried", %sa, connection, %peer, %by, "the peer answers; presenting the ticket again")
         }
         IkeEvent::NotResumed { by, why } => {
-            info!(event = "not-resumed", %sa, connection, %peer, %by, "the session is not resumed: {why}; starting a full handshake")
+            info!(event = "resumption-failed", %sa, connection, %peer, %by, "the session is not resumed: {why}; starting a full handshake")
         }
         IkeEvent::OverTcp { by } => {
-            info!(event = "over-tcp", %sa, connection, %peer, %by, "the peer does not answer by UDP; trying TCP")
+            info!(event = "tcp-fallback", %sa, connection, %peer, %by, "the peer does not answer by UDP; trying TCP")
         }
         IkeEvent::Moved {
             local,
@@ -108,7 +108,7 @@ fn other_way(event: &SaEvent) {
             transport,
         } => {
             let tcp = transport.is_tcp();
-            info!(event = "moved", %sa, connection, %local, %remote, tcp, "switched this IKE SA to other addresses")
+            info!(event = "ike-moved", %sa, connection, %local, %remote, tcp, "switched this IKE SA to other addresses")
         }
         _ => {}
     }
@@ -126,7 +126,7 @@ fn ike_closed(event: &SaEvent, reason: CloseReason, bus: &EventBus) {
     let is_attempt = record.role == Role::Initiator && !was_up;
     let reason = reason_name(reason);
     if is_attempt && bus.failures.connections.is_retried(connection) {
-        debug!(event = "ike-closed", %sa, connection, %peer, reason, "IKE SA closed");
+        debug!(event = "ike-retry-closed", %sa, connection, %peer, reason, "IKE SA closed");
     } else {
         info!(event = "ike-closed", %sa, connection, %peer, reason, "IKE SA closed");
     }

@@ -105,7 +105,7 @@ impl HookRunner {
         };
         if timeout(SHUTDOWN_TIMEOUT, all).await.is_err() {
             warn!(
-                event = "stop-incomplete",
+                event = "updown-unfinished",
                 "updown programs did not finish in time"
             );
         }

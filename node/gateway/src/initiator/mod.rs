@@ -206,7 +206,7 @@ impl ChildInitiator {
             if intent.exhausted() && intent.next.is_some_and(|(at, _)| at <= now) {
                 let (connection, child) = target;
                 warn!(
-                    event = "gave-up",
+                    event = "keyingtries-exhausted",
                     connection, child, "giving up: keyingtries are used up"
                 );
                 intent.give_up();

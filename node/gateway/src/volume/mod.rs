@@ -127,7 +127,7 @@ async fn ask(service: &GatewayService, sa: SaId, command: SaCommand) {
 pub(crate) async fn report(service: &GatewayService, command: Command) -> bool {
     match service.log.propose(command).await {
         Ok(Outcome::Refused(refusal)) => {
-            tracing::debug!(event = "refused", "a report was refused: {refusal}");
+            tracing::debug!(event = "report-refused", "a report was refused: {refusal}");
             true
         }
         Ok(_) => true,

@@ -241,7 +241,10 @@ impl Worker {
             }
             WorkerCompletion::Removed { outcome } => {
                 if let Some(Err(refusal)) = self.decided(outcome) {
-                    warn!(event = "refused", "records could not be removed: {refusal}");
+                    warn!(
+                        event = "change-refused",
+                        "records could not be removed: {refusal}"
+                    );
                 }
             }
             WorkerCompletion::Answered { sa, answer } => {
@@ -368,7 +371,7 @@ impl Worker {
             return self.resume_inputs(id);
         }
         let record = slot.sa.record();
-        warn!(event = "refused", sa = %id, connection = record.connection, peer = %record.path.remote, "a change was refused: {refusal}");
+        warn!(event = "change-refused", sa = %id, connection = record.connection, peer = %record.path.remote, "a change was refused: {refusal}");
         slot.not_before = rest_until;
         // A new SA that was never committed or announced is dropped with its first record.
         if self.service.log.read(|state| state.sa(id).is_none()) {

@@ -131,7 +131,7 @@ impl Worker {
             Effect::Send { datagram, ends } => self.send(id, ends, &datagram),
             Effect::Keepalive { local, remote } => {
                 if let Err(e) = self.service.keepalive(local, remote) {
-                    debug!(event = "send-failed", sa = %id, peer = %remote, "cannot send a keepalive: {e}");
+                    debug!(event = "keepalive-failed", sa = %id, peer = %remote, "cannot send a keepalive: {e}");
                 }
             }
             // The Child SA has reached its deadline during the commit.
@@ -176,7 +176,7 @@ impl Worker {
                         continue;
                     }
                     if let Err(e) = self.service.plane.release_address(address) {
-                        error!(event = "address-failed", sa = %id, %address, "cannot release a virtual address: {e}");
+                        error!(event = "virtual-address-failed", sa = %id, %address, "cannot release a virtual address: {e}");
                     }
                 }
             }
@@ -305,7 +305,7 @@ impl Worker {
     fn assign(&self, id: SaId, addresses: &[IpAddr]) {
         for address in addresses {
             if let Err(e) = self.service.plane.assign_address(*address) {
-                error!(event = "address-failed", sa = %id, %address, "cannot install a virtual address: {e}");
+                error!(event = "virtual-address-failed", sa = %id, %address, "cannot install a virtual address: {e}");
             }
         }
     }

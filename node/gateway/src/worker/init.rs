@@ -178,7 +178,7 @@ impl Worker {
         let id = record.id;
         let peer = record.path.remote;
         if failures.attempt(connection, watcher.is_some()) {
-            debug!(event = "initiating", sa = %id, connection, child, %peer, "trying again");
+            debug!(event = "initiation-retried", sa = %id, connection, child, %peer, "trying again");
         } else {
             info!(event = "initiating", sa = %id, connection, child, %peer, "initiating an IKE SA");
         }

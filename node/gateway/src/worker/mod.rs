@@ -148,7 +148,7 @@ impl Worker {
         };
         if timeout(DRAIN, all).await.is_err() {
             tracing::warn!(
-                event = "drain-incomplete",
+                event = "commits-unfinished",
                 worker = self.index,
                 "the log did not answer in time"
             );

@@ -161,7 +161,7 @@ impl Guard {
             && !had_failed
         {
             tracing::warn!(
-                event = "unguarded",
+                event = "management-filter-failed",
                 "nf_tables refused the rules that keep peers from the members' ports and from link-local addresses: {error}"
             );
         }

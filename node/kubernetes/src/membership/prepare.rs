@@ -128,7 +128,7 @@ pub(crate) async fn run(arguments: MemberSetup) -> anyhow::Result<()> {
         }
         if !std::mem::replace(&mut said, true) {
             info!(
-                event = "token-waits",
+                event = "token-waiting",
                 "waiting for a token in Secret {}, which takes a majority of running members",
                 release.object("membership")
             );

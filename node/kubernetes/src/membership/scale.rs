@@ -70,7 +70,10 @@ impl Scaler {
                 None => format!("{error:#}"),
             });
             if let Some(problem) = problem.as_ref().filter(|_| problem != reported) {
-                warn!(event = "scaling-waits", "members cannot change: {problem}");
+                warn!(
+                    event = "scaling-blocked",
+                    "members cannot change: {problem}"
+                );
             }
             reported = problem;
             sleep(INTERVAL).await;

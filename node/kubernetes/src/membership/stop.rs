@@ -151,7 +151,7 @@ impl Departure {
         while started.elapsed() < LEAVE_DEADLINE && self.is_indispensable().await.unwrap_or(false) {
             if !std::mem::replace(&mut said, true) {
                 warn!(
-                    event = "pre-stop-waits",
+                    event = "pre-stop-waiting",
                     "the others are no majority yet; waiting for them"
                 );
             }

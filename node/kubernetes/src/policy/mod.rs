@@ -159,7 +159,7 @@ impl PolicyReconciler {
         let failure = outcome.err().filter(|error| !error.is::<ApiError>());
         if let Some(error) = failure.as_ref().filter(|_| !term.failing) {
             warn!(
-                event = "objects-wait",
+                event = "objects-postponed",
                 "cannot apply the objects: {error:#}"
             );
         }

@@ -54,7 +54,7 @@ pub(crate) async fn run(gateways: Arc<Gateways>, destinations: Arc<ClusterDestin
             let moved = shedder.shed().await;
             if moved > 0 || !is_logged {
                 info!(
-                    event = "overloaded",
+                    event = "rebalancing",
                     moved,
                     "this member has more than its share of peers; asked {moved} idle ones to move"
                 );

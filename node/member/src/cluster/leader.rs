@@ -190,7 +190,7 @@ fn ask_to_move(
         MoveRefusal::Unfit => CoordinationError::TargetUnfit(member.to_owned()),
     })?;
     info!(
-        event = "moving",
+        event = "handover-requested",
         gateway = gateway.0,
         epoch,
         to = member,
@@ -242,7 +242,7 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
         next = term.map(|_| Instant::now() + PERIOD);
         let Some(term) = term.filter(|_| coordinator.leads()) else {
             if coordinator.leader.state().take().is_some() {
-                info!(event = "follows", "this member is no longer the leader");
+                info!(event = "leader-lost", "this member is no longer the leader");
             }
             continue;
         };
@@ -284,7 +284,7 @@ async fn elected(
         .term_before(term)
         .and_then(|before| coordinator.leases.former_leader(before));
     info!(
-        event = "leads",
+        event = "leader-elected",
         term,
         former = former.as_ref().map(|f| f.member.as_str()),
         "this member is now the leader"
@@ -390,7 +390,7 @@ fn announce(state: &State, action: PlacementAction) -> Option<(GatewayId, u32, O
             to,
         } => {
             info!(
-                event = "moving",
+                event = "handover-requested",
                 gateway = gateway.0,
                 epoch,
                 from = from.member,

@@ -317,7 +317,11 @@ pub(crate) fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConf
     let file = config.join_token_file.as_deref();
     let token = match file.map(JoinToken::from_file).transpose() {
         Err(TokenError::Io { path, source }) if source.kind() == io::ErrorKind::NotFound => {
-            debug!(event = "join-token", "there is no {}", path.display());
+            debug!(
+                event = "join-token-absent",
+                "there is no {}",
+                path.display()
+            );
             None
         }
         read => read?,

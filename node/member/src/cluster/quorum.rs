@@ -90,7 +90,7 @@ impl Quorum {
         }
         if lost.said {
             info!(
-                event = "majority-back",
+                event = "majority-restored",
                 lost_ms = u64::try_from(lost.since.map_or(0, |s| s.elapsed().as_millis()))
                     .unwrap_or(u64::MAX),
                 "quorum restored"

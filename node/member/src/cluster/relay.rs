@@ -211,7 +211,7 @@ impl Relay {
             );
         }
         info!(
-            event = "relayed",
+            event = "packets-relayed",
             gateway = gateway.0,
             epoch,
             packets = relayed,

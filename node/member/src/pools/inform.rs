@@ -36,7 +36,7 @@ pub(super) async fn run(gateways: &Gateways, tun: &str) -> anyhow::Result<Infall
         if let Some((client, answer)) = answer(gateways, &packet[..len])
             && let Err(e) = socket.send_to(&answer, (client, 0)).await
         {
-            debug!(event = "pool-service-failed", %client, "cannot answer DHCPINFORM: {e}");
+            debug!(event = "dhcp-inform-failed", %client, "cannot answer DHCPINFORM: {e}");
         }
     }
 }

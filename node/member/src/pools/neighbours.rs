@@ -139,7 +139,7 @@ impl Neighbours<'_> {
             && via.device == query.device
             && let Err(e) = socket.answer(&query, via)
         {
-            debug!(event = "announce-failed", address = %query.target, "cannot answer for a peer: {e}");
+            debug!(event = "neighbour-discovery-failed", address = %query.target, "cannot answer for a peer: {e}");
         }
     }
 
@@ -156,7 +156,7 @@ impl Neighbours<'_> {
                 continue;
             };
             if let Err(e) = socket.announce(address, via) {
-                debug!(event = "announce-failed", %address, "cannot announce a peer: {e}");
+                debug!(event = "neighbour-discovery-failed", %address, "cannot announce a peer: {e}");
             }
             if let Some(next) = ANNOUNCEMENTS.get(round + 1) {
                 let at = now + next.saturating_sub(ANNOUNCEMENTS[round]);
@@ -220,7 +220,7 @@ impl Neighbours<'_> {
             if let IpAddr::V6(address) = address
                 && let Err(e) = self.groups.join(device, address)
             {
-                debug!(event = "announce-failed", %address, "cannot listen for a peer: {e}");
+                debug!(event = "neighbour-discovery-failed", %address, "cannot listen for a peer: {e}");
             }
         }
         for &(address, device) in before.iter().filter(|one| !now.contains(one)) {

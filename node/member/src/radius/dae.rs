@@ -132,7 +132,7 @@ impl Listeners {
             }
         }
         for (port, text) in closed.iter().filter(|(port, _)| !before.contains_key(port)) {
-            error!(event = "dae-closed", port, "{text}");
+            error!(event = "dae-listen-failed", port, "{text}");
         }
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn serve(
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry).map(|()| text)
     }));
-    info!(event = "metrics", %address, "serving metrics");
+    info!(event = "metrics-listening", %address, "serving metrics");
     Ok(())
 }
 

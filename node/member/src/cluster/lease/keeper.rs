@@ -422,7 +422,7 @@ impl LeaseKeeper {
             if was && !is && !service.passive.is_cancelled() {
                 self.silent.insert(gateway);
                 warn!(
-                    event = "lease-over",
+                    event = "lease-expired",
                     gateway = gateway.0,
                     epoch,
                     "the lease for gateway {} expired: nothing is sent for it until it is renewed",
@@ -430,7 +430,7 @@ impl LeaseKeeper {
                 );
             } else if is && self.silent.remove(&gateway) {
                 info!(
-                    event = "lease-back",
+                    event = "lease-restored",
                     gateway = gateway.0,
                     epoch,
                     "there is a lease for gateway {} again",

@@ -102,7 +102,7 @@ impl CrlCache {
             said.clear();
         }
         if !said.contains(&text) {
-            warn!(event = "crl-useless", "{text}");
+            warn!(event = "crl-unusable", "{text}");
             said.insert(text);
         }
     }
