@@ -9,13 +9,13 @@ use crate::{
     access::{Call, random},
     error::clipped,
 };
+use evergate_catalog::log;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{self, ListAuditEntriesRequest};
 use evergate_state::{AuditEntry, AuditResult, Command};
 use futures::Stream;
 use std::{fmt::Display, sync::Arc, time::Duration};
 use tonic::Code;
-use tracing::{info, warn};
 
 /// Time that a caller over TCP waits for its entry to be committed.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -102,8 +102,8 @@ impl<'a> Audited<'a> {
     fn propose(&self) {
         if let Err(error) = self.node.replica.propose_lazy(vec![self.command()]) {
             let call = &self.entry.call;
-            warn!(
-                event = "audit-failed",
+            log!(
+                AuditFailed,
                 "{call} is not in the replicated audit log: {error}"
             );
         }
@@ -118,8 +118,8 @@ impl Drop for Audited<'_> {
             text: "the caller did not wait for the result".into(),
             refused: false,
         });
-        info!(
-            event = "audit",
+        log!(
+            Audit,
             caller = entry.caller,
             from = entry.from,
             arguments = entry.arguments,

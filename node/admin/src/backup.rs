@@ -1,6 +1,7 @@
 //! Backups of the cluster.
 
 use crate::AdminError;
+use evergate_catalog::log;
 use evergate_cluster::Backup;
 use evergate_gateway::clock;
 use evergate_member::running::RunningMember;
@@ -8,7 +9,6 @@ use evergate_proto::admin::BackupChunk;
 use evergate_state::{Command, State};
 use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
-use tracing::info;
 
 /// Timeout for confirming that this member has every committed entry. With a quorum this takes
 /// milliseconds.
@@ -47,8 +47,8 @@ pub(super) async fn take(
     let file = backup
         .seal(&ring)
         .map_err(|e| AdminError::Internal(e.to_string()))?;
-    info!(
-        event = "backup-taken",
+    log!(
+        BackupTaken,
         policy = backup.state.policy_version(),
         bytes = file.len(),
         "a backup was taken, with policy version {}",

@@ -4,6 +4,7 @@
 use super::{blocked, listing, members, operations, troubles};
 use crate::AdminError;
 use crate::doctor::{self, Doctor};
+use evergate_catalog::log;
 use evergate_cluster::raft::ForwardHandler;
 use evergate_gateway::operations::OPERATION_TIMEOUT;
 use evergate_ike::record::Record;
@@ -24,7 +25,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tracing::{debug, info};
 
 /// Timeout for a forwarded request. Slightly longer than the other member's own, so that its error
 /// gets through.
@@ -140,7 +140,7 @@ pub(super) async fn ask_briefly(node: &RunningMember, member: &str, call: Call) 
     let request = CallRequest { call: Some(call) };
     let cluster = &node.coordinator.cluster;
     let reply = cluster.forward(member, request, COUNTERS_TIMEOUT).await;
-    let failed = |error: &_| debug!(event = "forward-failed", member, %error, "no answer");
+    let failed = |error: &_| log!(ForwardFailed, member, %error, "no answer");
     reply.inspect_err(failed).ok()?.result
 }
 
@@ -180,9 +180,10 @@ async fn answer(
     request: CallRequest,
 ) -> Result<Answer, AdminError> {
     let said = |what: &str| {
-        info!(
-            event = "request-forwarded",
-            from, "handling a request to {what}, forwarded by {from}"
+        log!(
+            RequestForwarded,
+            from,
+            "handling a request to {what}, forwarded by {from}"
         );
     };
     match request.call {

@@ -21,6 +21,7 @@ mod forward;
 pub mod health;
 mod host;
 mod listing;
+mod log_events;
 mod log_filter;
 mod losses;
 mod members;

@@ -3,6 +3,7 @@
 
 use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
+use evergate_catalog::log;
 use evergate_cluster::paths::{MAX_PATHS, split};
 use evergate_cluster::{
     pki,
@@ -24,7 +25,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
-use tracing::info;
 
 /// Default and maximum lifetime of a join token.
 const TOKEN_LIFE: Duration = Duration::from_secs(3600);
@@ -260,8 +260,8 @@ impl MembershipEditor<'_> {
             .now()
             .max(self.node.replica.read(State::clock));
         let life = u64::try_from(life.as_millis()).unwrap_or(u64::MAX);
-        info!(
-            event = "member-invited",
+        log!(
+            MemberInvited,
             member = name,
             address,
             learner,
@@ -319,11 +319,7 @@ impl MembershipEditor<'_> {
                 "a cluster has at most {MAX_VOTERS} voters"
             )));
         }
-        info!(
-            event = "member-promoted",
-            member = name,
-            "promoting {name:?} to voter"
-        );
+        log!(MemberPromoted, member = name, "promoting {name:?} to voter");
         let enrolment = Enrolment {
             address: member.address.clone(),
             learner: false,
@@ -386,8 +382,8 @@ impl MembershipEditor<'_> {
                 "another member is now the leader".into(),
             ));
         }
-        info!(
-            event = "member-removed",
+        log!(
+            MemberRemoved,
             member = name,
             force,
             "removing {name:?} at an operator's request"
@@ -414,8 +410,8 @@ impl MembershipEditor<'_> {
     }
 
     async fn withdraw(&self, name: &str) -> Result<RemoveMemberResponse, AdminError> {
-        info!(
-            event = "token-revoked",
+        log!(
+            TokenRevoked,
             member = name,
             "the token for {name:?} was revoked"
         );

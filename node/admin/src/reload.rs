@@ -1,11 +1,11 @@
 //! `ctl reload` and SIGHUP: the member reads its files again.
 
 use crate::{AdminError, HostEnvironment, doctor::Doctor};
+use evergate_catalog::log;
 use evergate_config::Config;
 use evergate_member::{policy_file, running::RunningMember};
 use std::sync::Arc;
 use tokio::sync::{Mutex, Notify};
-use tracing::warn;
 
 /// The two ends of a reload that lie outside of the API.
 pub struct ReloadSignals {
@@ -42,7 +42,7 @@ impl Reloader {
         loop {
             self.signals.hangup.notified().await;
             if let Err(error) = self.reload().await {
-                warn!(event = "reload-failed", "{error}");
+                log!(ReloadFailed, "{error}");
             }
         }
     }
@@ -95,8 +95,8 @@ pub(crate) async fn outdate_file(node: &RunningMember, here: Option<&HostEnviron
         && let Some(member) = &config.member
         && let Err(error) = policy_file::note(&config, member)
     {
-        warn!(
-            event = "reload-failed",
+        log!(
+            ReloadFailed,
             "the next start may apply the configuration file again: {error:#}"
         );
     }

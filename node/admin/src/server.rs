@@ -11,6 +11,7 @@ use crate::{
     service::AdminService,
 };
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_config::AdminConfig;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::admin_server::AdminServer;
@@ -29,7 +30,6 @@ use tokio::{
 };
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::{service::Routes, transport::Server};
-use tracing::{error, warn};
 
 /// Maximum size of a policy document, in bytes.
 const MAX_DOCUMENT: usize = 16 << 20;
@@ -102,7 +102,7 @@ pub async fn serve(
         let served = stop.clone().run_until_cancelled_owned(served);
         async move {
             if let Some(Err(e)) = served.await {
-                error!(event = "api-failed", "the administration API ended: {e}");
+                log!(ApiFailed, "the administration API ended: {e}");
             }
         }
     };
@@ -177,11 +177,7 @@ pub(crate) async fn listen(path: &Path) -> io::Result<UnixListener> {
 
 pub(crate) fn remove(path: &PathBuf) {
     if let Err(e) = fs::remove_file(path) {
-        warn!(
-            event = "api-socket-kept",
-            "cannot remove {}: {e}",
-            path.display()
-        );
+        log!(ApiSocketKept, "cannot remove {}: {e}", path.display());
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod entry;
 mod group_commit;
+mod log_events;
 mod owners;
 mod queue;
 pub mod raft;

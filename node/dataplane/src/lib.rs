@@ -11,6 +11,7 @@ mod counters;
 mod gate;
 mod headroom;
 mod hold;
+mod log_events;
 mod marks;
 #[cfg(test)]
 #[path = "../../host/src/namespace.rs"]

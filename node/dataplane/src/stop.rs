@@ -1,5 +1,6 @@
 //! Waiting and shutdown for a plane's threads.
 
+use evergate_catalog::log;
 use nix::{
     poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::eventfd::{EfdFlags, EventFd},
@@ -34,7 +35,7 @@ impl Stop {
         match poll(&mut all, timeout) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => {
-                tracing::error!(%error, "cannot wait for packets: this direction stops");
+                log!(PlaneThreadFailed, %error, "cannot wait for packets: this direction stops");
                 return None;
             }
         }

@@ -1,6 +1,7 @@
 //! Runs an arbiter on this machine, from startup to shutdown.
 
 use crate::member::{BLOCKED_CALLS, limit_stop, signals};
+use evergate_catalog::log;
 use evergate_config::Config;
 use evergate_member::{arbiter, waiting};
 use std::{pin::pin, sync::Arc};
@@ -8,7 +9,6 @@ use tokio::{
     runtime::Builder,
     sync::{Notify, watch},
 };
-use tracing::info;
 
 /// Runs an arbiter until SIGTERM or SIGINT. SIGHUP reloads its credentials.
 ///
@@ -26,7 +26,7 @@ async fn until_stopped(config: &Config) -> anyhow::Result<()> {
     let signal = signals(Arc::clone(&hangup))?;
     let mut stop = pin!(async {
         let signal = signal.await;
-        info!(event = "stopping", signal, "stopping");
+        log!(Stopping, signal, "stopping");
     });
     let starting = async {
         let reason = watch::Sender::default();

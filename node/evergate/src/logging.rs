@@ -4,6 +4,7 @@ use crate::log_queue::LogQueue;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use evergate_admin::LogFilter;
+use evergate_catalog::log;
 use evergate_gateway::trace;
 use evergate_telemetry::Telemetry;
 use std::{
@@ -12,7 +13,7 @@ use std::{
     process::ExitCode,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
-use tracing::{error, info, level_filters::LevelFilter, subscriber::with_default};
+use tracing::{level_filters::LevelFilter, subscriber::with_default};
 use tracing_subscriber::{
     EnvFilter, Layer, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
@@ -101,7 +102,7 @@ pub(crate) fn last_words(format: LogFormat, error: &dyn Display) {
         LogFormat::Human => drop(output().write_all(format!("error: {error}\n").as_bytes())),
         LogFormat::Json => {
             let line = fmt().json().flatten_event(true).with_writer(output);
-            with_default(line.finish(), || error!(event = "fatal", "{error}"));
+            with_default(line.finish(), || log!(Fatal, "{error}"));
         }
     }
     drain();
@@ -159,8 +160,8 @@ impl LogFilter for Reloadable {
             false => text.to_owned(),
         };
         let (filter, mut current) = (parse(text)?, self.text());
-        info!(
-            event = "log-filter-changed",
+        log!(
+            LogFilterChanged,
             from = *current,
             to = text,
             "changing the log filter"

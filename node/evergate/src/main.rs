@@ -8,6 +8,7 @@ mod fencer;
 mod import;
 mod ipseckey;
 mod keygen;
+mod log_events;
 mod log_queue;
 mod logging;
 mod manual;

@@ -6,6 +6,7 @@ use evergate_admin::{
     HostEnvironment, LogFilter, ReloadSignals,
     health::{HealthChecks, StartingSocket},
 };
+use evergate_catalog::log;
 use evergate_cluster::KeyRing;
 use evergate_config::{Config, Text};
 use evergate_member::{
@@ -18,7 +19,6 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{Notify, watch},
 };
-use tracing::info;
 
 /// Time that an exit waits for blocking calls, such as a lookup with a name server that is gone.
 pub(crate) const BLOCKED_CALLS: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ async fn until_stopped(
     let running = tokio::select! {
         running = start_all(&config, keys, reload, fencer, privileges, observers) => running?,
         name = &mut stop => {
-            info!(event = "stopping", signal = name, "stopping before the member has started");
+            log!(Stopping, signal = name, "stopping before the member has started");
             return Ok(());
         }
     };
@@ -86,7 +86,7 @@ async fn until_stopped(
             return Err(failure::Curable.into());
         }
     };
-    info!(event = "stopping", signal = name, "stopping");
+    log!(Stopping, signal = name, "stopping");
     running.stop().await;
     Ok(())
 }
@@ -162,7 +162,7 @@ async fn start_all(
             tcp: config.admin.as_ref(),
         };
         evergate_admin::serve(Arc::clone(&running), surroundings, listeners, reload).await?;
-        info!(event = "started", member = member.name, "serving");
+        log!(Started, member = member.name, "serving");
     }
     checks.started(&running);
     Ok(running)

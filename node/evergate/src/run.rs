@@ -6,6 +6,7 @@ use crate::{
     member::{Observers, until_signal},
 };
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_config::{Config, review};
 use evergate_gateway::clock::calendar;
 use evergate_member::privileges::{Needs, Privileges};
@@ -15,7 +16,6 @@ use nix::sys::{
     stat::{Mode, umask},
 };
 use std::{path::PathBuf, process::ExitCode, sync::Arc};
-use tracing::warn;
 
 /// Arguments of `evergate run`.
 #[derive(Debug, clap::Args)]
@@ -102,8 +102,8 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     privileges.log();
     for warning in review::warnings(&config, &config.policy, calendar()) {
         let path = arguments.config.display().to_string();
-        warn!(
-            event = "config-warning",
+        log!(
+            ConfigWarning,
             "{}",
             evergate_config::render(&path, &[warning])
         );

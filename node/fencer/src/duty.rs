@@ -1,8 +1,8 @@
 //! The steps that a fencer takes, in order. The simulation runs this on a host of its own making.
 
 use crate::FencerError;
+use evergate_catalog::log;
 use std::time::Instant;
-use tracing::{error, warn};
 
 /// The outcome of the watch over a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,15 +39,15 @@ pub fn testify(post: &mut dyn Post) {
         Ok(()) => {
             let took_us = u64::try_from(died.elapsed().as_micros()).unwrap_or(u64::MAX);
             let told = post.tell();
-            warn!(
-                event = "fenced",
+            log!(
+                Fenced,
                 told,
                 took_us,
                 "the member has died: its addresses are silent, and {told} members were told"
             );
         }
-        Err(e) => error!(
-            event = "fence-failed",
+        Err(e) => log!(
+            FenceFailed,
             "the member has died, and its leases must run out: {e}"
         ),
     }

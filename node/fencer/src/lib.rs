@@ -13,6 +13,7 @@ mod delivery;
 mod duty;
 mod error;
 mod lifeline;
+mod log_events;
 mod post;
 mod restart;
 mod will;

@@ -4,6 +4,7 @@ use crate::{
     Contacts, Ending, FencerChannel, FencerError, Lifeline, Post, Will, confine::confine,
     delivery::deliver, error::cannot, testify,
 };
+use evergate_catalog::log;
 use evergate_host::{Addresses, AddressesConfig, DeadManTrigger};
 use evergate_links::DeathCertificate;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -19,7 +20,6 @@ use std::{
     thread,
     time::Duration,
 };
-use tracing::{error, warn};
 
 /// Milliseconds between looks at the channel and the pidfd. The lifeline wakes the fencer at once.
 const LOOK_MS: u16 = 100;
@@ -60,7 +60,7 @@ pub fn serve(
         let limited = socket.set_read_timeout(Some(PATIENCE));
         let limited = limited.map_err(cannot("accept a member"));
         if let Err(e) = limited.and_then(|()| watch(FencerChannel::accepted(socket))) {
-            error!(event = "fencer-failed", "the member is not watched: {e}");
+            log!(FencerFailed, "the member is not watched: {e}");
         }
     }
 }
@@ -146,10 +146,7 @@ impl Post for HostPost {
         // The switch keeps an address silent that cannot be removed, as it does without a fencer.
         let removed = self.addresses.set(&[], &self.contacts.addresses);
         for e in removed.map_or_else(|e| vec![e], |changes| changes.errors) {
-            warn!(
-                event = "fence-address-failed",
-                "an address of a gateway: {e}"
-            );
+            log!(FenceAddressFailed, "an address of a gateway: {e}");
         }
         closed.map_err(FencerError::from)
     }

@@ -2,6 +2,7 @@
 //! its first process: it passes signals on, and reaps orphans.
 
 use crate::{FencerChannel, FencerError, attend, error::cannot};
+use evergate_catalog::log;
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -18,7 +19,6 @@ use std::{
     thread,
     time::{Duration, Instant},
 };
-use tracing::{error, warn};
 
 /// The exit code of a member that asks to be started again (`EX_TEMPFAIL`).
 pub const TRY_AGAIN: u8 = 75;
@@ -85,8 +85,8 @@ pub fn supervise(member: impl Fn() -> Command) -> Result<u8, FencerError> {
             Exit::Code(code) => format!("exit code {code}"),
             Exit::Killed(signal) => signal.to_string(),
         };
-        warn!(
-            event = "restarting",
+        log!(
+            Restarting,
             "the member has ended with {how}: it starts again in {} ms",
             pause.as_millis()
         );
@@ -102,7 +102,7 @@ fn start(mut member: Command) -> Result<Pid, FencerError> {
     let (channel, other) = FencerChannel::pair().map_err(cannot("open a socket"))?;
     let watch = move || {
         if let Err(e) = attend(channel) {
-            error!(event = "fencer-failed", "the member is not watched: {e}");
+            log!(FencerFailed, "the member is not watched: {e}");
         }
     };
     let watching = thread::Builder::new().name("fencer".into()).spawn(watch);

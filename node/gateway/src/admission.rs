@@ -7,6 +7,7 @@ use crate::{
     redirect::RedirectCounters,
 };
 use arc_swap::ArcSwap;
+use evergate_catalog::log;
 use evergate_ike::sa::CookieSecrets;
 use ipnet::IpNet;
 use std::{
@@ -15,7 +16,7 @@ use std::{
     sync::{Arc, atomic::AtomicUsize},
     time::Instant,
 };
-use tracing::{Level, debug, enabled};
+use tracing::{Level, enabled};
 
 /// Maximum responses per second to requests of another major version.
 const VERSION_ANSWERS: u32 = 5;
@@ -77,7 +78,7 @@ impl AdmissionControl {
         if enabled!(Level::DEBUG)
             && let Some(suppressed) = self.unauth_log_limit.pass(Instant::now())
         {
-            debug!(event = "ike-dropped", reason = reason.label(), %local, peer = %remote, suppressed, "dropped a message: {why}");
+            log!(IkeDropped, reason = reason.label(), %local, peer = %remote, suppressed, "dropped a message: {why}");
         }
     }
 }

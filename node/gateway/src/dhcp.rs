@@ -2,6 +2,7 @@
 //! peer has the address. The leases are replicated, so a successor goes on with them.
 
 use crate::{service::GatewayService, volume::report};
+use evergate_catalog::log;
 use evergate_ike::{
     identity::Identity,
     policy::{DhcpLease, DhcpServers},
@@ -18,7 +19,6 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
 
 /// The least time between two looks at the leases, in which the changes of a busy log add up.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -91,17 +91,15 @@ pub(crate) async fn acquire(
     let lease = ask(service, (pool, slot), peer, None)
         .await
         .inspect_err(|error| {
-            warn!(
-                event = "dhcp-failed",
-                pool, "{peer} gets no address by DHCP: {error}"
-            );
+            log!(DhcpFailed, pool, "{peer} gets no address by DHCP: {error}");
         });
     let (lease, policy) = (lease.ok()?, service.policy.load());
     if let Some(other) = policy.pool_of(lease.address.into()) {
         let (address, other) = (lease.address, &other.name);
-        warn!(
-            event = "dhcp-failed",
-            pool, "{peer} does not get {address} from DHCP: pool {other:?} has that address"
+        log!(
+            DhcpFailed,
+            pool,
+            "{peer} does not get {address} from DHCP: pool {other:?} has that address"
         );
         return None;
     }
@@ -231,7 +229,7 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
     let answer = timeout(left().max(LEAST_RETRY), asked).await;
     let lease = match answer.unwrap_or(Err(DhcpError::Silent)) {
         Ok(lease) => {
-            debug!(event = "dhcp-renewed", pool, %address, "extended the DHCP lease of {peer}");
+            log!(DhcpRenewed, pool, %address, "extended the DHCP lease of {peer}");
             lease
         }
         Err(error) => {
@@ -240,10 +238,10 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
             let retry = service.local.clock.now() + left() / 2;
             match is_lost {
                 true => {
-                    warn!(event = "dhcp-lost", pool, %address, "ending the tunnel of {peer}, whose DHCP lease is over: {error}")
+                    log!(DhcpLost, pool, %address, "ending the tunnel of {peer}, whose DHCP lease is over: {error}")
                 }
                 false => {
-                    warn!(event = "dhcp-failed", pool, %address, "cannot extend the DHCP lease of {peer}, which has {} s left: {error}", left().as_secs())
+                    log!(DhcpFailed, pool, %address, "cannot extend the DHCP lease of {peer}, which has {} s left: {error}", left().as_secs())
                 }
             }
             DhcpLease {

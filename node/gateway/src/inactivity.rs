@@ -4,6 +4,7 @@
 //! the successor cannot know when its predecessor last saw a packet.
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_ike::{policy::Policy, record::ChildState, sa::SaCommand};
 use evergate_model::SaId;
 use std::{
@@ -14,7 +15,6 @@ use std::{
 };
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -93,8 +93,8 @@ fn is_over(
 
 async fn delete(service: &GatewayService, tunnel: &Tunnel) {
     for &(sa, spi_in) in &tunnel.children {
-        info!(
-            event = "child-inactive",
+        log!(
+            ChildInactive,
             %sa,
             spi_in = %format_args!("{spi_in:08x}"),
             "deleting a Child SA that has carried nothing for {:?}",

@@ -26,6 +26,7 @@ mod initiator;
 mod inits;
 pub mod local;
 pub mod log;
+mod log_events;
 mod logins;
 mod mailbox;
 pub mod missing;

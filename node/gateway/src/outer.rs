@@ -1,6 +1,7 @@
 //! Outer addresses: source address selection and name resolution.
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_ike::{
     policy::{Connection, Policy},
     wire::GatewayIdentity,
@@ -8,7 +9,6 @@ use evergate_ike::{
 use ipnet::IpNet;
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
-use tracing::warn;
 
 /// Timeout for resolving a name.
 const RESOLVE: Duration = Duration::from_secs(5);
@@ -125,8 +125,8 @@ async fn resolve(
     };
     let failures = &service.events.failures.connections;
     if failures.is_news(connection, "resolve-failed", &why) {
-        warn!(
-            event = "resolve-failed",
+        log!(
+            ResolveFailed,
             gateway = service.gateway.0,
             connection,
             name,

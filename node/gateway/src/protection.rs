@@ -7,6 +7,7 @@
 //! ports, and what does not match a Child SA is dropped rather than let out (fail closed).
 
 use crate::{cover::Cover, log::Log};
+use evergate_catalog::log;
 use evergate_dataplane::{DataPlane, PlaneError};
 use evergate_host::{interfaces::InterfaceSpec, protection::ProtectedPrefix};
 use evergate_ike::{
@@ -21,7 +22,6 @@ use std::{
     net::IpAddr,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
-use tracing::error;
 
 /// The protected prefixes and their origins.
 #[derive(Debug, Default)]
@@ -368,8 +368,8 @@ fn entry(prefix: IpNet, bypass: bool) -> ProtectedPrefix {
 
 fn report(done: Result<(), PlaneError>) {
     if let Err(e) = done {
-        error!(
-            event = "protect-failed",
+        log!(
+            ProtectFailed,
             "cannot set up routes of protected prefixes: {e}"
         );
     }

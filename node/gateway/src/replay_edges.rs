@@ -5,6 +5,7 @@
 //! last report can be replayed after a takeover.
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_state::{Command, Outcome};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
@@ -48,7 +49,7 @@ async fn report(service: &GatewayService, reported: &mut BTreeMap<u32, u64>) {
         };
         match service.log.propose(command).await {
             Ok(Outcome::Refused(refusal)) => {
-                tracing::debug!(event = "report-refused", "a report was refused: {refusal}");
+                log!(ReportRefused, "a report was refused: {refusal}");
             }
             Ok(_) => {}
             Err(failed) => return service.go_passive(&failed),

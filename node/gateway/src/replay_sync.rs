@@ -4,6 +4,7 @@
 //! are accepted (§8.2).
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_dataplane::{ChildStats, DropReason, PlaneError};
 use evergate_ike::{
     record::{AnyPhase, Record, ReplayEdge},
@@ -13,7 +14,6 @@ use evergate_model::SaId;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::Mutex, time::sleep};
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
 
 /// Time for packets in flight to arrive, before sequence numbers jump and before a window closes.
 pub(crate) const SETTLE: Duration = Duration::from_secs(1);
@@ -94,12 +94,12 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
         let before = service.plane.stats(edge.spi_in).map_or(0, |s| refused(&s));
         match service.plane.raise_replay_edge(edge.spi_in, edge.number) {
             Ok(()) => {
-                info!(event = "replay-window-closed", %spi_in, edge = edge.number, "packets from before the takeover are refused now");
+                log!(ReplayWindowClosed, %spi_in, edge = edge.number, "packets from before the takeover are refused now");
                 watch(&service, edge, before).await;
             }
             Err(PlaneError::NoSuchChild(_)) => {}
             Err(e) => {
-                error!(event = "plane-refused", %spi_in, "the data plane refused a replay edge: {e}");
+                log!(PlaneRefused, %spi_in, "the data plane refused a replay edge: {e}");
                 // It may have removed the inbound state, and failed to make the new one.
                 rekey(&service, edge.spi_in).await;
             }
@@ -129,7 +129,7 @@ async fn watch(service: &GatewayService, edge: ReplayEdge, refused_before: u64) 
         }
     }
     if let Some(sa) = rekey(service, spi_in).await {
-        warn!(event = "replay-window-ahead", %sa, spi_in = format_args!("{spi_in:08x}"), "only old sequence numbers arrive since the peer agreed to skip them; rekeying");
+        log!(ReplayWindowAhead, %sa, spi_in = format_args!("{spi_in:08x}"), "only old sequence numbers arrive since the peer agreed to skip them; rekeying");
     }
 }
 

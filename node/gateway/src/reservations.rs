@@ -1,11 +1,11 @@
 //! Extends the sequence number reservations of Child SAs: before they run out, and to skip numbers.
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_dataplane::PlaneError;
 use evergate_ike::sa::SaCommand;
 use evergate_state::{Command, MAX_EXTENSION, Outcome};
 use std::sync::{Arc, atomic::Ordering};
-use tracing::{info, warn};
 
 /// Minimum extension of a reservation.
 const LEAST_EXTENSION: u64 = 1 << 20;
@@ -62,8 +62,8 @@ async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
             }
         }
         Ok(Outcome::Refused(refusal)) if refusal.is_loss() => service.go_passive(&refusal),
-        Ok(other) => warn!(
-            event = "reservation-refused",
+        Ok(other) => log!(
+            ReservationRefused,
             spi_in = format_args!("{spi_in:08x}"),
             "no sequence numbers were reserved: {other:?}"
         ),
@@ -73,8 +73,8 @@ async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
 
 fn log_refusal(spi_in: u32, done: Result<(), PlaneError>) {
     if let Err(e) = done {
-        warn!(
-            event = "reservation-refused",
+        log!(
+            ReservationRefused,
             spi_in = format_args!("{spi_in:08x}"),
             "the data plane refused a sequence number reservation: {e}"
         );
@@ -91,7 +91,7 @@ fn rekey_if_short(service: &GatewayService, spi_in: u32) {
 
 fn rekey(service: &GatewayService, spi_in: u32) {
     if let Some(sa) = service.log.read(|state| state.spi_owner(spi_in)) {
-        info!(event = "sequence-numbers-low", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
+        log!(SequenceNumbersLow, %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
         // The caller may be the worker, which must not wait for its own queue.
         tokio::spawn(
             service

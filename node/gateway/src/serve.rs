@@ -10,12 +10,12 @@ use crate::{
     standing, strays, volume,
     worker::Worker,
 };
+use evergate_catalog::log;
 use evergate_ike::record::Record;
 use futures::FutureExt;
 use std::{collections::HashSet, sync::Arc, thread, time::Duration};
 use tokio::{runtime::Handle, sync::mpsc, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::info;
 
 /// Number of Child SAs from which installing them is worth threads. Each takes tens of
 /// microseconds.
@@ -58,8 +58,8 @@ pub fn prepare(service: &Arc<GatewayService>, mut preinstalled: Preinstalled) ->
         .collect();
     if !sas.is_empty() {
         let sas = sas.iter().filter(|r| r.identities().is_some()).count();
-        info!(
-            event = "resumed",
+        log!(
+            Resumed,
             gateway = service.gateway.0,
             sas,
             children,

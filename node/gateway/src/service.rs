@@ -22,6 +22,7 @@ use crate::{
     strays::StrayQueue,
 };
 use arc_swap::ArcSwap;
+use evergate_catalog::log;
 use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
 use evergate_host::boot_time;
 use evergate_ike::{
@@ -41,7 +42,6 @@ use std::{
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, warn};
 
 /// A gateway service's interface to the process that hosts it.
 pub trait Process: Send + Sync {
@@ -281,8 +281,8 @@ impl GatewayService {
             address.is_unspecified() || address.is_loopback() || address.is_multicast();
         let may = !(is_broadcast || is_special || self.is_of_cluster(policy, address));
         if !may {
-            warn!(
-                event = "address-unusable",
+            log!(
+                AddressUnusable,
                 %address,
                 "{peer} does not get the address {address} that is assigned to it: it is no host's, or a member's or gateway's"
             );
@@ -450,8 +450,8 @@ impl GatewayService {
     /// Permanently stops serving the gateway, as another process may own it.
     pub(crate) fn go_passive(&self, why: &dyn std::fmt::Display) {
         if !self.passive.is_cancelled() {
-            error!(
-                event = "gateway-halted",
+            log!(
+                GatewayHalted,
                 gateway = self.gateway.0,
                 epoch = self.epoch,
                 "no longer serving: {why}"

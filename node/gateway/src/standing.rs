@@ -3,6 +3,7 @@
 //! judged when it changes, since a login may end after the change that would have refused it.
 
 use crate::{authenticator::FetchedCrls, mailbox::WorkerMessage, service::GatewayService};
+use evergate_catalog::log;
 use evergate_ike::{
     certificate::KnownCrls,
     record::{AnyPhase, CloseReason, Deadline, Record},
@@ -18,7 +19,6 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 /// Records judged at a time. The runtime is that of the IKE workers.
 const PIECE: usize = 64;
@@ -153,9 +153,12 @@ impl<'a> Review<'a> {
         self.told.retain(exists);
         if sas > 0 {
             let (gateway, micros) = (self.service.gateway.0, began.elapsed().as_micros());
-            info!(
-                event = "sas-rechecked",
-                gateway, sas, micros, "judged {sas} IKE SAs again"
+            log!(
+                SasRechecked,
+                gateway,
+                sas,
+                micros,
+                "judged {sas} IKE SAs again"
             );
         }
     }
@@ -234,7 +237,7 @@ async fn end(service: &GatewayService, record: &Record, Loss { child, reason }: 
             format!("Child SA {spi:#010x}")
         });
         let connection = &record.connection;
-        info!(event = "access-withdrawn", %sa, connection, "ending {what} of {peer}: {reason}");
+        log!(AccessWithdrawn, %sa, connection, "ending {what} of {peer}: {reason}");
     }
     is_known
 }

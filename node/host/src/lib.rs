@@ -16,6 +16,7 @@ pub mod guard;
 pub mod hop;
 pub mod interfaces;
 mod local;
+mod log_events;
 #[cfg(test)]
 mod namespace;
 pub mod nat;

@@ -8,6 +8,7 @@ use crate::{
     routes::{self, Hints, InstalledRoutes, KernelRoute, PrefixPolicy, RouteTarget},
     shield::Shield,
 };
+use evergate_catalog::log;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, io, net::IpAddr, ops::RangeInclusive};
 
@@ -143,7 +144,7 @@ impl RouteBackend for TunnelDevice {
             None => shield.set(all),
         };
         if let Err(error) = set {
-            tracing::warn!(%error, "nf_tables refused the rules: only routes prevent cleartext leaks");
+            log!(LeakFilterFailed, %error, "nf_tables refused the rules: only routes prevent cleartext leaks");
         }
     }
 
@@ -195,7 +196,7 @@ impl RouteProtection {
             Err(error) => (None, Some(error)),
         };
         if let Some(error) = &error {
-            tracing::info!(%error, "nf_tables is unavailable: only routes prevent cleartext leaks");
+            log!(LeakFilterUnavailable, %error, "nf_tables is unavailable: only routes prevent cleartext leaks");
         }
         let kernel = TunnelDevice {
             netlink,

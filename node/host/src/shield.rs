@@ -12,6 +12,7 @@ use crate::{
     prefix::PrefixMap,
     routes::PrefixPolicy,
 };
+use evergate_catalog::log;
 use ipnet::IpNet;
 use std::{
     collections::BTreeSet,
@@ -102,8 +103,8 @@ impl Shield {
         if self.config.clamps_mss
             && let Err(error) = self.clamp_mss()
         {
-            tracing::warn!(
-                event = "mss-clamp-failed",
+            log!(
+                MssClampFailed,
                 "the TCP MSS in tunnels is not clamped: {error}"
             );
         }

@@ -1,8 +1,8 @@
 //! The dead-man switch as a trait, so that a simulation can supply its own.
 
 use crate::{Addresses, AddressesConfig, DeadMan, HostError};
+use evergate_catalog::log;
 use std::{net::IpAddr, time::Duration};
-use tracing::{info, warn};
 
 /// The dead-man switch. A guarded address can send only until its last refresh expires.
 pub trait Switch: Send {
@@ -55,19 +55,16 @@ fn close(switch: DeadMan) {
         .and_then(|mut addresses| switch.remove_after(&mut addresses));
     match removed {
         Ok(left) if left.is_empty() => {
-            info!(
-                event = "switch-removed",
+            log!(
+                SwitchRemoved,
                 "no address of a gateway is left here; the dead-man switch is removed"
             );
         }
-        Ok(left) => warn!(
-            event = "switch-kept",
+        Ok(left) => log!(
+            SwitchKept,
             ?left,
             "addresses of gateways are still on an interface: the dead-man switch stays, and keeps them silent"
         ),
-        Err(e) => warn!(
-            event = "switch-kept",
-            "cannot remove the dead-man switch: {e}"
-        ),
+        Err(e) => log!(SwitchKept, "cannot remove the dead-man switch: {e}"),
     }
 }

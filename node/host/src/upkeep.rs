@@ -2,13 +2,13 @@
 //! and the dead-man switch's tables. The component that owns the state restores it and reports the
 //! outcome here. It is logged once, and `ctl doctor` shows it for as long as the problem lasts.
 
+use evergate_catalog::log;
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt::Display,
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
-use tracing::{error, info, warn};
 
 /// Minimum interval between log messages about restored state.
 const QUIET: Duration = Duration::from_secs(10);
@@ -59,8 +59,8 @@ impl Upkeep {
         let why: Vec<String> = failed.iter().map(ToString::to_string).collect();
         if why.is_empty() {
             if inner.broken.remove(&part).is_some() {
-                info!(
-                    event = "kernel-repaired",
+                log!(
+                    KernelRepaired,
                     ?part,
                     "network configuration changed by another program has been restored"
                 );
@@ -69,8 +69,8 @@ impl Upkeep {
         }
         let why = why.join("; ");
         if inner.broken.insert(part, why.clone()).is_none() {
-            error!(
-                event = "kernel-repair-failed",
+            log!(
+                KernelRepairFailed,
                 ?part,
                 "network configuration was changed by another program and cannot be restored: {why}"
             );
@@ -116,8 +116,8 @@ impl UpkeepState {
             .is_none_or(|at| now.saturating_duration_since(at) >= QUIET);
         if is_news {
             self.logged_at = Some(now);
-            warn!(
-                event = "kernel-restored",
+            log!(
+                KernelRestored,
                 "network configuration was removed by another program and has been restored: {what}"
             );
         }

@@ -1,6 +1,7 @@
 //! The API server: calls with a deadline, and one verdict on whether it works for us.
 
 use crate::release::Release;
+use evergate_catalog::log;
 use futures::StreamExt;
 use k8s_openapi::{
     NamespaceResourceScope,
@@ -28,7 +29,7 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},
 };
-use tracing::{debug, info, warn};
+use tracing::debug;
 
 /// The deadline of a call. A takeover that waits for one is better off with a new connection.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -138,8 +139,8 @@ impl ApiServer {
     fn fail(&self, error: &ApiError) {
         let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
         match failed.replace(Instant::now()) {
-            None => warn!(
-                event = "kubernetes-api-lost",
+            None => log!(
+                KubernetesApiLost,
                 "{error}; tunnels go on, but endpoints, policy and scaling may stand still"
             ),
             Some(_) => debug!("{error}"),
@@ -149,10 +150,7 @@ impl ApiServer {
     fn succeeded(&self) {
         let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
         if failed.take_if(|at| at.elapsed() > RECOVERY).is_some() {
-            info!(
-                event = "kubernetes-api-recovered",
-                "the API server works again"
-            );
+            log!(KubernetesApiRecovered, "the API server works again");
         }
     }
 

@@ -9,6 +9,7 @@ use crate::{
     policy::PolicyReconciler,
 };
 use anyhow::{Context, bail};
+use evergate_catalog::log;
 use std::{net::SocketAddr, path::PathBuf};
 use tokio::{
     net::TcpListener,
@@ -16,7 +17,6 @@ use tokio::{
     sync::watch,
     task::JoinSet,
 };
-use tracing::info;
 
 /// Arguments of `evergate-kubernetes controller`.
 #[derive(Debug, clap::Args)]
@@ -64,7 +64,7 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
         let listener = listener.with_context(|| format!("cannot serve metrics on {address}"))?;
         tasks.spawn(metrics.serve(listener));
     }
-    info!(event = "controller-started", "running beside {}", pod.name);
+    log!(ControllerStarted, "running beside {}", pod.name);
 
     tokio::select! {
         _ = terminate.recv() => {}

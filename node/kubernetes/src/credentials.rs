@@ -8,11 +8,11 @@ use crate::{
     release::{MAX_MEMBERS, Release},
 };
 use anyhow::anyhow;
+use evergate_catalog::log;
 use evergate_links::pki;
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kube::api::{ObjectMeta, PostParams};
 use std::collections::BTreeMap;
-use tracing::info;
 
 /// The key of the trusted CAs in the members' Secret, and the name of their file.
 pub(crate) const AUTHORITIES: &str = "ca.crt";
@@ -53,7 +53,7 @@ pub(crate) async fn run(arguments: CredentialsArgs) -> anyhow::Result<()> {
             let (secrets, options) = (api.objects::<Secret>(), PostParams::default());
             let renewed = secrets.replace(&members, &options, &secret);
             api.call("renew the certificates", renewed).await?;
-            info!(event = "secret-written", "renewed Secret {members}");
+            log!(SecretWritten, "renewed Secret {members}");
         }
     }
     Ok(())
@@ -76,7 +76,7 @@ async fn create(api: &ApiServer, name: String, data: Data) -> anyhow::Result<Sec
     let (secrets, options) = (api.objects(), PostParams::default());
     let created = secrets.create(&options, &secret);
     let created = api.call("create a Secret", created).await?;
-    info!(event = "secret-written", "created Secret {name}");
+    log!(SecretWritten, "created Secret {name}");
     Ok(created)
 }
 

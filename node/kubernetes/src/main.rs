@@ -9,6 +9,7 @@ mod controller;
 mod credentials;
 mod exposure;
 mod files;
+mod log_events;
 mod member;
 mod membership;
 mod metrics;

@@ -6,6 +6,7 @@ use crate::{
     translation::Translation,
 };
 use anyhow::{Context, bail, ensure};
+use evergate_catalog::log;
 use evergate_host::{
     ANNOUNCEMENTS, AddressSide, Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan,
     DeadManConfig, HostError, Sighting,
@@ -21,7 +22,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tracing::{debug, error, warn};
 
 /// The table of the dead-man switch.
 const TABLE: &str = "evergate";
@@ -194,7 +194,7 @@ impl KernelAddressManager {
     fn announce(&self, taken: &[AssignedAddress]) {
         for address in taken {
             if let Err(e) = self.announcer.announce(address) {
-                warn!(event = "announce-failed", address = %address.address, "cannot announce: {e}");
+                log!(AnnounceFailed, address = %address.address, "cannot announce: {e}");
             }
         }
     }
@@ -215,12 +215,12 @@ impl KernelAddressManager {
         match self.addresses.set(&wanted, &all) {
             Ok(changed) => {
                 for e in &changed.errors {
-                    error!(event = "address-failed", "an address of a gateway: {e}");
+                    log!(AddressFailed, "an address of a gateway: {e}");
                 }
                 changed.added
             }
             Err(e) => {
-                error!(event = "address-failed", "addresses of gateways: {e}");
+                log!(AddressFailed, "addresses of gateways: {e}");
                 Vec::new()
             }
         }
@@ -238,10 +238,7 @@ async fn defend(announcer: Arc<Announcer>, taken: Vec<AssignedAddress>) {
     let probes = match probes {
         Ok(probes) => probes,
         Err(e) => {
-            return warn!(
-                event = "announce-failed",
-                "cannot listen for ARP probes: {e}"
-            );
+            return log!(AnnounceFailed, "cannot listen for ARP probes: {e}");
         }
     };
     loop {
@@ -260,7 +257,7 @@ async fn repeat(announcer: &Announcer, taken: &[AssignedAddress]) {
         before = *at;
         for address in taken {
             if let Err(e) = announcer.announce(address) {
-                debug!(event = "neighbour-discovery-failed", address = %address.address, "cannot announce again: {e}");
+                log!(NeighbourDiscoveryFailed, address = %address.address, "cannot announce again: {e}");
             }
         }
     }

@@ -7,6 +7,7 @@ use crate::{
     reload::{self, ReloadPaths},
 };
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_cluster::{
     ClusterKey, Replica, ReplicaConfig,
     raft::{LinkSource, RaftConfig, TlsCredentials},
@@ -17,7 +18,6 @@ use evergate_model::UnixMillis;
 use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 fn tables(config: &Config) -> anyhow::Result<(&MemberTable, &ClusterConfig)> {
     let both = config.member.as_ref().zip(config.cluster.as_ref());
@@ -60,8 +60,8 @@ pub async fn start_on(
         timing: cluster.election,
     };
     let replica = Replica::join(decorator.raft(raft)).await?;
-    info!(
-        event = "arbiter-started",
+    log!(
+        ArbiterStarted,
         member = member.name,
         "running as an arbiter"
     );
@@ -96,7 +96,7 @@ async fn log_leaders(replica: &Replica) {
     while leaders.changed().await.is_ok() {
         if let Some(leader) = &*leaders.borrow_and_update() {
             let (member, term) = (&leader.name, leader.term);
-            info!(event = "leader-changed", member, term, "{member} leads");
+            log!(LeaderChanged, member, term, "{member} leads");
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Restricts the policy to the capabilities of all members' data planes.
 
+use evergate_catalog::log;
 use evergate_dataplane::Capabilities;
 use evergate_ike::policy::{ChildConfig, ChildMode, EnableTcp, Policy, Wesp};
 use evergate_model::HwOffload;
 use evergate_state::MemberCapabilities;
 use std::sync::Arc;
-use tracing::warn;
 
 /// Converts data plane capabilities to the form announced to other members.
 pub(crate) fn of(plane: &Capabilities) -> MemberCapabilities {
@@ -40,8 +40,8 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: MemberCapabilities) -> Arc<Pol
             narrow_child(child, can);
             let lack = lack(child, can);
             if let Some(lack) = lack {
-                warn!(
-                    event = "child-unsupported",
+                log!(
+                    ChildUnsupported,
                     connection = name,
                     child = child.name,
                     "child {} of connection {name} is left out: not all members support {lack}",

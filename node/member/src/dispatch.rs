@@ -2,6 +2,7 @@
 //! own requests.
 
 use crate::{gateways::Gateways, health::Health};
+use evergate_catalog::log;
 use evergate_dataplane::PlaneEvent;
 use evergate_gateway::{
     acquire, counters::IkeDrop, reservations, responder::InitResponder, routing,
@@ -10,7 +11,6 @@ use evergate_model::{Endpoints, Transport};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, trace};
 
 /// Reads the data plane's events until it ends.
 pub(crate) struct Dispatcher {
@@ -46,8 +46,8 @@ impl Dispatcher {
                 remaining,
                 rate,
             } => {
-                debug!(
-                    event = "reservation-low",
+                log!(
+                    ReservationLow,
                     spi_in = format_args!("{spi_in:08x}"),
                     remaining,
                     rate,
@@ -63,11 +63,11 @@ impl Dispatcher {
                 remote,
                 transport,
             } => {
-                trace!(event = "esp-source-changed", spi_in = format_args!("{spi_in:08x}"), peer = %remote, "ESP came from another address");
+                log!(EspSourceChanged, spi_in = format_args!("{spi_in:08x}"), peer = %remote, "ESP came from another address");
                 self.esp_from(spi_in, remote, transport);
             }
             PlaneEvent::UnknownSpi { spi, local, remote } => {
-                debug!(event = "esp-unknown-spi", spi = format_args!("{spi:08x}"), %local, peer = %remote, "ESP with an unknown SPI");
+                log!(EspUnknownSpi, spi = format_args!("{spi:08x}"), %local, peer = %remote, "ESP with an unknown SPI");
                 let gateway = self.gateways.at(local.ip());
                 if let Some(service) = gateway.and_then(|g| self.gateways.get(g)) {
                     service.stray_esp(spi, local, remote);
@@ -80,7 +80,7 @@ impl Dispatcher {
                 ports,
                 interface,
             } => {
-                debug!(event = "no-child", %src, %dst, "a protected packet had no Child SA and was dropped");
+                log!(NoChild, %src, %dst, "a protected packet had no Child SA and was dropped");
                 self.acquire(&acquire::TriggerPacket {
                     src,
                     dst,

@@ -1,13 +1,13 @@
 //! The failure of a member's log, and the moment at which the member is worth starting again.
 
 use crate::{cluster::MemberContext, running::RunningMember};
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use std::{fs, future::pending, io, io::Write, path::Path, time::Duration};
 use tokio::{
     task::spawn_blocking,
     time::{sleep, timeout},
 };
-use tracing::{error, warn};
 
 /// Interval between attempts to write to a disk that has failed. Nothing tells when it has room.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
@@ -54,8 +54,8 @@ pub async fn until_curable(member: &RunningMember) {
 /// Waits until a new process could take the place of a replica that has failed.
 pub(crate) async fn until_restartable(replica: &Replica, state_dir: &Path) {
     if replica.is_excluded() {
-        error!(
-            event = "member-failed",
+        log!(
+            MemberFailed,
             "this member has stopped serving; waiting to be stopped"
         );
         return pending().await;
@@ -67,8 +67,8 @@ pub(crate) async fn until_restartable(replica: &Replica, state_dir: &Path) {
             return;
         };
         if !std::mem::replace(&mut is_said, true) {
-            warn!(
-                event = "disk-awaited",
+            log!(
+                DiskAwaited,
                 "waiting until {} can be written: {why}",
                 state_dir.display()
             );

@@ -1,6 +1,7 @@
 //! The member's side of its fencer: keeps one in attendance, with a will that is up to date.
 
 use crate::{addresses::addresses, gateways::Gateways};
+use evergate_catalog::log;
 use evergate_fencer::{Contacts, FencerChannel, Lifeline, Will};
 use evergate_host::{DeadMan, HostError, Switch};
 use std::{
@@ -14,7 +15,6 @@ use std::{
     time::Duration,
 };
 use tokio::{io::Interest, net::UnixDatagram, process::Command, sync::watch, time::sleep};
-use tracing::{info, warn};
 
 /// Time after which a fencer that was lost is replaced.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -71,8 +71,8 @@ impl Attendance {
                 return;
             }
             if !std::mem::replace(&mut is_missed, true) {
-                warn!(
-                    event = "fencer-lost",
+                log!(
+                    FencerLost,
                     "there is no fencer, so a takeover from this member would wait for its leases: {e}"
                 );
             }
@@ -100,7 +100,7 @@ impl Attendance {
                 confirmed = readiness.async_io(Interest::READABLE, || channel.confirmation()) => {
                     confirmed?;
                     *is_missed = false;
-                    info!(event = "fencer-ready", "a fencer watches this member");
+                    log!(FencerReady, "a fencer watches this member");
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Whether a member may serve anything at all.
 
+use evergate_catalog::log;
 use std::fmt::Display;
 use tokio_util::sync::CancellationToken;
-use tracing::error;
 
 /// The process-wide failure flags. A failure is permanent: only a new process cures it.
 #[derive(Clone, Debug)]
@@ -25,15 +25,15 @@ impl Health {
     /// Marks the process as failed, and stops all serving.
     pub(crate) fn fail(&self, why: &dyn Display) {
         if !self.halted.is_cancelled() {
-            error!(event = "member-failed", "no longer serving: {why}");
+            log!(MemberFailed, "no longer serving: {why}");
             self.halted.cancel();
         }
     }
 
     /// Marks the process as failed, but leaves its established tunnels to holdover.
     pub(crate) fn fail_log(&self, why: &dyn Display) {
-        error!(
-            event = "log-failed",
+        log!(
+            LogFailed,
             "this member can commit nothing; established tunnels go on until another process takes them over: {why}"
         );
         self.failed.cancel();

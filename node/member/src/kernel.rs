@@ -11,6 +11,7 @@ use crate::{
     translation::Translation,
 };
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_cluster::{
     raft::{DeathCertificate, LinkSource, TlsCredentials, TlsError},
     store::Storage,
@@ -21,7 +22,6 @@ use evergate_fencer::{FencerError, Will};
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
 use std::{net::IpAddr, sync::OnceLock};
-use tracing::warn;
 
 // The configuration's worker limit must match the data plane's.
 const _: () = assert!(MAX_PLANE_WORKERS == MAX_WORKERS);
@@ -77,7 +77,7 @@ impl<'a> LinuxMachine<'a> {
                 Box::new(LifelineSwitch { switch, lifeline })
             }
             Err(e) => {
-                warn!(event = "fencer-lost", "there will be no fencer: {e}");
+                log!(FencerLost, "there will be no fencer: {e}");
                 Box::new(switch)
             }
         }

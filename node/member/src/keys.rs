@@ -2,12 +2,12 @@
 //! switch to a new key together.
 
 use crate::registration::commit;
+use evergate_catalog::log;
 use evergate_cluster::{ClusterKey, KeyRing, Replica};
 use evergate_state::{Command, KeyId, MemberKeys, Owner};
 use std::{path::Path, time::Duration};
 use tokio::time::{self, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 
 /// Interval between checks for changes to announce.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -56,15 +56,15 @@ pub(crate) fn reload(replica: &Replica, path: &Path) {
         Ok(None) => {}
         Ok(Some(ids)) => {
             let keys: Vec<String> = ids.iter().map(ToString::to_string).collect();
-            info!(
-                event = "cluster-keys-reloaded",
+            log!(
+                ClusterKeysReloaded,
                 keys = keys.join(" "),
                 "cluster keys: {}",
                 keys.join(" ")
             );
         }
         Err(error) => {
-            warn!(event = "cluster-keys-refused", %error, "cannot reload the cluster keys, keeping the old ones: {error}");
+            log!(ClusterKeysRefused, %error, "cannot reload the cluster keys, keeping the old ones: {error}");
         }
     }
 }

@@ -21,6 +21,7 @@ mod handovers;
 pub mod health;
 mod kernel;
 mod keys;
+mod log_events;
 pub mod machine;
 pub mod marked;
 mod network;

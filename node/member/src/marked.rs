@@ -3,6 +3,7 @@
 //! route, which could lead into that very tunnel. They therefore carry the mark by which the data
 //! plane's rule recognizes outer packets. All other connections follow the policy.
 
+use evergate_catalog::log;
 use evergate_cluster::{names, raft};
 use evergate_ike::policy::{Connection, Policy, RemoteAuth};
 use futures::{FutureExt, future::select_ok};
@@ -22,7 +23,6 @@ use tokio::{
     net::{TcpSocket, TcpStream},
     time::sleep,
 };
-use tracing::warn;
 
 /// The mark of this process's single data plane. Zero until it is known, or if there is none.
 static MARK: AtomicU32 = AtomicU32::new(0);
@@ -70,8 +70,8 @@ pub fn mark(socket: &impl AsFd) {
         && let Err(error) = SockRef::from(socket).set_mark(mark)
     {
         REFUSED.call_once(|| {
-            warn!(
-                event = "socket-mark-failed",
+            log!(
+                SocketMarkFailed,
                 "cannot mark this member's own connections, so they follow protected routes that match their destination: {error} (needs CAP_NET_ADMIN)"
             );
         });

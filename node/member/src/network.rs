@@ -2,6 +2,7 @@
 //! by other programs are restored.
 
 use crate::{cluster::MemberContext, marked};
+use evergate_catalog::log;
 use evergate_gateway::cover::covered_peers;
 use evergate_host::{NetworkWatch, host_addresses, loosen_filters, upkeep::UpkeepPart};
 use std::{
@@ -13,7 +14,6 @@ use std::{
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
 
 /// Debounce interval for changes.
 const SETTLE: Duration = Duration::from_millis(100);
@@ -25,8 +25,8 @@ const LOOK_UP: Duration = Duration::from_millis(500);
 pub(crate) async fn watch(context: MemberContext, tun: String, stop: CancellationToken) {
     let (tell, mut changes) = mpsc::channel(1);
     if let Err(e) = spawn(&context, &tun, tell, stop.clone()) {
-        warn!(
-            event = "network-watch-failed",
+        log!(
+            NetworkWatchFailed,
             "cannot watch addresses, routes and rules for changes: {e}"
         );
         return;
@@ -61,9 +61,9 @@ fn let_peers_in(peers: &[IpAddr]) {
     }
     match loosen_filters(peers, marked::current()) {
         Ok(links) => links.iter().for_each(|link| {
-            info!(event = "rp-filter-loosened", link, "set rp_filter of {link} to 2: a remote_ts contains the address of a peer, whose packets a strict filter would drop");
+            log!(RpFilterLoosened, link, "set rp_filter of {link} to 2: a remote_ts contains the address of a peer, whose packets a strict filter would drop");
         }),
-        Err(error) => warn!(event = "rp-filter-failed", "{error}"),
+        Err(error) => log!(RpFilterFailed, "{error}"),
     }
 }
 
@@ -104,8 +104,8 @@ fn spawn(
                     }
                 }
                 Err(e) => {
-                    warn!(
-                        event = "network-watch-failed",
+                    log!(
+                        NetworkWatchFailed,
                         "no longer watching addresses, routes and rules for changes: {e}"
                     );
                     return;
@@ -132,8 +132,8 @@ fn restore(context: &MemberContext) {
 
 async fn look(context: &MemberContext, tun: &str) {
     let addresses = host_addresses(tun);
-    debug!(
-        event = "network-changed",
+    log!(
+        NetworkChanged,
         ?addresses,
         "addresses or routes of this host changed"
     );

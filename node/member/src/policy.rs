@@ -2,6 +2,7 @@
 //! contains. Virtual gateways and connections with IKE SAs are removed only if that is confirmed.
 
 use crate::gateways::Gateways;
+use evergate_catalog::log;
 use evergate_config::{
     PresentTables,
     changes::{self, TableChange},
@@ -9,7 +10,6 @@ use evergate_config::{
 use evergate_ike::policy::Policy;
 use evergate_state::{Command, Outcome, Refusal};
 use std::sync::Arc;
-use tracing::info;
 
 /// Refuses a child without its interface, as a file with `[interfaces]` alone may leave it. Nothing
 /// would keep its traffic from leaving in the clear.
@@ -121,8 +121,8 @@ pub async fn apply(
     }
     let (version, policy) = (expected + 1, log.read(|s| Arc::clone(s.policy())));
     gateways.adopt_policy(&policy).await;
-    info!(
-        event = "policy-applied",
+    log!(
+        PolicyApplied,
         version,
         "applied a new policy: {}",
         changes::describe(&changes)

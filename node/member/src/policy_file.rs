@@ -10,6 +10,7 @@ use crate::{
 };
 use anyhow::Context;
 use aws_lc_rs::digest;
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_config::{
     Config, MemberTable, PresentTables,
@@ -21,7 +22,6 @@ use evergate_ike::policy::Policy;
 use evergate_state::{AuditEntry, AuditResult, Command, Outcome, Refusal, State};
 use serde::{Deserialize, Serialize};
 use std::{fs, path::Path, sync::Arc};
-use tracing::{info, warn};
 
 /// Name of the file in the state directory that holds the [`SeenFile`].
 const SEEN: &str = "policy-of-file";
@@ -105,10 +105,7 @@ pub(crate) async fn at_start(
             // Another member was faster.
             Err(ApplyError::Refused(Refusal::StalePolicy { .. })) => {}
             Err(error @ ApplyError::NoInterface { .. }) => {
-                warn!(
-                    event = "policy-kept",
-                    version, "the file is not applied: {error}"
-                );
+                log!(PolicyKept, version, "the file is not applied: {error}");
                 return Ok(());
             }
             Err(error) => return Err(error).context("cannot apply the policy of the file"),
@@ -126,14 +123,14 @@ fn report_kept(replica: &Replica, config: &Config, member: &MemberTable, is_news
     let version = replica.read(State::policy_version);
     let differs = !differences(replica, config, member).is_empty();
     if differs && is_news {
-        warn!(
-            event = "policy-kept",
+        log!(
+            PolicyKept,
             version,
             "the configuration file differs from the policy in force, which stays; `ctl config apply` applies the file"
         );
     } else if differs {
-        info!(
-            event = "policy-file-unchanged",
+        log!(
+            PolicyFileUnchanged,
             version,
             "the configuration file is unchanged; keeping the policy that was applied later"
         );
@@ -227,9 +224,10 @@ async fn replace(
         return Err(refusal.clone().into());
     }
     let (version, done) = (version + 1, format!("version {}: {changes}", version + 1));
-    info!(
-        event = "policy-applied",
-        version, "applied the policy of the file: {changes}"
+    log!(
+        PolicyApplied,
+        version,
+        "applied the policy of the file: {changes}"
     );
     entry.result = Some(AuditResult {
         code: 0,

@@ -1,6 +1,7 @@
 //! The privileges that a member keeps, chosen by its configuration.
 
 use crate::{ports, resolver};
+use evergate_catalog::log;
 use evergate_config::RealtimeSetting;
 use evergate_config::{Config, HookMode, MemberTable};
 use evergate_confinement::{
@@ -19,7 +20,6 @@ use std::{
     path::{self, Path, PathBuf},
     sync::Arc,
 };
-use tracing::{info, warn};
 
 /// The capabilities of every member. A new policy may need any of them at any time.
 const NETWORK: [Capability; 3] = [CAP_NET_ADMIN, CAP_NET_RAW, CAP_NET_BIND_SERVICE];
@@ -136,8 +136,8 @@ impl Privileges {
             HookLauncher::Confined(..) => "confined",
             HookLauncher::Trusted(_) => "trusted",
         };
-        info!(
-            event = "confined",
+        log!(
+            Confined,
             capabilities = names.join(","),
             landlock = self.landlock.is_ok(),
             seccomp = self.seccomp.is_ok(),
@@ -145,7 +145,7 @@ impl Privileges {
             "gave up all other privileges"
         );
         for gap in self.gaps() {
-            warn!(event = "unconfined", "{gap}");
+            log!(Unconfined, "{gap}");
         }
     }
 

@@ -4,9 +4,9 @@
 //! rather than seconds: a stopped process or an overloaded host delays the checks as well.
 
 use crate::gateways::Gateways;
+use evergate_catalog::log;
 use std::{collections::VecDeque, time::Duration};
 use tokio::{runtime::Handle, task::JoinHandle};
-use tracing::{error, info};
 
 /// Checks without progress from which workers count as stalled.
 const STALLED_CHECKS: u32 = 40;
@@ -55,11 +55,11 @@ impl ProgressWatch {
             std::mem::replace(&mut self.was_stalled, is_stalled),
             is_stalled,
         ) {
-            (false, true) => error!(
-                event = "workers-stalled",
+            (false, true) => log!(
+                WorkersStalled,
                 "the workers make no progress: gateways go to another member if one can take them"
             ),
-            (true, false) => info!(event = "workers-recovered", "no worker is stalled any more"),
+            (true, false) => log!(WorkersRecovered, "no worker is stalled any more"),
             _ => {}
         }
         self.delays.pop_front();

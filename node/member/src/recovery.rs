@@ -3,6 +3,7 @@
 
 use crate::{marked, policy_file};
 use anyhow::{Context, bail, ensure};
+use evergate_catalog::log;
 use evergate_cluster::paths::split;
 use evergate_cluster::{
     Backup, Generation, KeyRing,
@@ -20,7 +21,6 @@ use std::{
     thread,
     time::{Duration, SystemTime},
 };
-use tracing::info;
 
 /// Timeout for probing whether another member is listening.
 const LISTENS: Duration = Duration::from_secs(1);
@@ -71,8 +71,8 @@ impl RecoveryContext {
         self.outwait_leases(&seed.state);
         stored.start_generation(seed)?;
         let (number, name) = (seed.generation.number, &seed.member.name);
-        info!(
-            event = "generation-founded",
+        log!(
+            GenerationFounded,
             generation = number,
             member = name,
             policy = seed.state.policy_version(),

@@ -3,6 +3,7 @@
 
 use crate::{capabilities, health::Health};
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_cluster::{Replica, raft::DeathCertificate};
 use evergate_dataplane::DataPlane;
 use evergate_gateway::{clock::SystemEntropy, log::Log};
@@ -11,7 +12,6 @@ use evergate_model::GatewayId;
 use evergate_state::{Command, LeaseTerms, MemberPlacement, Outcome, Owner};
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
 
 /// The only virtual gateway of a member that is alone.
 pub(crate) const GATEWAY: GatewayId = GatewayId(0);
@@ -145,10 +145,10 @@ pub(crate) async fn put_in_place(
         });
         match stop.run_until_cancelled(told).await {
             Some(Ok(Outcome::Refused(refusal))) => {
-                warn!(event = "placement-refused", "zone and weight: {refusal}");
+                log!(PlacementRefused, "zone and weight: {refusal}");
                 return;
             }
-            Some(Err(why)) => debug!(event = "placement-waiting", "zone and weight: {why}"),
+            Some(Err(why)) => log!(PlacementWaiting, "zone and weight: {why}"),
             Some(Ok(_)) => continue,
             None => return,
         }

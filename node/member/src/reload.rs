@@ -2,6 +2,7 @@
 
 use crate::{cluster::Coordinator, keys};
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_cluster::{Replica, raft::TlsCredentials};
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_ike::certificate::Certificate;
@@ -19,7 +20,6 @@ use tokio::{
     time::{self, MissedTickBehavior},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 /// Polling interval for the files.
@@ -131,13 +131,13 @@ fn renew(replica: &Replica, coordinator: Option<&Coordinator>, config: &ClusterC
             if let Some(coordinator) = coordinator {
                 note_expiry(coordinator, config);
             }
-            info!(
-                event = "credentials-reloaded",
+            log!(
+                CredentialsReloaded,
                 "certificate and key were reloaded for new connections with other members"
             );
         }
         Err(error) => {
-            warn!(event = "credentials-refused", %error, "cannot reload the certificate and key, keeping the old ones: {error:#}");
+            log!(CredentialsRefused, %error, "cannot reload the certificate and key, keeping the old ones: {error:#}");
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use crate::gateways::Gateways;
 use anyhow::{Context, ensure};
+use evergate_catalog::log;
 use evergate_config::{MemberTable, ResolverKind};
 use evergate_confinement::Launcher;
 use evergate_ike::{
@@ -28,7 +29,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 
 /// Interval at which the records are read.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
@@ -135,8 +135,8 @@ impl Resolver {
         } = &wanted;
         let Some((tool, launcher)) = Tool::choose(self.kind).zip(self.launcher.clone()) else {
             if self.kind == ResolverKind::Auto && !servers.is_empty() {
-                warn!(
-                    event = "resolver-failed",
+                log!(
+                    ResolverFailed,
                     "the DNS servers {servers:?} are not used: neither systemd-resolved nor resolvconf serves this network namespace"
                 );
             }
@@ -144,8 +144,8 @@ impl Resolver {
         };
         let (servers, _) = wanted.servers_for(tool);
         if servers.is_empty() && !domains.is_empty() {
-            warn!(
-                event = "resolver-failed",
+            log!(
+                ResolverFailed,
                 "peers have named only encrypted DNS servers that this host's resolver cannot use"
             );
         }
@@ -154,14 +154,11 @@ impl Resolver {
             false => timeout(RUN_TIMEOUT, self.give(&launcher, tool, &wanted)).await,
         };
         if let Err(e) = done.context("it takes too long").and_then(|done| done) {
-            warn!(
-                event = "resolver-failed",
-                "cannot configure the resolver: {e:#}"
-            );
+            log!(ResolverFailed, "cannot configure the resolver: {e:#}");
             return None;
         }
-        info!(
-            event = "resolver-changed",
+        log!(
+            ResolverChanged,
             "DNS servers from peers: [{}], for {domains:?}",
             servers.join(", ")
         );

@@ -7,13 +7,13 @@ use crate::{
     health::Health,
     radius::Radius,
 };
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_gateway::hooks::Hooks;
 use evergate_host::upkeep::Upkeep;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::{error, info, warn};
 
 /// Time that shutdown waits for running tasks.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -109,7 +109,7 @@ impl RunningMember {
         self.stopping.cancel();
         self.tasks.close();
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
-            warn!(event = "stop-incomplete", "some tasks did not end in time");
+            log!(StopIncomplete, "some tasks did not end in time");
         }
         // A member that has failed keeps its vote at once, and says what that means.
         if self.coordinator.quorum.lost_for().is_none() || self.replica.failed().borrow().is_some()
@@ -121,14 +121,11 @@ impl RunningMember {
         if !self.keep_closed
             && let Err(e) = plane.unprotect_all()
         {
-            error!(event = "routes-kept", "cannot remove routes and rules: {e}");
+            log!(RoutesKept, "cannot remove routes and rules: {e}");
         }
         let plane = Arc::clone(plane);
         let _ = spawn_blocking(move || plane.shutdown()).await;
         self.replica.close().await;
-        info!(
-            event = "stopped",
-            "stopped; tunnels resume at the next start"
-        );
+        log!(Stopped, "stopped; tunnels resume at the next start");
     }
 }

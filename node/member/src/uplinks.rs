@@ -10,6 +10,7 @@ use crate::{
     cluster::MemberContext,
     progress::{Progress, ProgressWatch},
 };
+use evergate_catalog::log;
 use evergate_cluster::placement::{Fitness, FitnessTracker, Impairment};
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
@@ -26,7 +27,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -131,22 +131,19 @@ pub(crate) fn watch(
             })
     };
     if let Err(error) = start() {
-        warn!(
-            event = "network-watch-failed",
-            "cannot check links and routes: {error}"
-        );
+        log!(NetworkWatchFailed, "cannot check links and routes: {error}");
     }
 }
 
 fn log_changes(before: &BTreeSet<UplinkFault>, now: &BTreeSet<UplinkFault>) {
     for fault in now.difference(before) {
-        warn!(
-            event = "uplink-failed",
+        log!(
+            UplinkFailed,
             "{fault}: members without this fault serve first"
         );
     }
     for fault in before.difference(now) {
-        info!(event = "uplink-recovered", "no longer so: {fault}");
+        log!(UplinkRecovered, "no longer so: {fault}");
     }
 }
 

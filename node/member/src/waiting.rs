@@ -6,6 +6,7 @@ use crate::{
     failure::{RETRY, ROOM, try_disk},
     marked,
 };
+use evergate_catalog::log;
 use evergate_cluster::paths::split;
 use evergate_config::{ClusterConfig, Config};
 use futures::future::join_all;
@@ -16,7 +17,6 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
-use tracing::warn;
 
 /// Time after which a start has taken too long, and the interval at which the reason is updated.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ static PROBING: Mutex<()> = Mutex::new(());
 pub async fn until_room(directory: &Path, reason: &watch::Sender<String>) {
     while let Some(text) = lack_of_room(directory).await {
         if reason.send_replace(text.clone()) != text {
-            warn!(event = "disk-awaited", "not started yet: {text}");
+            log!(DiskAwaited, "not started yet: {text}");
         }
         sleep(RETRY).await;
     }
@@ -71,7 +71,7 @@ pub async fn explain(config: &Config, reason: watch::Sender<String>) -> Infallib
         let text = diagnosis(&absent(&member.name, cluster).await);
         if reason.send_replace(text.clone()) != text || logged.elapsed() >= REPEAT {
             logged = Instant::now();
-            warn!(event = "majority-awaited", "not started yet: {text}");
+            log!(MajorityAwaited, "not started yet: {text}");
         }
     }
 }

@@ -9,6 +9,7 @@ mod channel;
 mod client;
 pub mod dynamic;
 mod listener;
+mod log_events;
 pub mod mppe;
 mod network;
 mod packet;

@@ -8,6 +8,7 @@ use crate::{
     network::Network,
     packet::Code,
 };
+use evergate_catalog::log;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -15,7 +16,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
 
 /// Time after which a name is resolved again.
 const RESOLVE_AGAIN: Duration = Duration::from_secs(30);
@@ -290,9 +290,10 @@ impl Server {
         }
         if health.silent.take().is_some() {
             let server = self.name();
-            info!(
-                event = "radius-recovered",
-                server, "RADIUS server {server} answers again"
+            log!(
+                RadiusRecovered,
+                server,
+                "RADIUS server {server} answers again"
             );
         }
     }
@@ -313,9 +314,10 @@ impl Server {
         health.silent = Some((Instant::now(), why.to_string()));
         if !was_silent {
             let server = self.name();
-            warn!(
-                event = "radius-silent",
-                server, "RADIUS server {server} does not answer: {why}"
+            log!(
+                RadiusSilent,
+                server,
+                "RADIUS server {server} does not answer: {why}"
             );
         }
     }

@@ -4,6 +4,7 @@
 //! replicated state; traces from its `tracing` spans. Scrapes and exports run on a thread of their
 //! own, so that neither takes a turn from the workers.
 
+mod log_events;
 mod metrics;
 mod traces;
 

@@ -16,6 +16,7 @@ pub(crate) use tls::ApiTls;
 
 use crate::{AdminError, audit, background};
 use connection::ApiClient;
+use evergate_catalog::log;
 use evergate_gateway::rate::PerSecondLimit;
 use evergate_member::running::RunningMember;
 use evergate_state::ApiRole;
@@ -42,7 +43,7 @@ use tonic::{
     },
     service::Routes,
 };
-use tracing::{Instrument, debug, info_span, warn};
+use tracing::{Instrument, info_span};
 
 /// Connections over TCP for each role, so that readers cannot lock out administrators.
 const MAX_CONNECTIONS: usize = 64;
@@ -146,7 +147,7 @@ impl Access {
     /// Logs that a connection or a call was turned away.
     fn log_refusal(&self, from: std::net::SocketAddr, why: &dyn std::fmt::Display) {
         if let Some(suppressed) = self.strangers.pass(Instant::now()) {
-            warn!(event = "api-refused", %from, suppressed, "refused a caller of the API: {why}");
+            log!(ApiRefused, %from, suppressed, "refused a caller of the API: {why}");
         }
     }
 
@@ -195,12 +196,7 @@ impl Access {
             }
             return Err(error);
         }
-        debug!(
-            event = "api-call",
-            caller = name,
-            "{} is called",
-            call.method
-        );
+        log!(ApiCall, caller = name, "{} is called", call.method);
         let place = call.from.map(|_| self.calls.take(*role, "calls"));
         Ok((call, place.transpose()?))
     }

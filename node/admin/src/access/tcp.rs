@@ -3,6 +3,7 @@
 
 use super::{Access, ApiStream, ApiTls, connection::ApiClient};
 use crate::AdminError;
+use evergate_catalog::log;
 use evergate_links::handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME};
 use evergate_member::marked;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
@@ -11,7 +12,6 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep, sleep_until, timeout_at},
 };
-use tracing::info;
 
 /// Time from accepting a connection until it must have shown a role.
 const PROBATION: Duration = Duration::from_secs(10);
@@ -112,7 +112,7 @@ async fn attend(
         .is_some()
     {
         if let Err(why) = check() {
-            info!(event = "api-closed", %from, "closing a connection to the API: {why}");
+            log!(ApiClosed, %from, "closing a connection to the API: {why}");
             client.closed.cancel();
         }
     }

@@ -7,6 +7,7 @@ use super::{
 use crate::{AdminError, certificates, error::clipped};
 use anyhow::Context;
 use arc_swap::ArcSwap;
+use evergate_catalog::log;
 use evergate_config::AdminConfig;
 use evergate_gateway::clock::calendar;
 use evergate_ike::{
@@ -24,7 +25,6 @@ use rustls::{
 };
 use std::{fs, path::Path, sync::Arc, time::Duration};
 use tokio_rustls::TlsAcceptor;
-use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 /// Interval at which the files are compared with those in use.
@@ -142,10 +142,7 @@ impl ApiTls {
         let files = Files::read(&self.config)?;
         if files != self.current().files {
             self.trust.store(Arc::new(Trust::new(files)?));
-            info!(
-                event = "api-tls-reloaded",
-                "the TLS files of the API were reloaded"
-            );
+            log!(ApiTlsReloaded, "the TLS files of the API were reloaded");
         }
         lists.into_iter().collect()
     }
@@ -176,8 +173,8 @@ impl ApiTls {
             tokio::time::sleep(POLL_INTERVAL).await;
             let wrong = self.reload().err().map(|error| format!("{error:#}"));
             if let Some(error) = wrong.as_ref().filter(|_| wrong != said) {
-                warn!(
-                    event = "api-tls-refused",
+                log!(
+                    ApiTlsRefused,
                     "cannot reload the TLS files of the API, keeping the old ones: {error}"
                 );
             }

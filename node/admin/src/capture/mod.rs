@@ -4,6 +4,7 @@ mod pcapng;
 
 use crate::AdminError;
 use crate::operations;
+use evergate_catalog::log;
 use evergate_dataplane::{Capture, CaptureFilter, PlaneError};
 use evergate_gateway::wireshark;
 use evergate_ike::record::{ChildRecord, Phase, Record};
@@ -21,7 +22,6 @@ use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep},
 };
-use tracing::{info, warn};
 
 /// Maximum number of packets in a capture.
 const MAX_PACKETS: u64 = 1_000_000;
@@ -79,15 +79,13 @@ pub(crate) fn begin(
         _ => AdminError::Refused(e.to_string()),
     })?;
     if request.keys {
-        warn!(
-            event = "capture-keys",
-            subject, "a capture of {subject} started, including its keys"
+        log!(
+            CaptureKeys,
+            subject,
+            "a capture of {subject} started, including its keys"
         );
     } else {
-        info!(
-            event = "capture-started",
-            subject, "a capture of {subject} started"
-        );
+        log!(CaptureStarted, subject, "a capture of {subject} started");
     }
     let (sender, receiver) = mpsc::channel(CHUNKS);
     let task = CaptureTask {
@@ -101,9 +99,10 @@ pub(crate) fn begin(
     };
     tokio::spawn(async move {
         let ended = task.run(scope, capture, sender).await;
-        info!(
-            event = "capture-ended",
-            subject, "the capture of {subject} ended: {ended}"
+        log!(
+            CaptureEnded,
+            subject,
+            "the capture of {subject} ended: {ended}"
         );
     });
     Ok(receiver)

@@ -8,6 +8,7 @@ mod departure;
 
 use crate::{AdminError, cluster::no_member, operations};
 use departure::Departure;
+use evergate_catalog::log;
 use evergate_gateway::operations::is_usable;
 use evergate_ike::{
     identity::IdPattern, policy::RedirectPolicy, record::Record, wire::GatewayIdentity,
@@ -22,7 +23,6 @@ use futures::{Stream, StreamExt, stream};
 use std::{collections::HashMap, num::NonZeroU32, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_stream::wrappers::IntervalStream;
-use tracing::info;
 
 /// Default and maximum number of peers asked per second. Each costs the other gateway a handshake.
 const DEFAULT_RATE: u32 = 50;
@@ -130,7 +130,7 @@ pub(crate) async fn drain(
         .propose(Command::Evacuate { gateways, to })
         .await;
     committed.map_err(|failed| AdminError::Unavailable(failed.to_string()))?;
-    info!(event = "gateways-drained", undo = request.undo, "{said}");
+    log!(GatewaysDrained, undo = request.undo, "{said}");
     Ok(DrainGatewaysResponse { gateways: names })
 }
 

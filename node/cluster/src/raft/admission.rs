@@ -6,6 +6,7 @@ use super::{
     types::{Membership, NodeId, Raft, RaftNode},
 };
 use crate::replica::ReplicaContext;
+use evergate_catalog::log;
 use evergate_links::JoinToken;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};
@@ -15,7 +16,6 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use tracing::{info, warn};
 
 /// The reason why a request to join was not granted.
 #[derive(Debug, thiserror::Error)]
@@ -207,8 +207,8 @@ impl JoinAdmission {
             }
             Outcome::Refused(refusal) => Err(self.refuse(name, &refusal.to_string())),
             _ => {
-                info!(
-                    event = "member-admitted",
+                log!(
+                    MemberAdmitted,
                     member = name,
                     node,
                     "{name:?} joins the cluster with its token, which is used up"
@@ -275,11 +275,7 @@ impl JoinAdmission {
         };
         drop(wrong);
         if count <= WRONG_TOKENS {
-            warn!(
-                event = "join-refused",
-                member = name,
-                "{name:?} may not join: {why}"
-            );
+            log!(JoinRefused, member = name, "{name:?} may not join: {why}");
         }
         EnrolmentError::Denied(why.to_owned())
     }
@@ -309,8 +305,8 @@ async fn readmit(
     node: RaftNode,
     learners: BTreeSet<NodeId>,
 ) -> Result<(), EnrolmentError> {
-    info!(
-        event = "member-rejoins",
+    log!(
+        MemberRejoins,
         member = node.name,
         node = id,
         "{:?} lost its state and rejoins with a new node ID",

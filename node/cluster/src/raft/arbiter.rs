@@ -11,12 +11,13 @@ use super::{
     transport::Network,
     types::{NodeId, Raft, Snapshot, Vote},
 };
+use evergate_catalog::log;
 use openraft::{
     RaftNetworkFactory, RaftNetworkV2, async_runtime::WatchReceiver as _, network::RPCOption,
 };
 use std::{collections::BTreeMap, future::pending, io, sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::sleep};
-use tracing::{debug, info};
+use tracing::debug;
 
 /// The bit that marks the ID of an arbiter. A node thus keeps its role, and every membership shows
 /// the roles without a key.
@@ -36,8 +37,8 @@ pub(super) async fn hand_over(cluster: Cluster) {
     let (mut office, mut metrics) = (cluster.0.office.clone(), cluster.0.raft.metrics());
     while office.wait_for(|o| o.leading.is_some()).await.is_ok() {
         if let Some(next) = cluster.next_leader().filter(|m| m.lag == Some(0)) {
-            info!(
-                event = "stepping-down",
+            log!(
+                SteppingDown,
                 member = next.name,
                 "{:?} has this arbiter's entries, and is to lead",
                 next.name

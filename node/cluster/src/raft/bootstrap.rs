@@ -17,6 +17,7 @@ use aws_lc_rs::{
     rand::{SecureRandom, SystemRandom},
 };
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_links::JoinToken;
 use evergate_proto::cluster::{HelloRequest, JoinRequest};
 use evergate_store::{Generation, KeyRing, SnapshotStore};
@@ -189,7 +190,7 @@ async fn discover(
             (Some((node, status)), None) => {
                 let why = Some((&node.name, status.message().to_owned()));
                 if why != last_logged {
-                    tracing::info!(member = node.name, %status, "waiting for all members");
+                    log!(BootstrapWaiting, member = node.name, %status, "waiting for all members");
                     last_logged = why;
                 }
             }
@@ -231,7 +232,7 @@ async fn request_admission(
                         return Err(JoinError::Refused(why));
                     }
                     if why != last_logged {
-                        tracing::info!(event = "join-waiting", "not admitted yet: {why}");
+                        log!(JoinWaiting, "not admitted yet: {why}");
                         last_logged = why;
                     }
                 }
@@ -280,11 +281,7 @@ async fn join(
                         .is_some_and(|l| l == status.message()) => {}
                 Err(status) => {
                     let why = status.message().to_owned();
-                    tracing::info!(
-                        event = "join-waiting",
-                        "not admitted yet: {}: {why}",
-                        node.name
-                    );
+                    log!(JoinWaiting, "not admitted yet: {}: {why}", node.name);
                     last_logged.insert(node.name, why);
                 }
             }

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::replica::ReplicaContext;
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_links::{TlsCredentials, TlsError};
 use evergate_ownership::paths::PathStatus;
 use evergate_proto::forward::{CallReply, CallRequest};
@@ -402,8 +403,8 @@ impl Cluster {
         if let Some(stop) = &grants {
             stop(true);
         }
-        tracing::info!(
-            event = "stepping-down",
+        log!(
+            SteppingDown,
             member = next,
             "transferring leadership to {next:?}"
         );

@@ -16,6 +16,7 @@ use super::{
     types::{LogId, Membership, NodeId, RaftNode},
 };
 use crate::replica::ReplicaContext;
+use evergate_catalog::log;
 use evergate_proto::cluster::HelloRequest;
 use futures::future::{join, join_all};
 use serde::{Deserialize, Serialize};
@@ -102,16 +103,16 @@ impl CopyGuard {
         match inquiry {
             Inquiry::Address(process) if process != self.process => {
                 note(CopyKind::Clone, process);
-                tracing::warn!(
-                    event = "join-refused",
+                log!(
+                    JoinRefused,
                     member,
                     "a clone of {member:?} with a copy of its disk was started, and is turned away"
                 );
             }
             Inquiry::RolledBack => {
                 note(CopyKind::Restored, node);
-                tracing::warn!(
-                    event = "member-rolled-back",
+                log!(
+                    MemberRolledBack,
                     member,
                     "the disk of {member:?} was restored from a copy: it does not count until it has rejoined"
                 );

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::replica::FailureSignal;
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_proto::cluster::{self as proto, HelloRequest};
 use evergate_store::{Generation, KeyRing};
 use std::{
@@ -127,14 +128,14 @@ impl GenerationGuard {
     pub(super) async fn end(&self, later: Generation) {
         let own = self.own.get().unwrap_or_default();
         let why = superseded(own, later).to_string();
-        tracing::error!(
-            event = "superseded",
+        log!(
+            Superseded,
             generation = own.number,
             later = later.number,
             "{why}"
         );
         if let Err(error) = self.log.supersede(later).await {
-            tracing::warn!(%error, "cannot record that this generation is superseded");
+            log!(SupersededUnrecorded, %error, "cannot record that this generation is superseded");
         }
         self.failed.exclude(&why);
     }

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::replica::ReplicaContext;
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_proto::cluster::HelloRequest;
 use evergate_store::KeyRing;
 use futures::future::{join, join_all};
@@ -137,8 +138,8 @@ impl LinkWarmer {
 
     /// Handles this member's removal, as reported by another member or the log.
     fn removed(&self) {
-        tracing::error!(
-            event = "removed",
+        log!(
+            Removed,
             "this member was removed from the cluster and serves nothing: to rejoin, it needs a new token and an empty state_dir"
         );
         self.shared.failed.exclude(REMOVED_TEXT);

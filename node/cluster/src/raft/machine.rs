@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{entry, replica::ReplicaContext};
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_state::{Entry, FormatVersion, KeyId, SnapshotError, State};
 use evergate_store::{
     self as store, StoreError,
@@ -407,7 +408,7 @@ impl StateMachine {
     fn follow_format(&self, before: (FormatVersion, Option<KeyId>)) -> io::Result<()> {
         let (level, key) = self.shared.read(|s| (s.format_version(), s.sealing_key()));
         if level != before.0 {
-            tracing::info!(event = "format-raised", %level, "the replicated format is at {level}");
+            log!(FormatRaised, %level, "the replicated format is at {level}");
         }
         if level > self.shared.format_version {
             // This process is not a member, or was mistaken for another program version.
@@ -416,7 +417,7 @@ impl StateMachine {
         if let Some(id) = key
             && key != before.1
         {
-            tracing::info!(event = "cluster-key-used", key = %id, "all members seal with cluster key {id}");
+            log!(ClusterKeyUsed, key = %id, "all members seal with cluster key {id}");
             self.shared.ring.agree(key);
         }
         Ok(())

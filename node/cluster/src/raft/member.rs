@@ -22,6 +22,7 @@ use super::{
     window::ProposalWindow,
 };
 use crate::{queue::ProposeError, replica::ReplicaContext};
+use evergate_catalog::log;
 use evergate_links::{Links, TcpLinks, tls::Tls};
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
 use futures::future::{select, try_join};
@@ -370,8 +371,8 @@ async fn persist_identity(
     named.await.map_err(|e| JoinError::System("log", e))?;
     generation_guard.own.set(plan.generation);
     if plan.generation != Generation::FIRST {
-        tracing::info!(
-            event = "generation",
+        log!(
+            Generation,
             generation = plan.generation.number,
             "this is generation {} of the cluster",
             plan.generation.number
@@ -441,7 +442,7 @@ fn open_links(source: LinkSource) -> Result<Arc<dyn Links>, JoinError> {
 fn listen(tasks: &mut JoinSet<()>, links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) {
     tasks.spawn(async move {
         if let Err(error) = serve(links, tls, handler).await {
-            tracing::error!(%error, "no longer accepting requests from members");
+            log!(ClusterPortFailed, %error, "no longer accepting requests from members");
         }
     });
 }
@@ -488,7 +489,7 @@ impl RaftMember {
         // Stop the observers first, so that they do not report Raft's shutdown as a failure.
         self.tasks.shutdown().await;
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "raft did not shut down cleanly");
+            log!(RaftStopFailed, %error, "raft did not shut down cleanly");
         }
         let failed = &self.shared.failed;
         let promises = failed.get().is_some() && !failed.is_excluded() && self.cluster.has_links();
@@ -505,7 +506,8 @@ impl RaftMember {
             let patience = NO_PROGRESS + self.cluster.measured().commit() * 2;
             if progress.elapsed() > patience || begun.elapsed() > SHUTDOWN_TIMEOUT {
                 let (batches, commands) = self.own.window.waiting();
-                tracing::warn!(
+                log!(
+                    CommitsAbandoned,
                     batches,
                     commands,
                     "{commands} commands were proposed and not committed before shutdown: no quorum"
@@ -555,13 +557,13 @@ async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<
             changed
         });
         if let Some(reason) = failed {
-            tracing::error!(%reason, "raft failed: this member must stop serving");
+            log!(RaftFailed, %reason, "raft failed: this member must stop serving");
             shared.failed.set(&reason);
             return;
         }
         if metrics.changed().await.is_err() {
             // A graceful shutdown would have stopped this task first.
-            tracing::error!("raft is gone: this member must stop serving");
+            log!(RaftFailed, "raft is gone: this member must stop serving");
             return shared
                 .failed
                 .set("raft stopped unexpectedly; this is a bug");

@@ -6,10 +6,10 @@
 
 use super::{Cluster, ClusterError, MemberStatus};
 use crate::Replica;
+use evergate_catalog::log;
 use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, Owner};
 use std::time::Duration;
 use tokio::time::timeout;
-use tracing::{info, warn};
 
 /// Time for giving up a vote, and for a partner's promotion, beyond their elections and commits.
 const DEMOTION: Duration = Duration::from_secs(1);
@@ -63,12 +63,12 @@ impl Replica {
             None => timeout(limit, self.become_learner(me, own)).await,
         };
         match done.unwrap_or(Err(ClusterError::Failed("no quorum".into()))) {
-            Ok(()) => info!(
-                event = "vote-given-up",
+            Ok(()) => log!(
+                VoteGivenUp,
                 "the other member is the only voter until this one returns"
             ),
-            Err(why) => warn!(
-                event = "vote-kept",
+            Err(why) => log!(
+                VoteKept,
                 "the other member may have no majority until this one returns: {why}"
             ),
         }

@@ -17,6 +17,7 @@ use super::{
     transport::MemberClients,
     types::{NodeId, RaftNode, Vote},
 };
+use evergate_catalog::log;
 use evergate_ownership::{
     ElectionBackoff, PLEDGES_PER_PROMISE, Pledge, Promise, Promises, Rivals, paths::split,
 };
@@ -389,8 +390,8 @@ impl<'a> Term<'a> {
             let has_successor = !self.voters.is_empty();
             let is_stalled = has_successor && silence.max(since.elapsed()) > limit + slowness;
             if !self.stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
-                tracing::warn!(
-                    event = "leader-stalled",
+                log!(
+                    LeaderStalled,
                     "this leader commits nothing, and lets the other voters elect another one"
                 );
             }

@@ -12,6 +12,7 @@ use super::{
     types::{NodeId, RaftNode},
 };
 use crate::replica::ReplicaContext;
+use evergate_catalog::log;
 use evergate_ownership::election::MAX_VOTERS;
 use evergate_state::{Command, Enrolment, EnrolmentStage, State};
 use openraft::ChangeMembers;
@@ -21,7 +22,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::{self, MissedTickBehavior};
-use tracing::{info, warn};
 
 /// Reconciliation interval.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -266,8 +266,8 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
         if let Some(step) = step
             && let Err(why) = take(&cluster, &shared, step.clone()).await
         {
-            warn!(
-                event = "membership-failed",
+            log!(
+                MembershipFailed,
                 ?step,
                 "membership change not applied yet: {why}"
             );
@@ -279,8 +279,8 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
 /// Completes a voter change whose leader died between its two entries. Until the second is logged,
 /// the joint configuration needs two majorities and blocks other changes.
 async fn finish(cluster: &Cluster, shared: &ReplicaContext) {
-    info!(
-        event = "membership-changing",
+    log!(
+        MembershipChanging,
         "completing a membership change started by a former leader"
     );
     // An empty change only leaves the joint configuration.
@@ -299,10 +299,7 @@ async fn finish(cluster: &Cluster, shared: &ReplicaContext) {
         }
     };
     if let Err(why) = finished.await {
-        warn!(
-            event = "membership-failed",
-            "membership change not applied yet: {why}"
-        );
+        log!(MembershipFailed, "membership change not applied yet: {why}");
         time::sleep(PERIOD * 5).await;
     }
 }
@@ -315,8 +312,8 @@ async fn take(
 ) -> Result<(), ClusterError> {
     match step {
         MembershipStep::Learn(id, node) => {
-            info!(
-                event = "learner-added",
+            log!(
+                LearnerAdded,
                 member = node.name,
                 node = id,
                 address = node.address,
@@ -344,17 +341,19 @@ async fn take(
             propose(shared, Command::Dismiss { member, node }).await
         }
         MembershipStep::Settle(member, node) => {
-            info!(
-                event = "member-joined",
-                member, node, "{member:?} is part of the cluster"
+            log!(
+                MemberJoined,
+                member,
+                node,
+                "{member:?} is part of the cluster"
             );
             let node = Some(node);
             propose(shared, Command::EndEnrolment { member, node }).await
         }
         MembershipStep::Change { voters, gone } => {
             let named = voters.values().map(|n| n.name.as_str());
-            info!(
-                event = "membership-changing",
+            log!(
+                MembershipChanging,
                 votes = named.collect::<Vec<_>>().join(" "),
                 ?gone,
                 "adding voters or removing members"

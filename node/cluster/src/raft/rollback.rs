@@ -12,6 +12,7 @@ use super::{
     types::{Incarnation, NodeId},
 };
 use crate::replica::FailureSignal;
+use evergate_catalog::log;
 use evergate_store::{Meta, OpenedStore, Storage, StoreError};
 use std::{
     collections::BTreeMap,
@@ -31,7 +32,7 @@ pub(crate) async fn give_up(log: &LogStore, failed: &FailureSignal) {
     if failed.get().is_some() {
         return;
     }
-    tracing::error!(event = "rolled-back", "{ROLLED_BACK}");
+    log!(RolledBack, "{ROLLED_BACK}");
     // If this fails, the next process comes to the same conclusion.
     let _ = log.set_node_id(0).await;
     failed.set(ROLLED_BACK);

@@ -4,6 +4,7 @@
 use super::measurements::Measurements;
 use super::types::{NodeId, TypeConfig};
 use crate::replica::FailureSignal;
+use evergate_catalog::log;
 use evergate_store::{Generation, Meta, Store, StoreError};
 use openraft::storage::IOFlushed;
 use std::{
@@ -166,7 +167,7 @@ impl RaftLogWriter {
         let result = self.measurements.access(|| work(self.store.as_mut()));
         result.map_err(|e| {
             let why = e.to_string();
-            tracing::error!(%why, "the log cannot be used");
+            log!(StorageFailed, %why, "the log cannot be used");
             self.failed.set(&why);
             self.broken.insert(Arc::new(e)).clone()
         })

@@ -26,6 +26,7 @@ use crate::{
     sockets::steering::{RxShard, fanout_program},
     sys::{self, Fanout, RecvBatch, RxRing},
 };
+use evergate_catalog::log;
 use evergate_esp::protocol::WESP;
 use evergate_host::hop::EthernetDevice;
 use netlink_packet_core::Emitable;
@@ -280,7 +281,7 @@ impl OuterSocket {
         self.gso
             .store(option(libc::UDP_SEGMENT, 0).is_ok(), Ordering::Relaxed);
         if let Err(error) = option(libc::UDP_GRO, 1) {
-            tracing::info!(%error, "UDP receive offload (GRO) is unavailable");
+            log!(OffloadUnavailable, %error, "UDP receive offload (GRO) is unavailable");
         }
     }
 
@@ -310,7 +311,7 @@ impl OuterSocket {
         // The device that the route leads to has no checksum offload.
         if error.raw_os_error() == Some(libc::EIO) {
             self.gso.store(false, Ordering::Relaxed);
-            tracing::info!(%error, "UDP segmentation offload (GSO) is unavailable");
+            log!(OffloadUnavailable, %error, "UDP segmentation offload (GSO) is unavailable");
         }
     }
 
@@ -418,7 +419,7 @@ impl SocketSet {
                 match OuterSocket::open(role, esp, ipv4, shard, devices, config) {
                     Ok(socket) => all.push(socket),
                     Err(e) if !ipv4 && e.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
-                        tracing::warn!("no IPv6 on this host");
+                        log!(Ipv6Unavailable, "no IPv6 on this host");
                     }
                     Err(source) => {
                         let family = if ipv4 { "IPv4" } else { "IPv6" };

@@ -54,6 +54,7 @@ use crate::{
     stop::Stop,
     tap::MaybeTapped,
 };
+use evergate_catalog::log;
 use evergate_esp::ReplayWindow;
 use evergate_host::{
     HostError,
@@ -226,7 +227,7 @@ impl Userspace {
     /// own packets, so it is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
         if let Err(error) = followed {
-            tracing::warn!(%error, "cannot update the routes of Child SAs");
+            log!(ChildRoutesFailed, %error, "cannot update the routes of Child SAs");
         }
     }
 }
@@ -487,12 +488,12 @@ impl DataPlane for Userspace {
         // It fails if the pacer has stopped already.
         let _ = self.pacer.send(PacerCommand::Stop);
         if let Err(error) = self.shared.stop.stop() {
-            tracing::error!(%error, "cannot stop the plane's threads");
+            log!(PlaneStopFailed, %error, "cannot stop the plane's threads");
             return;
         }
         for thread in lock(&self.threads).drain(..) {
             if thread.join().is_err() {
-                tracing::error!("a thread of the plane had panicked");
+                log!(PlaneThreadFailed, "a thread of the plane had panicked");
             }
         }
         lock(&self.guard).remove();

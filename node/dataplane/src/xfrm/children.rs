@@ -18,6 +18,7 @@ use super::{
     states::{StateId, StateParams, StateReport},
 };
 use crate::{ChildSa, Encapsulation, OuterEndpoints, PlaneError, contract::refused};
+use evergate_catalog::log;
 use evergate_host::boot_time;
 use evergate_model::{InterfaceId, selector::TrafficSelector};
 use std::{
@@ -308,7 +309,7 @@ impl Children {
                 Ok(())
             };
             if let Err(error) = done {
-                tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot apply pending XFRM changes");
+                log!(XfrmUpdateFailed, spi_in = format_args!("{spi_in:08x}"), %error, "cannot apply pending XFRM changes");
             }
         }
     }
@@ -560,11 +561,11 @@ impl Children {
             .collect();
         for spi_in in concerned {
             if let Err(error) = work(self, spi_in) {
-                tracing::error!(spi_in = format_args!("{spi_in:08x}"), %error, "the kernel did not change a Child SA for a handover");
+                log!(XfrmFailed, spi_in = format_args!("{spi_in:08x}"), %error, "the kernel did not change a Child SA for a handover");
             }
         }
         if let Err(error) = self.sync_policies() {
-            tracing::error!(%error, "the kernel did not change policies for a handover");
+            log!(XfrmFailed, %error, "the kernel did not change policies for a handover");
         }
     }
 
@@ -582,7 +583,7 @@ impl Children {
             }
         }
         if let Err(error) = self.sync_policies() {
-            tracing::error!(%error, "cannot apply a lease change in the kernel");
+            log!(XfrmFailed, %error, "cannot apply a lease change in the kernel");
         }
     }
 

@@ -6,6 +6,7 @@ use super::{
     states::{StateId, StateReport},
     thresholds::{self, FamilyThresholds},
 };
+use evergate_catalog::log;
 use evergate_host::rtnl::{self, NetlinkClient};
 use netlink_packet_core::{NLM_F_REPLACE, NetlinkMessage, NetlinkPayload};
 use netlink_packet_xfrm::{
@@ -31,7 +32,7 @@ impl DeletionListener {
     pub(super) fn open() -> Self {
         let opened = Self::listen();
         if let Err(error) = &opened {
-            tracing::warn!(%error, "cannot subscribe to the final counters of XFRM states");
+            log!(XfrmCountersIncomplete, %error, "cannot subscribe to the final counters of XFRM states");
         }
         Self(opened.ok())
     }

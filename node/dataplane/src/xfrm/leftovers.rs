@@ -10,6 +10,7 @@ use super::{
     states::StateId,
 };
 use crate::ChildSa;
+use evergate_catalog::log;
 use std::{collections::HashMap, io};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
@@ -38,7 +39,8 @@ impl Leftovers {
             }
         }
         if policies + states > 0 {
-            tracing::info!(
+            log!(
+                XfrmLeftoversRemoved,
                 if_id = tag.if_id,
                 policies,
                 states,

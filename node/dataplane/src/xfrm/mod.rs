@@ -49,6 +49,7 @@ use crate::{
     stop::Stop,
 };
 use children::Children;
+use evergate_catalog::log;
 use evergate_host::{
     HostError, boot_time,
     guard::{Guard, GuardRules},
@@ -182,7 +183,7 @@ impl Xfrm {
         });
         let statistics = Statistics::open();
         if let Err(error) = &statistics {
-            tracing::info!(%error, "the kernel's XFRM drop counters are unavailable");
+            log!(XfrmDropsUnavailable, %error, "the kernel's XFRM drop counters are unavailable");
         }
         let plane = Arc::new(Self {
             protection: Mutex::new(protection),
@@ -220,7 +221,7 @@ impl Xfrm {
     /// own packets, so it is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
         if let Err(error) = followed {
-            tracing::warn!(%error, "cannot update the routes of Child SAs");
+            log!(ChildRoutesFailed, %error, "cannot update the routes of Child SAs");
         }
     }
 }
@@ -230,7 +231,7 @@ fn begin(mut kernel: XfrmSocket, tag: Tag, nat_port: u16) -> Result<Children, Pl
     let leftovers = Leftovers::clear(&mut kernel, tag);
     let leftovers = leftovers.map_err(|e| refused("remove old states and policies", e))?;
     if let Err(error) = thresholds::choose(&mut kernel) {
-        tracing::warn!(%error, "cannot enable XFRM policy hashing: installing many peers will be slow");
+        log!(XfrmHashingFailed, %error, "cannot enable XFRM policy hashing: installing many peers will be slow");
     }
     let mut children = Children::new(kernel, tag, nat_port, leftovers);
     children.arm(acquire::number(boot_time()))?;
@@ -488,22 +489,22 @@ impl DataPlane for Xfrm {
             return;
         }
         if let Err(error) = self.shared.stop.stop() {
-            tracing::error!(%error, "cannot stop the plane's threads");
+            log!(PlaneStopFailed, %error, "cannot stop the plane's threads");
             return;
         }
         for thread in threads {
             if thread.join().is_err() {
-                tracing::error!("a thread of the plane had panicked");
+                log!(PlaneThreadFailed, "a thread of the plane had panicked");
             }
         }
         if let Err(error) = self.shared.children().clear() {
-            tracing::error!(%error, "cannot remove states and policies");
+            log!(PlaneStopFailed, %error, "cannot remove states and policies");
         }
         let mut protection = lock(&self.protection);
         protection.lower_shield();
         let TunnelDevice { netlink, index, .. } = protection.device();
         if let Err(error) = netlink.remove_device(*index) {
-            tracing::error!(%error, "cannot remove the device");
+            log!(PlaneStopFailed, %error, "cannot remove the device");
         }
         lock(&self.guard).remove();
     }

@@ -9,6 +9,7 @@ use super::{
     states::{StateId, StateReport},
 };
 use crate::{DropReason, PlaneEvent, counters::EventRateLimit};
+use evergate_catalog::log;
 use evergate_esp::packet::PacketSelectors;
 use evergate_host::{boot_time, rtnl};
 use evergate_model::{InterfaceId, Transport};
@@ -95,7 +96,7 @@ impl Monitor {
         match children.arm(number) {
             Ok(()) => self.armed = (number, false),
             Err(error) => {
-                tracing::warn!(%error, "cannot rearm acquires: packets without a Child SA are not reported")
+                log!(XfrmUpdateFailed, %error, "cannot rearm acquires: packets without a Child SA are not reported")
             }
         }
     }
@@ -108,7 +109,7 @@ impl Monitor {
                 Ok(_) => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => {
-                    tracing::warn!(%error, "XFRM events were lost; polling the kernel");
+                    log!(XfrmEventsLost, %error, "XFRM events were lost; polling the kernel");
                     return self.resync();
                 }
             }
@@ -220,7 +221,7 @@ impl Monitor {
         let all = match children.kernel.states() {
             Ok(all) => all,
             Err(error) => {
-                tracing::error!(%error, "cannot ask the kernel for states");
+                log!(XfrmFailed, %error, "cannot ask the kernel for states");
                 return;
             }
         };
@@ -259,7 +260,7 @@ fn received(children: &mut Children, id: StateId, report: &StateReport) {
         return;
     }
     if let Err(error) = children.promote(spi_in) {
-        tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
+        log!(XfrmUpdateFailed, spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
     }
 }
 
@@ -306,7 +307,7 @@ fn expired(children: &mut Children, id: StateId, report: &StateReport, hard: boo
 
 fn exhausted(children: &mut Children, spi_in: u32, report: &StateReport) {
     if let Err(error) = children.exhausted(spi_in, report) {
-        tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
+        log!(XfrmUpdateFailed, spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
     }
 }
 

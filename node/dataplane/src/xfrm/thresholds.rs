@@ -7,6 +7,7 @@
 //! threshold of zero gets the policies of single peers hashed. Packet matching is unaffected.
 
 use super::kernel::XfrmSocket;
+use evergate_catalog::log;
 use netlink_packet_xfrm::policy::{SpdHThresh, SpdInfoAttrs};
 use std::io;
 
@@ -53,7 +54,11 @@ pub(super) fn choose(kernel: &mut XfrmSocket) -> io::Result<()> {
         // The kernel has none, or a former process has set them.
         None | Some(MANY_PEERS) => Ok(()),
         Some(found) => {
-            tracing::info!(?found, "XFRM policy hash thresholds are already set");
+            log!(
+                XfrmHashingKept,
+                ?found,
+                "XFRM policy hash thresholds are already set"
+            );
             Ok(())
         }
     }

@@ -2,6 +2,7 @@
 
 use super::connections::ConnectionFailures;
 use crate::rate::{PerSecondLimit, TruncatedText, truncated_detail};
+use evergate_catalog::log;
 use evergate_ike::{
     policy::Policy,
     record::{Record, Role},
@@ -19,7 +20,6 @@ use std::{
     },
     time::{Duration, Instant},
 };
-use tracing::warn;
 
 /// Time after which a cause that persists is logged again.
 pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(300);
@@ -160,8 +160,8 @@ impl FailureLog {
         let Some(omitted) = self.admit(cause, Some(limit), Instant::now()) else {
             return;
         };
-        warn!(
-            event = "init-refused",
+        log!(
+            InitRefused,
             %local,
             peer = %remote,
             reason = failure.reason().label(),
@@ -206,8 +206,8 @@ impl FailureLog {
             Some(_) => TruncatedText(failure).to_string(),
             None => failure.to_string(),
         };
-        warn!(
-            event = "negotiation-failed",
+        log!(
+            NegotiationFailed,
             sa = %record.id,
             connection = record.connection,
             %peer,

@@ -1,12 +1,13 @@
 //! Logs SA events, one structured line each.
 
 use super::{EventBus, SaEvent};
+use evergate_catalog::log;
 use evergate_ike::{
     record::{AnyPhase, CloseReason, Role},
     sa::IkeEvent,
 };
 use std::time::Instant;
-use tracing::{Level, debug, enabled, info};
+use tracing::{Level, enabled};
 
 /// Logs an event, except a failure: see [`FailureLog`](super::FailureLog). What unauthenticated
 /// peers cause is rate-limited.
@@ -20,7 +21,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
         } => {
             let resumed = record.phase.established().and_then(|e| e.resumed);
             let how = resumed.map_or("established", |_| "resumed");
-            info!(event = "ike-established", %sa, connection, %peer, %remote_id, "IKE SA {how} with {remote_id}");
+            log!(IkeEstablished, %sa, connection, %peer, %remote_id, "IKE SA {how} with {remote_id}");
         }
         IkeEvent::ChildEstablished {
             name,
@@ -35,27 +36,27 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
         } => {
             let reason = reason_name(*reason);
             let spi_in = format_args!("{spi_in:08x}");
-            info!(event = "child-closed", %sa, connection, %peer, child = name, spi_in, reason, "Child SA closed");
+            log!(ChildClosed, %sa, connection, %peer, child = name, spi_in, reason, "Child SA closed");
         }
         IkeEvent::IkeRekeyed { by } => {
-            info!(event = "ike-rekeyed", %sa, connection, %peer, %by, "IKE SA rekeyed")
+            log!(IkeRekeyed, %sa, connection, %peer, %by, "IKE SA rekeyed")
         }
         IkeEvent::Reauthenticating { by } => {
-            info!(event = "ike-reauthenticating", %sa, connection, %peer, %by, "reauthenticating")
+            log!(IkeReauthenticating, %sa, connection, %peer, %by, "reauthenticating")
         }
         IkeEvent::AskedToReauthenticate => {
-            info!(event = "ike-reauthentication-asked", %sa, connection, %peer, "asking the peer, which initiated the IKE SA, to reauthenticate")
+            log!(IkeReauthenticationAsked, %sa, connection, %peer, "asking the peer, which initiated the IKE SA, to reauthenticate")
         }
         IkeEvent::AskedToSkip { delta } => {
-            info!(event = "replay-counter-sync", %sa, connection, %peer, delta, "the peer has failed over, and asks to skip {delta} sequence numbers")
+            log!(ReplayCounterSync, %sa, connection, %peer, delta, "the peer has failed over, and asks to skip {delta} sequence numbers")
         }
         IkeEvent::Postponed { why } => {
-            debug!(event = "request-postponed", %sa, connection, %peer, "the peer has to ask again: {why}")
+            log!(RequestPostponed, %sa, connection, %peer, "the peer has to ask again: {why}")
         }
         IkeEvent::IkeClosed { .. } if is_unauthenticated => {}
         IkeEvent::IkeClosed { reason } => ike_closed(event, *reason, bus),
         IkeEvent::Displaced => {
-            info!(event = "ike-displaced", %sa, connection, %peer, "the peer has reauthenticated; deleting this IKE SA")
+            log!(IkeDisplaced, %sa, connection, %peer, "the peer has reauthenticated; deleting this IKE SA")
         }
         IkeEvent::RedirectSent { .. }
         | IkeEvent::RedirectFollowed { .. }
@@ -69,7 +70,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
             if enabled!(Level::DEBUG)
                 && let Some(suppressed) = bus.unauth_log_limit.pass(Instant::now())
             {
-                debug!(event = "ike-ignored", %sa, connection, %peer, suppressed, "ignored a message: {what}");
+                log!(IkeIgnored, %sa, connection, %peer, suppressed, "ignored a message: {what}");
             }
         }
         IkeEvent::Failed { .. } => {}
@@ -82,25 +83,25 @@ fn other_way(event: &SaEvent) {
     let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
     match &event.what {
         IkeEvent::RedirectSent { to, place } => {
-            info!(event = "redirect-sent", %sa, connection, %peer, %to, place = place.label(), "redirecting the peer to {to}")
+            log!(RedirectSent, %sa, connection, %peer, %to, place = place.label(), "redirecting the peer to {to}")
         }
         IkeEvent::RedirectFollowed { to, place } => {
-            info!(event = "redirect-followed", %sa, connection, %to, place = place.label(), "following a redirect to {to}")
+            log!(RedirectFollowed, %sa, connection, %to, place = place.label(), "following a redirect to {to}")
         }
         IkeEvent::PeerMoved { to } => {
-            info!(event = "peer-moved", %sa, connection, %peer, %to, "the peer's address changed")
+            log!(PeerMoved, %sa, connection, %peer, %to, "the peer's address changed")
         }
         IkeEvent::NextAddress { from, to, why } => {
-            info!(event = "next-address", %sa, connection, %from, %to, "trying the peer at {to}: {why}")
+            log!(NextAddress, %sa, connection, %from, %to, "trying the peer at {to}: {why}")
         }
         IkeEvent::Resuming { by } => {
-            info!(event = "resumption-retried", %sa, connection, %peer, %by, "the peer answers; presenting the ticket again")
+            log!(ResumptionRetried, %sa, connection, %peer, %by, "the peer answers; presenting the ticket again")
         }
         IkeEvent::NotResumed { by, why } => {
-            info!(event = "resumption-failed", %sa, connection, %peer, %by, "the session is not resumed: {why}; starting a full handshake")
+            log!(ResumptionFailed, %sa, connection, %peer, %by, "the session is not resumed: {why}; starting a full handshake")
         }
         IkeEvent::OverTcp { by } => {
-            info!(event = "tcp-fallback", %sa, connection, %peer, %by, "the peer does not answer by UDP; trying TCP")
+            log!(TcpFallback, %sa, connection, %peer, %by, "the peer does not answer by UDP; trying TCP")
         }
         IkeEvent::Moved {
             local,
@@ -108,7 +109,7 @@ fn other_way(event: &SaEvent) {
             transport,
         } => {
             let tcp = transport.is_tcp();
-            info!(event = "ike-moved", %sa, connection, %local, %remote, tcp, "switched this IKE SA to other addresses")
+            log!(IkeMoved, %sa, connection, %local, %remote, tcp, "switched this IKE SA to other addresses")
         }
         _ => {}
     }
@@ -126,9 +127,9 @@ fn ike_closed(event: &SaEvent, reason: CloseReason, bus: &EventBus) {
     let is_attempt = record.role == Role::Initiator && !was_up;
     let reason = reason_name(reason);
     if is_attempt && bus.failures.connections.is_retried(connection) {
-        debug!(event = "ike-retry-closed", %sa, connection, %peer, reason, "IKE SA closed");
+        log!(IkeRetryClosed, %sa, connection, %peer, reason, "IKE SA closed");
     } else {
-        info!(event = "ike-closed", %sa, connection, %peer, reason, "IKE SA closed");
+        log!(IkeClosed, %sa, connection, %peer, reason, "IKE SA closed");
     }
 }
 
@@ -143,19 +144,19 @@ fn child_established(
     let (spi_in, spi_out) = (format_args!("{spi_in:08x}"), format_args!("{spi_out:08x}"));
     match replaces {
         None => {
-            info!(event = "child-established", %sa, connection, %peer, child = name, spi_in, spi_out, "Child SA established")
+            log!(ChildEstablished, %sa, connection, %peer, child = name, spi_in, spi_out, "Child SA established")
         }
         Some(old) => {
             let replaces = format_args!("{old:08x}");
-            info!(event = "child-rekeyed", %sa, connection, %peer, child = name, spi_in, spi_out, replaces, "Child SA rekeyed");
+            log!(ChildRekeyed, %sa, connection, %peer, child = name, spi_in, spi_out, replaces, "Child SA rekeyed");
         }
     }
 }
 
 /// Logs that a slow subscriber missed events and reads the state instead.
 pub(crate) fn missed(subscriber: &str, missed: u64) {
-    info!(
-        event = "events-missed",
+    log!(
+        EventsMissed,
         subscriber,
         missed,
         "event queue overflow: {subscriber} missed {missed} events, and read the state instead"

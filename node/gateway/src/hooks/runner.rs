@@ -2,6 +2,7 @@
 //! sequence.
 
 use crate::rate::PerSecondLimit;
+use evergate_catalog::log;
 use evergate_confinement::HookLauncher;
 use nix::{
     sys::signal::{Signal, killpg},
@@ -19,7 +20,6 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use tracing::{info, warn};
 
 /// Maximum number of concurrent programs.
 const LANES: usize = 4;
@@ -80,8 +80,8 @@ impl HookRunner {
             && let LaneMessage::Run(job) = refused.into_inner()
             && let Some(suppressed) = self.lines.pass(Instant::now())
         {
-            warn!(
-                event = "updown-dropped",
+            log!(
+                UpdownDropped,
                 suppressed,
                 program = job.program,
                 subject = job.subject,
@@ -104,10 +104,7 @@ impl HookRunner {
             }
         };
         if timeout(SHUTDOWN_TIMEOUT, all).await.is_err() {
-            warn!(
-                event = "updown-unfinished",
-                "updown programs did not finish in time"
-            );
+            log!(UpdownUnfinished, "updown programs did not finish in time");
         }
     }
 }
@@ -139,9 +136,12 @@ fn verb(job: &Job) -> &str {
 async fn run(launcher: &HookLauncher, job: Job, longest: Duration) {
     let (program, subject, verb) = (job.program.as_str(), job.subject.as_str(), verb(&job));
     let failed = |why: &dyn std::fmt::Display| {
-        warn!(
-            event = "updown-failed",
-            program, subject, verb, "{program} for {subject}, {verb}: {why}"
+        log!(
+            UpdownFailed,
+            program,
+            subject,
+            verb,
+            "{program} for {subject}, {verb}: {why}"
         );
     };
     let words = shlex::split(program).unwrap_or_default();
@@ -176,10 +176,7 @@ async fn run(launcher: &HookLauncher, job: Job, longest: Duration) {
         };
         for line in text.lines().filter(|l| !l.trim().is_empty()) {
             let line = line.escape_debug();
-            info!(
-                event = "updown-output",
-                program, subject, verb, "{program}: {line}"
-            );
+            log!(UpdownOutput, program, subject, verb, "{program}: {line}");
         }
     }
     match ended {

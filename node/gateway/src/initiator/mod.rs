@@ -20,6 +20,7 @@ use crate::{
     rate::TruncatedText,
     service::GatewayService,
 };
+use evergate_catalog::log;
 use evergate_ike::{
     env::Entropy,
     policy::Policy,
@@ -39,7 +40,6 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
 
 /// Interval between checks, in addition to those triggered by events.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -205,9 +205,11 @@ impl ChildInitiator {
             };
             if intent.exhausted() && intent.next.is_some_and(|(at, _)| at <= now) {
                 let (connection, child) = target;
-                warn!(
-                    event = "keyingtries-exhausted",
-                    connection, child, "giving up: keyingtries are used up"
+                log!(
+                    KeyingtriesExhausted,
+                    connection,
+                    child,
+                    "giving up: keyingtries are used up"
                 );
                 intent.give_up();
             }

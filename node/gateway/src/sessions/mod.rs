@@ -12,6 +12,7 @@ pub use accounting::{Accounting, AccountingRecord, RecordKind};
 pub(crate) use meter::Meter;
 
 use crate::{service::GatewayService, volume::report};
+use evergate_catalog::log;
 use evergate_dataplane::ChildStats;
 use evergate_model::{SaId, UnixMillis};
 use evergate_state::{
@@ -23,7 +24,6 @@ use std::{
 };
 use tokio::{task::yield_now, time::sleep};
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 /// Interval between reports of traffic. A takeover loses what a session has had since its last.
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
@@ -161,7 +161,7 @@ pub(crate) fn log_ending(service: &GatewayService, sa: SaId) {
             EndCause::SessionTimeout => "its Session-Timeout is over",
             _ => "a Disconnect-Request asks for it",
         };
-        info!(event = "session-ending", %sa, %session, "ending a session: {why}");
+        log!(SessionEnding, %sa, %session, "ending a session: {why}");
     }
 }
 

@@ -9,6 +9,7 @@ mod child;
 mod ike;
 
 use crate::{mailbox::WorkerMessage, service::GatewayService};
+use evergate_catalog::log;
 use evergate_dataplane::ChildStats;
 use evergate_ike::sa::SaCommand;
 use evergate_model::SaId;
@@ -127,7 +128,7 @@ async fn ask(service: &GatewayService, sa: SaId, command: SaCommand) {
 pub(crate) async fn report(service: &GatewayService, command: Command) -> bool {
     match service.log.propose(command).await {
         Ok(Outcome::Refused(refusal)) => {
-            tracing::debug!(event = "report-refused", "a report was refused: {refusal}");
+            log!(ReportRefused, "a report was refused: {refusal}");
             true
         }
         Ok(_) => true,

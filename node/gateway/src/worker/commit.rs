@@ -6,6 +6,7 @@ use super::{
 };
 use crate::service::GatewayService;
 use crate::{counters::IkeDrop, log::LogFailed, mailbox::WorkerMessage, reservations, transport};
+use evergate_catalog::log;
 use evergate_ike::{
     certificate::CertificateError,
     policy::Policy,
@@ -16,7 +17,6 @@ use evergate_model::SaId;
 use evergate_state::{Command, Counters, Outcome, Refusal, SaKey};
 use futures::FutureExt;
 use std::{net::IpAddr, sync::Arc, time::Duration};
-use tracing::warn;
 
 /// Delay before an SA's timers run again after a change was refused.
 const REST: Duration = Duration::from_secs(1);
@@ -241,10 +241,7 @@ impl Worker {
             }
             WorkerCompletion::Removed { outcome } => {
                 if let Some(Err(refusal)) = self.decided(outcome) {
-                    warn!(
-                        event = "change-refused",
-                        "records could not be removed: {refusal}"
-                    );
+                    log!(ChangeRefused, "records could not be removed: {refusal}");
                 }
             }
             WorkerCompletion::Answered { sa, answer } => {
@@ -371,7 +368,7 @@ impl Worker {
             return self.resume_inputs(id);
         }
         let record = slot.sa.record();
-        warn!(event = "change-refused", sa = %id, connection = record.connection, peer = %record.path.remote, "a change was refused: {refusal}");
+        log!(ChangeRefused, sa = %id, connection = record.connection, peer = %record.path.remote, "a change was refused: {refusal}");
         slot.not_before = rest_until;
         // A new SA that was never committed or announced is dropped with its first record.
         if self.service.log.read(|state| state.sa(id).is_none()) {

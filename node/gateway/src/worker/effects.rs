@@ -7,6 +7,7 @@ use super::{
 use crate::{
     children, counters::IkeDrop, endings, events::SaEvent, replay_sync, service::GatewayService,
 };
+use evergate_catalog::log;
 use evergate_dataplane::PlaneError;
 use evergate_ike::{
     record::{Phase, Record},
@@ -21,7 +22,6 @@ use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
-use tracing::{debug, error};
 
 /// Delay of the response to a Delete if we have just sent on that Child SA. ESP and IKE take
 /// different paths inside the peer, and on our response it drops packets still queued for the SA:
@@ -131,7 +131,7 @@ impl Worker {
             Effect::Send { datagram, ends } => self.send(id, ends, &datagram),
             Effect::Keepalive { local, remote } => {
                 if let Err(e) = self.service.keepalive(local, remote) {
-                    debug!(event = "keepalive-failed", sa = %id, peer = %remote, "cannot send a keepalive: {e}");
+                    log!(KeepaliveFailed, sa = %id, peer = %remote, "cannot send a keepalive: {e}");
                 }
             }
             // The Child SA has reached its deadline during the commit.
@@ -176,7 +176,7 @@ impl Worker {
                         continue;
                     }
                     if let Err(e) = self.service.plane.release_address(address) {
-                        error!(event = "virtual-address-failed", sa = %id, %address, "cannot release a virtual address: {e}");
+                        log!(VirtualAddressFailed, sa = %id, %address, "cannot release a virtual address: {e}");
                     }
                 }
             }
@@ -210,7 +210,7 @@ impl Worker {
             Err(PlaneError::NoSuchChild(_)) if what == "remove" => {}
             Err(e) => {
                 let spi_in = format_args!("{spi_in:08x}");
-                error!(event = "plane-refused", sa = %id, spi_in, what, "the data plane refused a Child SA: {e}");
+                log!(PlaneRefused, sa = %id, spi_in, what, "the data plane refused a Child SA: {e}");
             }
             Ok(()) => {}
         }
@@ -305,7 +305,7 @@ impl Worker {
     fn assign(&self, id: SaId, addresses: &[IpAddr]) {
         for address in addresses {
             if let Err(e) = self.service.plane.assign_address(*address) {
-                error!(event = "virtual-address-failed", sa = %id, %address, "cannot install a virtual address: {e}");
+                log!(VirtualAddressFailed, sa = %id, %address, "cannot install a virtual address: {e}");
             }
         }
     }

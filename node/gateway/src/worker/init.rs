@@ -6,6 +6,7 @@ use super::{
     slot::{Committing, QueuedInput, SaSlot},
 };
 use crate::{counters::IkeDrop, events::OutcomeWatcher, mailbox::NewSa, operations::is_usable};
+use evergate_catalog::log;
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::Policy,
@@ -17,7 +18,6 @@ use evergate_state::{Command, State};
 use futures::FutureExt;
 use std::{net::IpAddr, sync::Arc, time::Instant};
 use tokio::sync::oneshot;
-use tracing::{debug, info, warn};
 
 impl Worker {
     /// Adds a half-open SA. Like any other, its response waits for the commit: a peer that sends
@@ -166,9 +166,11 @@ impl Worker {
             Ok(record) => record,
             Err(failure) => {
                 if failures.is_news(connection, "initiate-failed", &failure) {
-                    warn!(
-                        event = "initiate-failed",
-                        connection, child, "cannot initiate: {failure}"
+                    log!(
+                        InitiateFailed,
+                        connection,
+                        child,
+                        "cannot initiate: {failure}"
                     );
                 }
                 let _ = reply.send(Err(failure));
@@ -178,9 +180,9 @@ impl Worker {
         let id = record.id;
         let peer = record.path.remote;
         if failures.attempt(connection, watcher.is_some()) {
-            debug!(event = "initiation-retried", sa = %id, connection, child, %peer, "trying again");
+            log!(InitiationRetried, sa = %id, connection, child, %peer, "trying again");
         } else {
-            info!(event = "initiating", sa = %id, connection, child, %peer, "initiating an IKE SA");
+            log!(Initiating, sa = %id, connection, child, %peer, "initiating an IKE SA");
         }
         let mut slot = SaSlot::new(IkeSa::created(record.clone(), env.now));
         slot.trace = service

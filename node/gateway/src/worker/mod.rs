@@ -31,6 +31,7 @@ use crate::{
 };
 use commit::WorkerCompletion;
 use early::EarlyMessages;
+use evergate_catalog::log;
 use evergate_ike::{
     record::{Phase, Record},
     sa::{Env, IkeSa, Input, RecordChange, Timer},
@@ -147,8 +148,8 @@ impl Worker {
             }
         };
         if timeout(DRAIN, all).await.is_err() {
-            tracing::warn!(
-                event = "commits-unfinished",
+            log!(
+                CommitsUnfinished,
                 worker = self.index,
                 "the log did not answer in time"
             );

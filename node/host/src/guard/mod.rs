@@ -14,6 +14,7 @@ use crate::{
     refused,
     shield::ROOM,
 };
+use evergate_catalog::log;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, io, net::IpAddr};
 use table::{GuardTable, LINK_LOCAL, MEMBER_PORT};
@@ -160,8 +161,8 @@ impl Guard {
         if let Err(error) = self.make()
             && !had_failed
         {
-            tracing::warn!(
-                event = "management-filter-failed",
+            log!(
+                ManagementFilterFailed,
                 "nf_tables refused the rules that keep peers from the members' ports and from link-local addresses: {error}"
             );
         }

@@ -10,6 +10,7 @@ use crate::{
     member::{LocalMember, Served},
     release::Pod,
 };
+use evergate_catalog::log;
 use evergate_proto::admin::ServedGateway;
 use futures::future::join_all;
 use k8s_openapi::api::{
@@ -17,7 +18,7 @@ use k8s_openapi::api::{
     discovery::v1::{Endpoint, EndpointConditions, EndpointSlice},
 };
 use kube::{ResourceExt, api::PostParams};
-use tracing::{debug, info};
+use tracing::debug;
 
 /// The annotation with the epoch in which the listed pod took the gateway.
 const EPOCH: &str = "evergate.io/epoch";
@@ -88,8 +89,8 @@ impl EndpointSliceWriter {
         let options = PostParams::default();
         let replaced = slices.replace(&name, &options, &slice);
         self.api.call("replace an endpoint", replaced).await?;
-        info!(
-            event = "endpoint-replaced",
+        log!(
+            EndpointReplaced,
             gateway = gateway.name,
             epoch = gateway.epoch,
             "Service {name} leads to this pod"

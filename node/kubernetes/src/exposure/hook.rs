@@ -6,6 +6,7 @@ use crate::{
     member::Served,
 };
 use anyhow::{Context, ensure};
+use evergate_catalog::log;
 use evergate_proto::admin::ServedGateway;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -15,7 +16,6 @@ use std::{
     time::Duration,
 };
 use tokio::{process::Command, time::timeout};
-use tracing::{info, warn};
 
 /// The time after which the program is killed, to be run again.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -75,7 +75,7 @@ impl Hook {
         loop {
             let outcome = self.reconcile(&current(&mut served)).await;
             if let (Err(error), false) = (&outcome, failing) {
-                warn!(event = "route-hook-failed", "{error:#}; it is run again");
+                log!(RouteHookFailed, "{error:#}; it is run again");
             }
             failing = outcome.is_err();
             pace.wait(!failing, &mut served).await;
@@ -142,7 +142,7 @@ impl Hook {
             .with_context(|| format!("{call} takes over {} s", DEADLINE.as_secs()))?
             .with_context(|| format!("cannot run {call}"))?;
         ensure!(status.success(), "{call} failed with {status}");
-        info!(event = "route-hook", gateway, epoch, "ran {call}");
+        log!(RouteHook, gateway, epoch, "ran {call}");
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use crate::{
 };
 use anyhow::{Context, anyhow};
 use aws_lc_rs::digest::{SHA256, digest};
+use evergate_catalog::log;
 use std::{
     collections::BTreeSet,
     fs,
@@ -18,7 +19,6 @@ use std::{
 };
 use tokio::time::sleep;
 use toml::{Table, Value, toml};
-use tracing::info;
 
 /// The pause between looks at the roster.
 const POLL: Duration = Duration::from_millis(500);
@@ -94,8 +94,8 @@ impl Volume<'_> {
             let _ = fs::remove_dir_all(&former);
             fs::rename(self.state(), &former)
                 .with_context(|| format!("cannot move the state to {}", former.display()))?;
-            info!(
-                event = "state-set-aside",
+            log!(
+                StateSetAside,
                 "this member was removed earlier; its state is now in {}",
                 former.display()
             );
@@ -127,8 +127,8 @@ pub(crate) async fn run(arguments: MemberSetup) -> anyhow::Result<()> {
             return arguments.write(&api, &start, roster).await;
         }
         if !std::mem::replace(&mut said, true) {
-            info!(
-                event = "token-waiting",
+            log!(
+                TokenWaiting,
                 "waiting for a token in Secret {}, which takes a majority of running members",
                 release.object("membership")
             );

@@ -9,12 +9,12 @@ use crate::{
     member::{LocalMember, leads, within},
     release::MAX_MEMBERS,
 };
+use evergate_catalog::log;
 use evergate_proto::admin::{AddMemberRequest, Member, MemberStage, RemoveMemberRequest};
 use k8s_openapi::jiff::Timestamp;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::sleep;
 use tonic::Status;
-use tracing::{info, warn};
 
 /// The pause between rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -70,10 +70,7 @@ impl Scaler {
                 None => format!("{error:#}"),
             });
             if let Some(problem) = problem.as_ref().filter(|_| problem != reported) {
-                warn!(
-                    event = "scaling-blocked",
-                    "members cannot change: {problem}"
-                );
+                log!(ScalingBlocked, "members cannot change: {problem}");
             }
             reported = problem;
             sleep(INTERVAL).await;
@@ -143,7 +140,7 @@ impl Scaler {
         };
         let request = within(CHANGE_DEADLINE, request);
         let added = self.member.admin().add_member(request).await?;
-        info!(event = "scaling", "invited {name}");
+        log!(Scaling, "invited {name}");
         let invitation = Invitation {
             token: added.into_inner().token,
             issued: now,
@@ -164,7 +161,7 @@ impl Scaler {
         };
         if let Some(Member { name, .. }) = surplus.max_by_key(silence) {
             remove(&self.member, name).await?;
-            info!(event = "scaling", "removed {name}");
+            log!(Scaling, "removed {name}");
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use crate::{
     release::Pod,
 };
 use anyhow::{Context, ensure};
+use evergate_catalog::log;
 use evergate_proto::admin::{DiagnoseRequest, DrainMemberRequest, MemberStage};
 use std::{fs, time::Duration};
 use tokio::{
@@ -16,7 +17,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tonic::{Code, Status};
-use tracing::{info, warn};
 
 /// The time that a pod waits for its turn to leave, or for the others to be a majority. The chart's
 /// grace period leaves room for a drain and for SIGTERM after it.
@@ -78,7 +78,7 @@ impl Departure {
             let answer = match self.depart().await {
                 Ok(()) => DONE.to_owned(),
                 Err(error) => {
-                    warn!(event = "pre-stop-failed", "{error:#}");
+                    log!(PreStopFailed, "{error:#}");
                     format!("{error:#}")
                 }
             };
@@ -112,7 +112,7 @@ impl Departure {
         };
         let left = timeout(LEAVE_DEADLINE, attempts).await;
         ensure!(left.is_ok(), "cannot leave the cluster: {refusal}");
-        info!(event = "pre-stop", "{} has left the cluster", self.name);
+        log!(PreStop, "{} has left the cluster", self.name);
         Ok(())
     }
 
@@ -150,8 +150,8 @@ impl Departure {
         let (started, mut said) = (Instant::now(), false);
         while started.elapsed() < LEAVE_DEADLINE && self.is_indispensable().await.unwrap_or(false) {
             if !std::mem::replace(&mut said, true) {
-                warn!(
-                    event = "pre-stop-waiting",
+                log!(
+                    PreStopWaiting,
                     "the others are no majority yet; waiting for them"
                 );
             }
@@ -166,7 +166,7 @@ impl Departure {
         let drained = self.member.admin().drain_member(request).await;
         let drained = drained.map_err(|s| anyhow::anyhow!("cannot drain: {}", s.message()))?;
         let moved = drained.into_inner().moved;
-        info!(event = "pre-stop", "{moved} gateways were handed over");
+        log!(PreStop, "{moved} gateways were handed over");
         Ok(())
     }
 }

@@ -22,6 +22,7 @@ use crate::{
     resources::{VpnConnection, VpnPool, VpnUser},
 };
 use document::{Blocked, Merged, Rejection, Surroundings};
+use evergate_catalog::log;
 use evergate_proto::admin::{ApplyConfigRequest, ApplyConfigResponse};
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -35,7 +36,6 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tonic::Code;
-use tracing::{info, warn};
 use tunnels::Tunnels;
 use users::Admitted;
 use verdict::Verdict;
@@ -158,10 +158,7 @@ impl PolicyReconciler {
         // Trouble with the API server has its own line and metric.
         let failure = outcome.err().filter(|error| !error.is::<ApiError>());
         if let Some(error) = failure.as_ref().filter(|_| !term.failing) {
-            warn!(
-                event = "objects-postponed",
-                "cannot apply the objects: {error:#}"
-            );
+            log!(ObjectsPostponed, "cannot apply the objects: {error:#}");
         }
         term.failing = failure.is_some();
         let mut verdicts = term.decision.iter().flat_map(|d| &d.verdicts);
@@ -256,9 +253,10 @@ impl PolicyReconciler {
         };
         if applied.changed {
             let (version, changes) = (applied.version, applied.changes.len());
-            info!(
-                event = "objects-applied",
-                version, "{changes} entries of the policy changed"
+            log!(
+                ObjectsApplied,
+                version,
+                "{changes} entries of the policy changed"
             );
         }
         Ok(Ok(applied))
@@ -272,11 +270,7 @@ impl PolicyReconciler {
                 && !before.contains(verdict)
             {
                 let kind = source.object.kind.as_deref().unwrap_or_default();
-                warn!(
-                    event = "object-refused",
-                    "{kind} {}: {reason}",
-                    source.name()
-                );
+                log!(ObjectRefused, "{kind} {}: {reason}", source.name());
             }
             if let Kind::ConfigMap(key) = &source.kind
                 && before.get(index) != Some(verdict)

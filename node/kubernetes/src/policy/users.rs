@@ -9,6 +9,7 @@ use crate::{
     member::{LocalMember, within},
     resources::{VpnUser, VpnUserSpec},
 };
+use evergate_catalog::log;
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{Connection, Policy, name_of, names_in, user_name},
@@ -18,7 +19,6 @@ use evergate_proto::admin::{ListUsersRequest, UpdateUserRequest};
 use kube::ResourceExt;
 use std::{collections::BTreeSet, net::Ipv4Addr, time::Duration};
 use tonic::Status;
-use tracing::info;
 
 /// The deadline for a call to the member.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -133,8 +133,8 @@ impl<'a> Admitted<'a> {
             }
         }
         for name in others {
-            info!(
-                event = "user-disabled",
+            log!(
+                UserDisabled,
                 "disabling user {name:?}, although the other objects cannot be applied"
             );
             let request = UpdateUserRequest {

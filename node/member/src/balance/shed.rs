@@ -5,6 +5,7 @@
 
 use super::ClusterDestinations;
 use crate::gateways::Gateways;
+use evergate_catalog::log;
 use evergate_gateway::{destinations::RedirectCandidate, operations, service::GatewayService};
 use evergate_ike::{
     policy::{Policy, PoolClient, RedirectPolicy},
@@ -20,7 +21,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 use tokio::time::{sleep, timeout};
-use tracing::info;
 
 /// No peer is moved this soon after a redirect: the loop detection period of RFC 5685 §7.
 const REST: Duration = Duration::from_secs(300);
@@ -53,8 +53,8 @@ pub(crate) async fn run(gateways: Arc<Gateways>, destinations: Arc<ClusterDestin
         if shedder.is_overloaded() {
             let moved = shedder.shed().await;
             if moved > 0 || !is_logged {
-                info!(
-                    event = "rebalancing",
+                log!(
+                    Rebalancing,
                     moved,
                     "this member has more than its share of peers; asked {moved} idle ones to move"
                 );

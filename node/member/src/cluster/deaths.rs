@@ -1,13 +1,14 @@
 //! The processes of other members that their fencers have certified as dead and fenced.
 
 use super::{Coordinator, MemberContext};
+use evergate_catalog::log;
 use evergate_state::{Owner, State};
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
-use tracing::{debug, warn};
+use tracing::debug;
 
 /// Time after a certificate in which a takeover is expected.
 const RECENT: Duration = Duration::from_millis(200);
@@ -93,8 +94,8 @@ fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Own
     if let Some(term) = led {
         coordinator.cluster.replace_dead_leader(term);
     }
-    warn!(
-        event = "member-dead",
+    log!(
+        MemberDead,
         member = dead.member,
         led = led.is_some(),
         "{} has died, and its fencer has fenced it",

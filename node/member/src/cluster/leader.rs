@@ -10,6 +10,7 @@ use super::{
 };
 use crate::gateways::Gateways;
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_cluster::{
     Replica,
     leadership::{LeaderSettings, Leadership, MoveRefusal, PERIOD},
@@ -29,7 +30,6 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
 
 /// The handle of the leader's duties. Grants are made on the thread of pulses, and cannot wait for
 /// a message to be read, so that thread shares the state with the thread `placement`.
@@ -189,8 +189,8 @@ fn ask_to_move(
         MoveRefusal::Down => CoordinationError::TargetDown(member.to_owned()),
         MoveRefusal::Unfit => CoordinationError::TargetUnfit(member.to_owned()),
     })?;
-    info!(
-        event = "handover-requested",
+    log!(
+        HandoverRequested,
         gateway = gateway.0,
         epoch,
         to = member,
@@ -242,7 +242,7 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
         next = term.map(|_| Instant::now() + PERIOD);
         let Some(term) = term.filter(|_| coordinator.leads()) else {
             if coordinator.leader.state().take().is_some() {
-                info!(event = "leader-lost", "this member is no longer the leader");
+                log!(LeaderLost, "this member is no longer the leader");
             }
             continue;
         };
@@ -283,8 +283,8 @@ async fn elected(
         .cluster
         .term_before(term)
         .and_then(|before| coordinator.leases.former_leader(before));
-    info!(
-        event = "leader-elected",
+    log!(
+        LeaderElected,
         term,
         former = former.as_ref().map(|f| f.member.as_str()),
         "this member is now the leader"
@@ -350,16 +350,13 @@ fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
             Ok(outcomes) => {
                 for (outcome, assignment) in outcomes.iter().zip(assignments) {
                     if let Outcome::Refused(refusal) = outcome {
-                        debug!(
-                            event = "assign-refused",
-                            "an assignment was refused: {refusal}"
-                        );
+                        log!(AssignRefused, "an assignment was refused: {refusal}");
                     } else {
                         assignment.committed(&coordinator.timeline);
                     }
                 }
             }
-            Err(e) => warn!(event = "assign-failed", "gateways were not assigned: {e}"),
+            Err(e) => log!(AssignFailed, "gateways were not assigned: {e}"),
         }
         (gateways, outcomes.is_ok())
     };
@@ -371,8 +368,8 @@ fn announce(state: &State, action: PlacementAction) -> Option<(GatewayId, u32, O
     match action {
         PlacementAction::Assign { gateway, epoch, to } => {
             let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
-            info!(
-                event = "assigning",
+            log!(
+                Assigning,
                 gateway = gateway.0,
                 epoch,
                 before = owner.map(|o| o.member.as_str()),
@@ -389,8 +386,8 @@ fn announce(state: &State, action: PlacementAction) -> Option<(GatewayId, u32, O
             from,
             to,
         } => {
-            info!(
-                event = "handover-requested",
+            log!(
+                HandoverRequested,
                 gateway = gateway.0,
                 epoch,
                 from = from.member,

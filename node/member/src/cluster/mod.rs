@@ -34,6 +34,7 @@ use crate::{
 use arc_swap::ArcSwap;
 use deaths::Deaths;
 pub use error::CoordinationError;
+use evergate_catalog::log;
 use evergate_cluster::{
     KeyRing, Owners, Replica,
     lease::{BootTime, LeaseTiming},
@@ -61,7 +62,6 @@ use std::{
 pub use timeline::{TakeoverPhase, Timeline};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::{debug, info};
 
 /// Timeout for an operator's request to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -122,7 +122,7 @@ impl Coordinator {
         realtime: Realtime,
     ) -> Self {
         if !replica.cluster().is_alone() {
-            info!(event = "joined", member = me.member, "joined the cluster");
+            log!(Joined, member = me.member, "joined the cluster");
         }
         Self {
             leases: Leases::new(timing, holdover, me.clone()),
@@ -289,8 +289,8 @@ pub(crate) fn raft_config(
     let (Some(config), Some((links, credentials))) = (config, machine.links()?) else {
         return Ok(RaftConfig::single(replica, storage, &member.name));
     };
-    info!(
-        event = "joining",
+    log!(
+        Joining,
         member = member.name,
         members = config.members.len(),
         "joining the cluster"
@@ -317,11 +317,7 @@ pub(crate) fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConf
     let file = config.join_token_file.as_deref();
     let token = match file.map(JoinToken::from_file).transpose() {
         Err(TokenError::Io { path, source }) if source.kind() == io::ErrorKind::NotFound => {
-            debug!(
-                event = "join-token-absent",
-                "there is no {}",
-                path.display()
-            );
+            log!(JoinTokenAbsent, "there is no {}", path.display());
             None
         }
         read => read?,

@@ -1,12 +1,12 @@
 //! Tracks loss of quorum, for the log and for operators.
 
 use super::{Coordinator, now};
+use evergate_catalog::log;
 use evergate_cluster::lease::BootTime;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
-use tracing::{error, info};
 
 /// Minimum duration of a reported outage. An election takes less.
 const LONGER: Duration = Duration::from_secs(1);
@@ -81,16 +81,16 @@ impl Quorum {
             }
             if since > LONGER && !lost.said {
                 lost.said = true;
-                error!(
-                    event = "majority-lost",
+                log!(
+                    MajorityLost,
                     "no quorum: no new tunnel, rekey or takeover is possible, and only gateways in holdover forward; {ADVICE}"
                 );
             }
             return;
         }
         if lost.said {
-            info!(
-                event = "majority-restored",
+            log!(
+                MajorityRestored,
                 lost_ms = u64::try_from(lost.since.map_or(0, |s| s.elapsed().as_millis()))
                     .unwrap_or(u64::MAX),
                 "quorum restored"

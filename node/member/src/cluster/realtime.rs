@@ -1,5 +1,6 @@
 //! Real-time priority and locked memory for the threads that keep leases (`cluster.realtime`).
 
+use evergate_catalog::log;
 use evergate_config::RealtimeSetting;
 use evergate_host::realtime;
 use std::{
@@ -7,7 +8,6 @@ use std::{
     io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
-use tracing::warn;
 
 /// Whether this process asks for real-time treatment, and what it was refused. It runs on without.
 /// Clones share the refusals.
@@ -57,7 +57,7 @@ impl Realtime {
         let text =
             format!("{lack} ({error}), so a busy host may cost it a lease: that needs {needs}");
         if self.refused().insert(text.clone()) {
-            warn!(event = "realtime-refused", "{text}");
+            log!(RealtimeRefused, "{text}");
         }
     }
 

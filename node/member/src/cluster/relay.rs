@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{gateways::Gateways, handovers::RelayOutcome, health::Health};
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_dataplane::{DataPlane, DatagramKind, HeldPacket, Hold, OuterDatagram};
 use evergate_model::{GatewayId, Lane, TcpEnd};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
@@ -20,7 +21,6 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 
 /// Timeout for the successor's reply, after which the handover proceeds without a relay.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -202,16 +202,16 @@ impl Relay {
         let RelayHeader { gateway, epoch } = self.head;
         drop(self.packets);
         if !goes_on || timeout(FLUSH_TIMEOUT, self.end).await.is_err() {
-            warn!(
-                event = "relay-failed",
+            log!(
+                RelayFailed,
                 gateway = gateway.0,
                 epoch,
                 "the successor of gateway {} did not accept all relayed packets",
                 gateway.0
             );
         }
-        info!(
-            event = "packets-relayed",
+        log!(
+            PacketsRelayed,
             gateway = gateway.0,
             epoch,
             packets = relayed,
@@ -274,8 +274,8 @@ fn take(
             let packets = match read(&bytes) {
                 Ok(packets) => packets,
                 Err(e) => {
-                    return warn!(
-                        event = "relay-failed",
+                    return log!(
+                        RelayFailed,
                         gateway = gateway.0,
                         epoch,
                         "cannot decode packets relayed by {from:?}: {e}"

@@ -14,6 +14,7 @@ pub use keys::{KeyStore, SignError};
 
 use crate::radius::Radius;
 use dns_keys::DnsKeyCache;
+use evergate_catalog::log;
 use evergate_gateway::authenticator::{Authenticator, FetchedCrls};
 use evergate_ike::{
     certificate::{
@@ -34,7 +35,6 @@ use tokio::{
     sync::{Semaphore, watch},
     task,
 };
-use tracing::error;
 
 /// Creates signatures and verifies peers' certificates.
 pub struct PkiAuthenticator {
@@ -91,7 +91,7 @@ impl Authenticator for PkiAuthenticator {
         let work = move || {
             let signed = keys.sign_by_name(&policy, &key, scheme, &octets);
             if let Err(e) = &signed {
-                error!(event = "signing-failed", key, %scheme, "the private key cannot be used: {e}");
+                log!(SigningFailed, key, %scheme, "the private key cannot be used: {e}");
             }
             signed.ok()
         };

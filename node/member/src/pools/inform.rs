@@ -9,6 +9,7 @@ use super::{
 };
 use crate::gateways::Gateways;
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_host::pool_rules::DHCP_SERVER_PORT;
 use evergate_ike::{
     policy::{Policy, PoolClient},
@@ -23,7 +24,6 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 use tokio::net::UdpSocket;
-use tracing::debug;
 
 const UDP: u8 = 17;
 
@@ -36,7 +36,7 @@ pub(super) async fn run(gateways: &Gateways, tun: &str) -> anyhow::Result<Infall
         if let Some((client, answer)) = answer(gateways, &packet[..len])
             && let Err(e) = socket.send_to(&answer, (client, 0)).await
         {
-            debug!(event = "dhcp-inform-failed", %client, "cannot answer DHCPINFORM: {e}");
+            log!(DhcpInformFailed, %client, "cannot answer DHCPINFORM: {e}");
         }
     }
 }

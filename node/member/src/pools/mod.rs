@@ -12,11 +12,11 @@ pub(crate) use outsiders::OutsiderTracker;
 pub(crate) use relay::DhcpRelay;
 
 use crate::{gateways::Gateways, running::RunningMember};
+use evergate_catalog::log;
 use evergate_ike::{policy::Pool, record::Record};
 use evergate_state::State;
 use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
-use tracing::warn;
 
 /// Interval at which the policy is checked for pools that need a service.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
@@ -51,7 +51,7 @@ async fn while_needed<F: Future<Output = anyhow::Result<Infallible>>>(
         until_needed(gateways, needs, true).await;
         tokio::select! {
             () = until_needed(gateways, needs, false) => continue,
-            Err(e) = run() => warn!(event = "pool-service-failed", "{key} is not served: {e:#}"),
+            Err(e) = run() => log!(PoolServiceFailed, "{key} is not served: {e:#}"),
         }
         sleep(RETRY).await;
     }

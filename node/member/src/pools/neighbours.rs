@@ -3,6 +3,7 @@
 
 use super::receiver;
 use crate::gateways::Gateways;
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_host::{
     ANNOUNCEMENTS,
@@ -27,7 +28,6 @@ use tokio::{
     net::UdpSocket,
     time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
-use tracing::debug;
 
 /// Interval at which this host's links and the policy are read again.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -139,7 +139,7 @@ impl Neighbours<'_> {
             && via.device == query.device
             && let Err(e) = socket.answer(&query, via)
         {
-            debug!(event = "neighbour-discovery-failed", address = %query.target, "cannot answer for a peer: {e}");
+            log!(NeighbourDiscoveryFailed, address = %query.target, "cannot answer for a peer: {e}");
         }
     }
 
@@ -156,7 +156,7 @@ impl Neighbours<'_> {
                 continue;
             };
             if let Err(e) = socket.announce(address, via) {
-                debug!(event = "neighbour-discovery-failed", %address, "cannot announce a peer: {e}");
+                log!(NeighbourDiscoveryFailed, %address, "cannot announce a peer: {e}");
             }
             if let Some(next) = ANNOUNCEMENTS.get(round + 1) {
                 let at = now + next.saturating_sub(ANNOUNCEMENTS[round]);
@@ -220,7 +220,7 @@ impl Neighbours<'_> {
             if let IpAddr::V6(address) = address
                 && let Err(e) = self.groups.join(device, address)
             {
-                debug!(event = "neighbour-discovery-failed", %address, "cannot listen for a peer: {e}");
+                log!(NeighbourDiscoveryFailed, %address, "cannot listen for a peer: {e}");
             }
         }
         for &(address, device) in before.iter().filter(|one| !now.contains(one)) {

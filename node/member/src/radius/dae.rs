@@ -6,6 +6,7 @@
 
 use super::{Group, Radius, UPKEEP_PERIOD, grant::MAX_CLASSES, lock, nas::NasPort};
 use aws_lc_rs::digest::{Context, SHA256};
+use evergate_catalog::log;
 use evergate_gateway::{clock::calendar, log::Log, rate::PerSecondLimit, service::ServiceParts};
 use evergate_ike::policy::{DynamicAuthorization, Policy};
 use evergate_model::Secret;
@@ -28,7 +29,6 @@ use tokio::{
     task::{AbortHandle, JoinSet},
     time::sleep,
 };
-use tracing::{error, info, warn};
 
 /// Requests that are served at once on one port. Further ones wait in its socket.
 const MAX_SERVED: usize = 64;
@@ -132,7 +132,7 @@ impl Listeners {
             }
         }
         for (port, text) in closed.iter().filter(|(port, _)| !before.contains_key(port)) {
-            error!(event = "dae-listen-failed", port, "{text}");
+            log!(DaeListenFailed, port, "{text}");
         }
     }
 }
@@ -164,7 +164,7 @@ impl DaeServer {
         let from = datagram.from;
         let result = self.answer(&datagram).await.unwrap_or_else(|why| {
             if self.log_limit.pass(Instant::now()).is_some() {
-                warn!(event = "dae-ignored", %from, "a Disconnect or CoA request is ignored: {why}");
+                log!(DaeIgnored, %from, "a Disconnect or CoA request is ignored: {why}");
             }
             DaeResult::Ignored
         });
@@ -191,11 +191,11 @@ impl DaeServer {
         let user = &*String::from_utf8_lossy(user.unwrap_or_default());
         Ok(match result {
             Ok(()) => {
-                info!(event = "dae-ack", %from, user, "a {kind} is carried out");
+                log!(DaeAck, %from, user, "a {kind} is carried out");
                 DaeResult::Ack
             }
             Err(cause) => {
-                info!(event = "dae-nak", %from, user, "a {kind} is refused: {cause}");
+                log!(DaeNak, %from, user, "a {kind} is refused: {cause}");
                 DaeResult::Nak
             }
         })

@@ -18,6 +18,7 @@ use crate::traces::ExportCounts;
 use census::Census;
 use certificates::Certificates;
 use events::EventCounts;
+use evergate_catalog::log;
 use evergate_config::TelemetryTable;
 use evergate_member::{marked, running::RunningMember};
 use prometheus_client::{
@@ -31,7 +32,6 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 use tokio::net::TcpListener;
-use tracing::info;
 use traffic::Traffic;
 
 /// Serves a member's metrics on the current runtime, for as long as that runs.
@@ -65,7 +65,7 @@ pub(crate) fn serve(
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry).map(|()| text)
     }));
-    info!(event = "metrics-listening", %address, "serving metrics");
+    log!(MetricsListening, %address, "serving metrics");
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! Sends batches of spans, counts the results, and logs when exports begin and cease to fail.
 
 use super::{EXPORT_TIMEOUT, linking};
+use evergate_catalog::log;
 use opentelemetry_sdk::{
     Resource,
     error::{OTelSdkError, OTelSdkResult},
@@ -11,7 +12,6 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
 };
 use tokio::{runtime::Handle, time::timeout};
-use tracing::{info, warn};
 
 /// Counts of spans by outcome.
 #[derive(Debug, Default)]
@@ -83,12 +83,9 @@ impl SpanExporter for Exporter {
             .unwrap_or(Err(OTelSdkError::Timeout(EXPORT_TIMEOUT)));
         let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
         match &result {
-            Ok(()) if was_failing => info!(
-                event = "traces-exported",
-                "the collector takes traces again"
-            ),
-            Err(error) if !was_failing => warn!(
-                event = "traces-lost",
+            Ok(()) if was_failing => log!(TracesExported, "the collector takes traces again"),
+            Err(error) if !was_failing => log!(
+                TracesLost,
                 "traces are dropped until the collector takes them again: {error}"
             ),
             _ => {}

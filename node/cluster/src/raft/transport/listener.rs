@@ -5,6 +5,7 @@ use super::{
     server::RpcHandler,
     services::Services,
 };
+use evergate_catalog::log;
 use evergate_links::{
     BoxStream as Link, Links, Preamble, UntilRevoked,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
@@ -51,7 +52,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Usually too many open files, which may be transient.
-                    tracing::warn!(%error, "member connections cannot be accepted");
+                    log!(ClusterAcceptFailed, %error, "member connections cannot be accepted");
                     time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }

@@ -13,6 +13,7 @@ use crate::raft::{
     types::{NodeId, RaftNode, Snapshot, TypeConfig, Vote},
 };
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_proto::cluster::{Payload, SnapshotPart, snapshot_part::Part};
 use futures::{Stream, StreamExt, stream};
 use openraft::{
@@ -144,8 +145,8 @@ impl RaftLink {
             copies.note(&self.node.name, CopyKind::Restored, self.id);
         }
         if self.purpose == Purpose::Heartbeat && !self.has_shrunk.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                event = "member-rolled-back",
+            log!(
+                MemberRolledBack,
                 member = self.node.name,
                 "the log of {:?} has shrunk, so its disk was restored from a copy: it does not count until it has rejoined",
                 self.node.name

@@ -3,6 +3,7 @@
 //! In TLS 1.3 a client's handshake ends before the server has judged its certificate, so a refusal
 //! shows only as a connection that ends without a byte.
 
+use evergate_catalog::log;
 use std::{
     collections::HashMap,
     fmt::Display,
@@ -42,8 +43,8 @@ impl Attempt {
         let count = all.entry(self.address.clone()).or_default();
         *count = count.saturating_add(1);
         if *count == REPORTED {
-            tracing::warn!(
-                event = "member-certificate-refused",
+            log!(
+                MemberCertificateRefused,
                 address = self.address,
                 "the member at {} {what} ({why}): compare `ca`, `crl` and the clock of both",
                 self.address

@@ -18,6 +18,7 @@ mod watch;
 use crate::{PlaneConfig, PlaneError, contract::refused, userspace::path::PeerPath};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bypass::Bypass;
+use evergate_catalog::log;
 use evergate_host::hop::{EthernetDevice, Hop, HopResolver};
 pub(crate) use header::{OuterIpHeader, V4, V6, parse};
 use std::{
@@ -90,7 +91,11 @@ impl LinkDevices {
         };
         links.changed();
         let names = &config.link_devices;
-        tracing::info!(?names, "plain ESP uses packet sockets on these interfaces");
+        log!(
+            PacketSocketsUsed,
+            ?names,
+            "plain ESP uses packet sockets on these interfaces"
+        );
         Ok(Some(links))
     }
 
@@ -104,7 +109,7 @@ impl LinkDevices {
         match self.resolver().locals() {
             Ok(locals) => self.locals.store(Arc::new(locals)),
             Err(error) => {
-                tracing::warn!(%error, "cannot refresh the local addresses; keeping the old list")
+                log!(LocalAddressesStale, %error, "cannot refresh the local addresses; keeping the old list")
             }
         }
         self.round.fetch_add(1, Ordering::Release);

@@ -13,6 +13,7 @@ use crate::{
         rx::{RecvMeta, RxContext, RxVerdict, tun_writer::TunWriter},
     },
 };
+use evergate_catalog::log;
 use evergate_esp::udp;
 use evergate_model::TcpEnd;
 use nix::sys::epoll::{EpollEvent, EpollFlags, EpollTimeout};
@@ -140,7 +141,7 @@ impl TcpWorker {
                 Ok(count) => count,
                 Err(nix::errno::Errno::EINTR) => 0,
                 Err(error) => {
-                    tracing::error!(%error, "cannot poll TCP connections: TCP encapsulation stops");
+                    log!(PlaneThreadFailed, %error, "cannot poll TCP connections: TCP encapsulation stops");
                     return;
                 }
             };

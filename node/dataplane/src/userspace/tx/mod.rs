@@ -33,6 +33,7 @@ use crate::{
         virtio::{self, TunOffload},
     },
 };
+use evergate_catalog::log;
 use evergate_esp::{
     SequenceNumber, SequenceNumbers, fragment, icmp, mss,
     packet::{self, Fragment, InnerPacket, PacketSelectors},
@@ -125,7 +126,7 @@ impl TxWorker {
             let reads = match self.batch(ready & 1 != 0) {
                 Ok(reads) => reads,
                 Err(error) => {
-                    tracing::error!(%error, "cannot read the TUN device: this worker stops sending");
+                    log!(PlaneThreadFailed, %error, "cannot read the TUN device: this worker stops sending");
                     return;
                 }
             };

@@ -9,6 +9,7 @@ use crate::{
         states::{StateId, StateReport},
     },
 };
+use evergate_catalog::log;
 
 impl Children {
     /// Skips at least `count` outbound numbers.
@@ -18,7 +19,7 @@ impl Children {
             Ok(false) => {}
             Err(error @ PlaneError::NoSuchChild(_)) => return Err(error),
             Err(error) => {
-                tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "replacing an XFRM state to skip sequence numbers");
+                log!(XfrmStateReplaced, spi_in = format_args!("{spi_in:08x}"), %error, "replacing an XFRM state to skip sequence numbers");
             }
         }
         self.replace(spi_in, |children| {

@@ -2,6 +2,7 @@
 
 use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
 use crate::cluster::{TakeoverPhase, handover_relay::HandoverQueue};
+use evergate_catalog::log;
 use evergate_gateway::{
     serve::{PreparedGateway, prepare},
     service::GatewayService,
@@ -11,7 +12,6 @@ use evergate_model::GatewayId;
 use std::{future::pending, panic::resume_unwind, sync::Arc, time::Instant};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::info;
 
 impl GatewaySupervisor {
     /// Keeps the Child SAs of those gateways preinstalled that have none installed here.
@@ -49,8 +49,8 @@ impl GatewaySupervisor {
             .parts
             .events
             .prepared(gateway, epoch, started.elapsed());
-        info!(
-            event = "gateway-prepared",
+        log!(
+            GatewayPrepared,
             gateway = gateway.0,
             epoch,
             took_us = micros(started),
@@ -162,8 +162,8 @@ impl GatewaySupervisor {
             let (timeline, of) = (&self.coordinator.timeline, (*gateway, epoch));
             timeline.phase(of, TakeoverPhase::Announce, started..Instant::now());
             timeline.phase(of, TakeoverPhase::Lease, assignment.installed..started);
-            info!(
-                event = "gateway-taken",
+            log!(
+                GatewayTaken,
                 gateway = gateway.0,
                 epoch,
                 took_us = micros(started),

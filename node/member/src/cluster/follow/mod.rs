@@ -15,6 +15,7 @@ use super::{
     handover_relay::{HandoverQueue, HandoverRelay},
 };
 use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
+use evergate_catalog::log;
 use evergate_cluster::{Replica, leadership::HandOver};
 use evergate_gateway::{serve::PreparedGateway, service::GatewayService, standby::WarmStandby};
 use evergate_host::upkeep::{Upkeep, UpkeepPart};
@@ -30,7 +31,6 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::{info, warn};
 
 /// Interval between checks, in addition to those triggered by changes.
 const PERIOD: Duration = Duration::from_millis(50);
@@ -260,8 +260,8 @@ impl GatewaySupervisor {
             .collect();
         for gateway in lost {
             if let Some(assignment) = self.assigned.get(&gateway) {
-                info!(
-                    event = "gateway-lost",
+                log!(
+                    GatewayLost,
                     gateway = gateway.0,
                     epoch = assignment.service.epoch,
                     "no longer serving gateway {} in epoch {}",
@@ -317,8 +317,8 @@ impl GatewaySupervisor {
         let done = self.gateways.parts.log.propose(release);
         tokio::spawn(async move {
             if let Err(e) = done.await {
-                warn!(
-                    event = "handover-failed",
+                log!(
+                    HandoverFailed,
                     gateway = gateway.0,
                     "gateway {} was not released: {e}",
                     gateway.0

@@ -7,6 +7,7 @@ use crate::cluster::{
     message::LeaderRequest,
     relay::Relay,
 };
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_cluster::leadership::HandOver;
 use evergate_gateway::{
@@ -23,7 +24,6 @@ use tokio::{
     task::JoinHandle,
     time::{sleep_until, timeout},
 };
-use tracing::{info, warn};
 
 /// Timeout for gracefully releasing a gateway.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -56,8 +56,8 @@ impl GatewaySupervisor {
         if serves {
             let relay = Relay::open(&self.coordinator, &to.member, gateway, epoch + 1).await;
             let relay = relay.inspect_err(|e| {
-                warn!(
-                    event = "relay-failed",
+                log!(
+                    RelayFailed,
                     gateway = gateway.0,
                     epoch,
                     "packets for gateway {} are lost during the handover: {e}",
@@ -70,8 +70,8 @@ impl GatewaySupervisor {
                 incarnation: to.incarnation,
                 expected_epoch: epoch,
             };
-            info!(
-                event = "handing-over",
+            log!(
+                HandingOver,
                 gateway = gateway.0,
                 epoch,
                 to = to.member,
@@ -121,8 +121,8 @@ impl GatewaySupervisor {
             self.remove_addresses(gateway);
             return (records.iter()).for_each(|record| uninstall(&service, record));
         };
-        info!(
-            event = "handed-over",
+        log!(
+            HandedOver,
             gateway = gateway.0,
             epoch = service.epoch,
             took_us = micros(drained),
@@ -147,8 +147,8 @@ impl GatewaySupervisor {
             }
         };
         if self.while_leased(&service, ended).await.is_none() {
-            warn!(
-                event = "drain-incomplete",
+            log!(
+                DrainIncomplete,
                 gateway = gateway.0,
                 "the workers did not end in time"
             );
@@ -163,8 +163,8 @@ impl GatewaySupervisor {
         let ended = commit_end(&replica, service, last);
         let done = self.while_leased(service, ended).await;
         if done.is_none() {
-            warn!(
-                event = "handover-failed",
+            log!(
+                HandoverFailed,
                 gateway = gateway.0,
                 "the release of gateway {} was not committed in time: no quorum",
                 gateway.0
@@ -295,8 +295,8 @@ async fn commit_end(replica: &Replica, service: &GatewayService, last: Command) 
     let commands = commands.into_iter().flatten().collect();
     let done = timeout(RELEASE_TIMEOUT, replica.propose(commands)).await;
     let failed = |why: &dyn std::fmt::Display| {
-        warn!(
-            event = "handover-failed",
+        log!(
+            HandoverFailed,
             gateway = gateway.0,
             "the release of gateway {} was not committed: {why}",
             gateway.0

@@ -4,10 +4,10 @@
 //! it is used, and a shorter one after the last long one has run out (invariant 2).
 
 use crate::{cluster::MemberContext, registration::commit};
+use evergate_catalog::log;
 use evergate_state::{Command, LeaseTerms};
 use std::time::Duration;
 use tokio::time::sleep;
-use tracing::info;
 
 /// The least time between two looks at the measurements.
 const DWELL: Duration = Duration::from_secs(1);
@@ -42,8 +42,8 @@ pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> a
         }
         current = wanted;
         let millis = wanted.as_millis();
-        info!(
-            event = "lease-adapted",
+        log!(
+            LeaseAdapted,
             "leases now last {millis} ms, to suit round trips and disks"
         );
     }

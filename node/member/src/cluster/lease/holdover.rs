@@ -2,12 +2,12 @@
 //! late, and says for how long each gateway may send.
 
 use crate::machine::{Conflict, ConflictDetector};
+use evergate_catalog::log;
 use evergate_cluster::lease::{BootTime, Holdover, LeaseTiming, Permission};
 use evergate_gateway::service::GatewayService;
 use evergate_model::GatewayId;
 use futures::{FutureExt, future::BoxFuture};
 use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
-use tracing::{info, warn};
 
 /// Pause before a link that could not be watched is tried again.
 const RETRY: Duration = Duration::from_secs(1);
@@ -168,8 +168,8 @@ impl GatewayHoldover {
         let (gateway, epoch, policy) = (service.gateway.0, service.epoch, service.policy.load());
         let name = policy.gateway(service.gateway).map_or("", |g| &g.name);
         if is_active {
-            return warn!(
-                event = "holdover",
+            return log!(
+                Holdover,
                 gateway,
                 epoch,
                 "gateway {name} has no lease: established tunnels go on until a successor appears; new tunnels and rekeys wait"
@@ -185,9 +185,11 @@ impl GatewayHoldover {
             }
             _ => "holdover_time is over".to_owned(),
         };
-        info!(
-            event = "holdover-ended",
-            gateway, epoch, "the holdover of gateway {name} has ended: {why}"
+        log!(
+            HoldoverEnded,
+            gateway,
+            epoch,
+            "the holdover of gateway {name} has ended: {why}"
         );
     }
 }

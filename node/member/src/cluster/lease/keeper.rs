@@ -12,6 +12,7 @@ use crate::cluster::{
 };
 use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
+use evergate_catalog::log;
 use evergate_cluster::{
     Promise,
     leadership::Renewal,
@@ -36,7 +37,6 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tracing::{debug, info, warn};
 
 /// Maximum number of requests in flight: one lease duration's worth, plus a few extra ones.
 const OUTSTANDING: usize = 12;
@@ -305,7 +305,7 @@ impl LeaseKeeper {
                     self.coordinator.supervisor.send(wanted);
                 }
             }
-            Err(e) => debug!(event = "lease-denied", "no lease: {e}"),
+            Err(e) => log!(LeaseDenied, "no lease: {e}"),
         }
     }
 
@@ -421,16 +421,16 @@ impl LeaseKeeper {
             );
             if was && !is && !service.passive.is_cancelled() {
                 self.silent.insert(gateway);
-                warn!(
-                    event = "lease-expired",
+                log!(
+                    LeaseExpired,
                     gateway = gateway.0,
                     epoch,
                     "the lease for gateway {} expired: nothing is sent for it until it is renewed",
                     gateway.0
                 );
             } else if is && self.silent.remove(&gateway) {
-                info!(
-                    event = "lease-restored",
+                log!(
+                    LeaseRestored,
                     gateway = gateway.0,
                     epoch,
                     "there is a lease for gateway {} again",
@@ -464,7 +464,7 @@ impl LeaseKeeper {
             }
             Err(e) => {
                 if !self.upkeep.is_broken(UpkeepPart::Switch) {
-                    warn!(event = "switch-failed", "the dead-man switch: {e}");
+                    log!(SwitchFailed, "the dead-man switch: {e}");
                 }
                 self.upkeep.note(UpkeepPart::Switch, &[], &[e]);
                 let since = *self.switchless.get_or_insert_with(Instant::now);

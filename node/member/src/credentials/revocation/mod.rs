@@ -13,6 +13,7 @@ mod tests;
 pub(super) use ocsp::OcspCache;
 
 use aws_lc_rs::digest;
+use evergate_catalog::log;
 use evergate_gateway::authenticator::FetchedCrls;
 use evergate_ike::certificate::Crl;
 use evergate_model::UnixMillis;
@@ -28,7 +29,6 @@ use tokio::{
     task,
     time::timeout,
 };
-use tracing::{info, warn};
 
 /// Maximum number of cached CRLs.
 const MAX_CACHED: usize = 64;
@@ -102,7 +102,7 @@ impl CrlCache {
             said.clear();
         }
         if !said.contains(&text) {
-            warn!(event = "crl-unusable", "{text}");
+            log!(CrlUnusable, "{text}");
             said.insert(text);
         }
     }
@@ -172,7 +172,7 @@ impl CrlCache {
                     .next_update()
                     .map_or(until, |next| until.min(next.max(now + BACK_OFF)));
                 if entry.hash != hash {
-                    info!(event = "crl-loaded", uri, "loaded a CRL");
+                    log!(CrlLoaded, uri, "loaded a CRL");
                     let (earlier, new) = (entry.lists(), Arc::clone(&crl));
                     let proven = move || earlier.into_iter().rfind(|old| old.outlasts(&new));
                     entry.proven = task::spawn_blocking(proven).await.ok().flatten();
@@ -190,7 +190,7 @@ impl CrlCache {
             // Keep the previous CRL: expiry is checked where it is used.
             Err(e) => {
                 entry.again = now + BACK_OFF;
-                warn!(event = "crl-failed", uri, "cannot fetch a CRL: {e}");
+                log!(CrlFailed, uri, "cannot fetch a CRL: {e}");
                 entry.failure = Some(e.to_string());
             }
         }

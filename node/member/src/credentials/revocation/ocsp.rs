@@ -5,6 +5,7 @@ mod tests;
 
 use super::{BACK_OFF, REFRESH, fetch};
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
+use evergate_catalog::log;
 use evergate_ike::certificate::ocsp::{
     CertificateId, MAX_OCSP_RESPONSE, NONCE_LEN, OcspError, OcspQuery, OcspStatus,
 };
@@ -15,7 +16,6 @@ use std::{
     sync::{Arc, Mutex as StdMutex, PoisonError},
 };
 use tokio::{sync::Mutex, task};
-use tracing::{debug, warn};
 
 /// Maximum number of cached responses, about a kilobyte each.
 const MAX_ANSWERS: usize = 4096;
@@ -68,8 +68,8 @@ impl OcspCache {
             match ask(uri, inquiry, now).await {
                 Ok(answer) => {
                     entry.again = (now + REFRESH).min(answer.until.max(now + BACK_OFF));
-                    debug!(
-                        event = "ocsp-answered",
+                    log!(
+                        OcspAnswered,
                         uri,
                         revoked = answer.revoked,
                         "received a certificate status by OCSP"
@@ -78,7 +78,7 @@ impl OcspCache {
                     break;
                 }
                 // Keep the previous response: expiry is checked where it is used.
-                Err(e) => warn!(event = "ocsp-failed", uri, "OCSP query failed: {e}"),
+                Err(e) => log!(OcspFailed, uri, "OCSP query failed: {e}"),
             }
         }
         entry.answer.clone()

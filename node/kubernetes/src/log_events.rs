@@ -1,0 +1,54 @@
+//! The events that this crate logs. They are listed in docs/operations/reference.md.
+
+evergate_catalog::events! {
+    /// The controller is running.
+    INFO ControllerStarted = "controller-started",
+    /// A call to the API server failed, for the reason given. Logged once for each outage. Tunnels
+    /// are not affected.
+    /// Remedy: If the call is forbidden, restore the chart's Role. If a kind is not found, install
+    /// the chart's `crds`.
+    WARN KubernetesApiLost = "kubernetes-api-lost",
+    /// No call to the API server has failed for 15 s.
+    INFO KubernetesApiRecovered = "kubernetes-api-recovered",
+    /// The chart's job created a Secret, or replaced the certificates in it.
+    INFO SecretWritten = "secret-written",
+    /// This pod is not a member yet, and waits for the leader to invite it. If a majority is
+    /// running, look for `scaling-blocked` at the leader.
+    INFO TokenWaiting = "token-waiting",
+    /// The volume held the state of a member that was removed. The pod joins with an empty state.
+    INFO StateSetAside = "state-set-aside",
+    /// The leader invited or removed a member, to match `replicas`.
+    INFO Scaling = "scaling",
+    /// The cluster refuses to add or remove a member for now. The controller retries every second.
+    /// Remedy: Correct the cause that the message gives.
+    WARN ScalingBlocked = "scaling-blocked",
+    /// The pod is about to stop: its member has handed its gateways over, or has left the cluster.
+    INFO PreStop = "pre-stop",
+    /// The cluster would have no majority without this pod, so the pod waits up to 90 s for another
+    /// member to return.
+    /// Remedy: Start the missing member.
+    WARN PreStopWaiting = "pre-stop-waiting",
+    /// The member could not hand its gateways over, or could not leave the cluster. It stops all
+    /// the same, and its gateways are taken over.
+    /// Remedy: After scaling down, check with `ctl members` that the member is gone.
+    WARN PreStopFailed = "pre-stop-failed",
+    /// ConfigMaps, custom resources or Secrets have changed the policy.
+    INFO ObjectsApplied = "objects-applied",
+    /// An object is [invalid](../kubernetes-resources.md#what-ends-a-tunnel), for the reason given.
+    /// Remedy: Correct the object.
+    WARN ObjectRefused = "object-refused",
+    /// The objects cannot be applied, for a reason other than their contents or the API server. The
+    /// controller retries.
+    /// Remedy: If the warning persists, run `ctl doctor`.
+    WARN ObjectsPostponed = "objects-postponed",
+    /// A `VpnUser` was disabled or deleted while an invalid ConfigMap blocks other changes. The
+    /// user is disabled in the policy in force.
+    INFO UserDisabled = "user-disabled",
+    /// The Service of a gateway now leads to this pod.
+    INFO EndpointReplaced = "endpoint-replaced",
+    /// The route hook announced or withdrew a gateway.
+    INFO RouteHook = "route-hook",
+    /// The route hook failed, and is run again until it succeeds.
+    /// Remedy: Read the hook's own output, which is in the same log.
+    WARN RouteHookFailed = "route-hook-failed",
+}
