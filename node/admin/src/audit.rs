@@ -17,8 +17,11 @@ use futures::Stream;
 use std::{fmt::Display, sync::Arc, time::Duration};
 use tonic::Code;
 
-/// Time that a caller over TCP waits for its entry to be committed.
-const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Time that an API call over TCP waits for its audit entry. After that the call is not carried
+    /// out.
+    const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
+}
 
 /// A call that has been entered and has no result yet. If it is dropped, the caller went away.
 pub(crate) struct Audited<'a> {

@@ -10,9 +10,10 @@ use evergate_state::{Command, State};
 use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
 
-/// Timeout for confirming that this member has every committed entry. With a quorum this takes
-/// milliseconds.
-const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Time that a backup waits for earlier commits. With a quorum this takes milliseconds.
+    const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+}
 
 /// Size of one backup chunk, in bytes.
 const CHUNK_LEN: usize = 64 << 10;

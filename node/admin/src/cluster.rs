@@ -18,8 +18,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum time a call waits, regardless of its deadline.
-const MAX_WAIT: Duration = Duration::from_secs(60);
+evergate_catalog::limits! {
+    /// Timeout of `ctl move` and `ctl drain`. The move continues after the call has returned.
+    const MAX_WAIT: Duration = Duration::from_secs(60);
+}
 
 /// Retry interval for requests to the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -29,11 +29,13 @@ use std::{
 /// Timeout for a forwarded request. Slightly longer than the other member's own, so that its error
 /// gets through.
 const REPLY_TIMEOUT: Duration = OPERATION_TIMEOUT.saturating_add(Duration::from_secs(5));
-/// Time a listing waits for other members' counters.
-const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of Child SAs per counter reply. This many fit into one cluster message, even with
-/// every drop reason.
-const MAX_COUNTED: usize = 32_768;
+evergate_catalog::limits! {
+    /// Wait for another member's counters. A listing must not hang.
+    const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
+    /// Child SAs whose counters a member reports to another. This many fit into one cluster
+    /// message, even with every drop reason.
+    const MAX_COUNTED: usize = 32_768;
+}
 
 /// The member that serves a gateway.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

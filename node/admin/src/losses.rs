@@ -11,8 +11,11 @@ use evergate_member::running::RunningMember;
 use evergate_proto::admin::LostAccess;
 use std::sync::Arc;
 
-/// Maximum number of SAs that a response describes.
-const MAX_LOSSES: usize = 1000;
+evergate_catalog::limits! {
+    /// SAs that a change of policy lists as losing their access. Bounds the response; the others
+    /// are counted.
+    const MAX_LOSSES: usize = 1000;
+}
 
 /// Records judged between two turns of other tasks.
 const PIECE: usize = 64;

@@ -31,8 +31,10 @@ use tokio::{
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::{service::Routes, transport::Server};
 
-/// Maximum size of a policy document, in bytes.
-const MAX_DOCUMENT: usize = 16 << 20;
+evergate_catalog::limits! {
+    /// Size of a policy document, in bytes. This bounds the memory for a request.
+    const MAX_DOCUMENT: usize = 16 << 20;
+}
 
 /// Silence after which a client over TCP is pinged, and the time that it has to answer. A client
 /// that has vanished gives its places back after both.

@@ -13,8 +13,11 @@ use evergate_proto::{
 };
 use std::{collections::HashMap, time::Instant};
 
-/// Connections, and children, that one member explains in one answer.
-const MAX_EXPLAINED: usize = 1000;
+evergate_catalog::limits! {
+    /// Failures, and missing children, that a member explains in one list. Name a connection to see
+    /// another.
+    const MAX_EXPLAINED: usize = 1000;
+}
 
 /// The troubles of all members.
 #[derive(Default)]

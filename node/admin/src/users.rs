@@ -17,14 +17,17 @@ use zeroize::Zeroizing;
 /// Longest password in UTF-16 code units (RFC 2759 §8.3).
 const MAX_PASSWORD: usize = 256;
 
-/// Shortest password in characters. Guessing is slowed down, not stopped.
-const MIN_PASSWORD: usize = 8;
+evergate_catalog::limits! {
+    /// Shortest password that the API accepts, in characters. Guessing is slowed down, not stopped.
+    const MIN_PASSWORD: usize = 8;
 
-/// Suspended users that a warning names.
-const MAX_NAMED: usize = 20;
+    /// Suspended users that the warning of `config apply` names. `ctl user list` shows all.
+    const MAX_NAMED: usize = 20;
 
-/// Groups of one user, and the bytes in the name of one. They are part of each of the user's SAs.
-const MAX_GROUPS: usize = 32;
+    /// Groups of a user that the API adds, and bytes in the name of a group. They are part of each
+    /// of the user's SAs.
+    const MAX_GROUPS: usize = 32;
+}
 const MAX_GROUP_NAME: usize = 253;
 
 pub(crate) async fn add(

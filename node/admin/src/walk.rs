@@ -10,8 +10,11 @@ use futures::{Stream, StreamExt, stream};
 use std::{future::pending, net::IpAddr, panic::resume_unwind, pin::pin, sync::Arc};
 use tokio::task::JoinError;
 
-/// Items read at a time.
-pub(crate) const PIECE: usize = 256;
+evergate_catalog::limits! {
+    /// SAs, leases or events read from the state at a time. No entry of the log is applied
+    /// meanwhile.
+    pub(crate) const PIECE: usize = 256;
+}
 
 /// The number of items that a `page_size` allows.
 pub(crate) fn page(size: u32) -> usize {

@@ -10,9 +10,12 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeroize::Zeroizing;
 
-/// Maximum bytes of commands per entry. Bounds memory use and the delay for later entries. A
-/// proposal must fit into one entry.
-pub(crate) const MAX_ENTRY: usize = 4 << 20;
+evergate_catalog::limits! {
+    /// Bytes of commands in a log entry. An entry must not delay those behind it, and a proposal
+    /// must fit into one. A policy is one entry, with room for about 1,600 sites that each have a
+    /// connection and a key.
+    pub(crate) const MAX_ENTRY: usize = 4 << 20;
+}
 
 /// The reason why a proposal has no outcome.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

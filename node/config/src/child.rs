@@ -21,10 +21,15 @@ use toml::Spanned;
 
 /// Allowed anti-replay window sizes, in packets.
 const REPLAY_WINDOW: RangeInclusive<u32> = 64..=4096;
-/// Maximum number of per-CPU Child SAs for the same selectors: as many as there can be workers.
-const MAX_PER_CPU_SAS: u16 = 64;
-/// Maximum length of a program with its arguments, in bytes.
-const MAX_COMMAND: usize = 1024;
+evergate_catalog::limits! {
+    /// Per-CPU Child SAs for the same selectors, and the default of `max_per_cpu_sas`. As many as
+    /// there can be workers; none is added once an IKE SA has 128 Child SAs, so that other children
+    /// find room.
+    const MAX_PER_CPU_SAS: u16 = 64;
+    /// Length of the path and arguments of an `updown` program, in bytes. Longer commands belong in
+    /// a script.
+    const MAX_COMMAND: usize = 1024;
+}
 
 /// The default selector.
 const DYNAMIC: SelectorTemplate = SelectorTemplate::Dynamic {

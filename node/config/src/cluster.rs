@@ -17,8 +17,10 @@ use ipnet::IpNet;
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
 use toml::Spanned;
 
-/// Maximum number of `inner_probes`.
-const MAX_INNER_PROBES: usize = 8;
+evergate_catalog::limits! {
+    /// Addresses in `inner_probes`. Each is probed every second.
+    const MAX_INNER_PROBES: usize = 8;
+}
 
 /// Maximum length of a zone name, as for other names.
 const MAX_ZONE: usize = 64;

@@ -29,8 +29,10 @@ const FRAGMENT_SIZES: RangeInclusive<u16> = 576..=u16::MAX;
 /// Allowed request window sizes. Each response in the window is kept in the IKE SA's record.
 const WINDOW_SIZES: RangeInclusive<u8> = 1..=8;
 
-/// IKE SAs of one user, unless `max_devices` says otherwise.
-const DEFAULT_DEVICES: u16 = 10;
+evergate_catalog::limits! {
+    /// IKE SAs of one user, unless `max_devices` says otherwise. One user must not empty a pool.
+    const DEFAULT_DEVICES: u16 = 10;
+}
 
 /// The default of `max_devices`. Sites, which lease nothing, may have many connections between the
 /// same identities, and `unique = "never"` says that many peers share one. A login is one person's.

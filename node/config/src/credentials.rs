@@ -25,11 +25,14 @@ use toml::Spanned;
 /// The term used in messages for a table of `[ppks]`.
 const PPK: &str = "post-quantum pre-shared key";
 
-/// Maximum length of a post-quantum pre-shared key's ID, in bytes, as for other identities.
-const MAX_PPK_ID: usize = 2048;
+evergate_catalog::limits! {
+    /// Length of the name of a post-quantum pre-shared key, in bytes. The same as for other
+    /// identities.
+    const MAX_PPK_ID: usize = 2048;
 
-/// Maximum public keys a connection may list for its peer. A signature is checked against each.
-const MAX_PUBKEYS: usize = 16;
+    /// Raw public keys of the peer per connection. A signature is checked against each.
+    const MAX_PUBKEYS: usize = 16;
+}
 
 /// Credentials that connections may refer to.
 pub(super) struct KnownCredentials<'a> {

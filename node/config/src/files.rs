@@ -17,8 +17,10 @@ use std::{
 use toml::Spanned;
 use zeroize::Zeroizing;
 
-/// Maximum size of a certificate or key file, in bytes, since its contents are replicated.
-const MAX_FILE: u64 = 1_048_576;
+evergate_catalog::limits! {
+    /// Length of a file of certificates, keys or a secret, in bytes. It becomes part of the policy.
+    const MAX_FILE: u64 = 1_048_576;
+}
 
 /// The beginnings of PEM labels that people take for certificates, and what to say.
 const NOT_CERTIFICATES: [(&str, &str); 6] = [

@@ -11,8 +11,10 @@ use evergate_model::InterfaceId;
 use ipnet::IpNet;
 use toml::Spanned;
 
-/// Maximum number of interfaces. Each takes a file descriptor.
-const MAX_INTERFACES: usize = 512;
+evergate_catalog::limits! {
+    /// Tunnel interfaces. Each takes a file descriptor.
+    const MAX_INTERFACES: usize = 512;
+}
 /// The kernel's main routing table.
 const MAIN: u32 = 254;
 

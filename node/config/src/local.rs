@@ -12,14 +12,19 @@ pub(super) const MTU: RangeInclusive<u16> = 1280..=65_000;
 /// The time that a half-open IKE SA may wait for IKE_AUTH.
 const HALF_OPEN_TIMEOUT: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(600);
-/// Maximum length of a network device name, in bytes (IFNAMSIZ without the terminator).
-pub(super) const MAX_DEVICE_NAME: usize = 15;
-/// Maximum number of link devices. Each needs two sockets per worker.
-const MAX_LINK_DEVICES: usize = 16;
+evergate_catalog::limits! {
+    /// Length of a device's name, in bytes. The kernel's limit: IFNAMSIZ without the terminator.
+    pub(super) const MAX_DEVICE_NAME: usize = 15;
+    /// Interfaces with packet sockets. Each has two sockets for each worker, with 2 MiB of the
+    /// kernel's memory each.
+    const MAX_LINK_DEVICES: usize = 16;
+}
 /// Maximum number of `management_ports`. A member has five ports besides.
 const MAX_MANAGEMENT_PORTS: usize = evergate_state::MAX_MEMBER_PORTS - 5;
-/// Maximum number of IKE workers.
-const MAX_WORKERS: usize = 256;
+evergate_catalog::limits! {
+    /// IKE workers. More than a machine has cores.
+    const MAX_WORKERS: usize = 256;
+}
 /// Maximum number of data plane workers.
 pub const MAX_PLANE_WORKERS: usize = 64;
 

@@ -26,11 +26,14 @@ use std::{
 };
 use toml::Spanned;
 
-/// The settings that a pool sends to a peer. Those of two pools fit into one CP payload.
-const MAX_SETTINGS: usize = 120;
+evergate_catalog::limits! {
+    /// Servers, domains, subnets and attributes of a pool. Those of two pools fit into one CP
+    /// payload.
+    const MAX_SETTINGS: usize = 120;
 
-/// Bytes of its domains, encrypted resolvers and further attributes: a few fragments of IKE_AUTH.
-const MAX_SETTINGS_LEN: usize = 4096;
+    /// Bytes of a pool's domains and attributes. A few fragments of IKE_AUTH.
+    const MAX_SETTINGS_LEN: usize = 4096;
+}
 
 /// The attributes that have a key of their own, or that are sent only as an answer.
 const HAVE_KEYS: [(u16, &str); 13] = [

@@ -27,8 +27,10 @@ use std::{
 use table::{ServerEntry, TlsTable};
 use toml::Spanned;
 
-/// Servers in one group. A login that finds all silent waits for each in turn.
-const MAX_SERVERS: usize = 8;
+evergate_catalog::limits! {
+    /// RADIUS servers in a group. A login that finds all silent waits for each in turn.
+    const MAX_SERVERS: usize = 8;
+}
 
 /// The length in bytes below which a shared secret is easy to guess from one packet (RFC 2865 §3).
 const SHORT_SECRET: usize = 16;

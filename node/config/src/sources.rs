@@ -20,8 +20,10 @@ use toml::{
 
 /// The key that names further files.
 const INCLUDE: &str = "include";
-/// Deepest nesting of includes, as in swanctl.conf.
-const MAX_DEPTH: usize = 10;
+evergate_catalog::limits! {
+    /// Nesting of includes. The same as in swanctl.conf.
+    const MAX_DEPTH: usize = 10;
+}
 /// Maximum size of all files together, in bytes: far more than a policy that can be replicated.
 const MAX_BYTES: usize = 64 << 20;
 

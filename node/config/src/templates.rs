@@ -20,9 +20,10 @@ const TEMPLATES: &str = "templates";
 pub(crate) const INHERIT: &str = "inherit";
 /// Longest chain of templates that inherit from each other.
 const MAX_DEPTH: usize = 10;
-/// Maximum number of inherited values in a document. Templates that name each other several times
-/// multiply.
-const MAX_VALUES: usize = 2_000_000;
+evergate_catalog::limits! {
+    /// Values inherited from templates. Templates that name each other several times multiply.
+    const MAX_VALUES: usize = 2_000_000;
+}
 
 /// Gives connections and children what they inherit, and removes the templates. Returns warnings
 /// about unused ones, which nothing has checked.

@@ -19,8 +19,10 @@ use std::{
 };
 use toml::Spanned;
 
-/// Longest name of anything, in characters.
-const MAX_NAME: usize = 64;
+evergate_catalog::limits! {
+    /// Length of a name in the configuration, in characters. Names appear in logs and records.
+    const MAX_NAME: usize = 64;
+}
 
 /// Turns a document into a configuration.
 pub(super) fn validate<'a>(

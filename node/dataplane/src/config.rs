@@ -32,10 +32,12 @@ pub struct PlaneConfig {
     pub workers: usize,
 }
 
-/// Maximum number of workers: more than one kernel device and one port can keep busy.
-pub const MAX_WORKERS: usize = 64;
-/// Cap on the default number of workers, since each has several megabytes of buffers.
-const MAX_DEFAULT_WORKERS: usize = 16;
+evergate_catalog::limits! {
+    /// Workers of the data plane. More than one device and one port can use.
+    pub const MAX_WORKERS: usize = 64;
+    /// Maximum default number of workers. Each has buffers of some megabytes.
+    const MAX_DEFAULT_WORKERS: usize = 16;
+}
 
 impl Default for PlaneConfig {
     fn default() -> Self {

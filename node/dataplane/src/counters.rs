@@ -144,9 +144,12 @@ pub(crate) struct IkeCounters {
 /// The IKE header (RFC 7296 §3.1): nothing shorter is IKE.
 const IKE_HEADER_LEN: usize = 28;
 
-/// Initial IKE requests may fill only one part in this many of the event queue. Anyone can send
-/// them at any rate, and they must not crowd out or delay messages from known peers.
-const UNAUTHENTICATED_SHARE: usize = 16;
+evergate_catalog::limits! {
+    /// Share of the data plane's event queue that IKE_SA_INIT requests may fill, as one part in
+    /// this many. Anyone can send them at any rate, and they must not crowd out or delay messages
+    /// from known peers.
+    const UNAUTHENTICATED_SHARE: usize = 16;
+}
 
 /// Whether a message is an initial request, which has no responder SPI (RFC 7296 §3.1).
 fn is_initial_request(message: &[u8]) -> bool {

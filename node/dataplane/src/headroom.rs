@@ -4,8 +4,11 @@
 /// Seconds at the peak rate that the headroom covers.
 const SECONDS: u64 = 600;
 
-/// The largest headroom. A takeover skips it, so it is a small part of a 32-bit space.
-const MAX: u64 = 1 << 27;
+evergate_catalog::limits! {
+    /// Sequence numbers that are kept reserved ahead, at most. A takeover skips it, so it is a
+    /// small part of a 32-bit space.
+    const MAX: u64 = 1 << 27;
+}
 
 /// The headroom for a Child SA with this peak rate, in packets a second.
 pub(crate) fn headroom(peak: u64) -> u64 {

@@ -20,10 +20,13 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Maximum packets held per plane, across all virtual gateways: half a second at 1 Gbit/s.
-const MAX_HELD: usize = 65_536;
-/// Maximum bytes held per plane, sized for the same time.
-const MAX_HELD_BYTES: usize = 64 << 20;
+evergate_catalog::limits! {
+    /// Total packets queued during handovers. Half a second at 1 Gbit/s; a handover takes a tenth
+    /// of that.
+    const MAX_HELD: usize = 65_536;
+    /// Total bytes queued during handovers. Half a second at 1 Gbit/s.
+    const MAX_HELD_BYTES: usize = 64 << 20;
+}
 
 /// A packet on its way in or out, before the plane has done anything with it.
 #[derive(Clone, PartialEq, Eq)]

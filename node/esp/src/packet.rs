@@ -66,8 +66,11 @@ pub enum PacketError {
     TooManyHeaders,
 }
 
-/// Maximum number of extension headers before a packet is considered hostile.
-const MAX_EXTENSION_HEADERS: usize = 8;
+evergate_catalog::limits! {
+    /// IPv6 extension headers that are parsed in a packet. A packet with more is considered
+    /// hostile.
+    const MAX_EXTENSION_HEADERS: usize = 8;
+}
 /// No reassembled packet is longer than this.
 const MAX_LEN: usize = 65535;
 

@@ -11,14 +11,18 @@ use crate::{
 use evergate_model::Lane;
 use std::{collections::VecDeque, net::IpAddr, ops::Range};
 
-/// Maximum number of incomplete packets; one more evicts the oldest.
-const UNFINISHED: usize = 128;
-/// Maximum number of fragments of a packet: the longest packet at an MTU of 576.
-const MAX_FRAGMENTS: usize = 128;
-/// Maximum number of bytes kept for a packet, with the headers of all its fragments.
-const MAX_KEPT: usize = 80 << 10;
-/// Milliseconds for which a packet waits for its fragments. Identifications are soon used again.
-const LIFETIME_MS: u64 = 2000;
+evergate_catalog::limits! {
+    /// Inner packets in reassembly, each direction. One more evicts the oldest.
+    const UNFINISHED: usize = 128;
+    /// Fragments of one inner packet. Enough for the longest packet at an MTU of 576.
+    const MAX_FRAGMENTS: usize = 128;
+    /// Bytes kept for the reassembly of one inner packet. Enough for the longest packet, with the
+    /// headers of all its fragments.
+    const MAX_KEPT: usize = 80 << 10;
+    /// Milliseconds for which an inner packet waits for its fragments. Identifications are soon
+    /// used again.
+    const LIFETIME_MS: u64 = 2000;
+}
 /// Maximum packet length.
 const MAX_LEN: usize = 65_535;
 

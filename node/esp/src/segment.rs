@@ -21,8 +21,10 @@ const PSH: u8 = 0x08;
 const ACK: u8 = 0x10;
 const CWR: u8 = 0x80;
 
-/// Maximum segments that we coalesce: the number that all kernels accept (UDP_MAX_SEGMENTS).
-const MAX_SEGMENTS: usize = 64;
+evergate_catalog::limits! {
+    /// Segments per message or large packet. All kernels accept this many (UDP_MAX_SEGMENTS).
+    const MAX_SEGMENTS: usize = 64;
+}
 /// The longest IP packet.
 const MAX_LEN: usize = 65_535;
 

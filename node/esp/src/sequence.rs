@@ -10,9 +10,11 @@ use std::{
     },
 };
 
-/// Maximum ranges queued after the one in use. A background extension needs only one; the bound
-/// limits memory if a caller keeps extending.
-const MAX_WAITING: usize = 16;
+evergate_catalog::limits! {
+    /// Queued sequence number ranges. A background extension needs only one; the bound limits
+    /// memory if a caller keeps extending.
+    const MAX_WAITING: usize = 16;
+}
 
 /// One past the last sequence number of an SA without ESN: it must not wrap (RFC 4303 §3.3.3).
 const END_32: u64 = 1 << 32;

@@ -23,8 +23,10 @@ use tokio::{
 /// Time that an exit waits for blocking calls, such as a lookup with a name server that is gone.
 pub(crate) const BLOCKED_CALLS: Duration = Duration::from_secs(1);
 
-/// Time that a member which has failed gets to stop in good order.
-const FAILED_STOP: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Time that a failed member gets to stop in good order. It then exits, whatever hangs.
+    const FAILED_STOP: Duration = Duration::from_secs(10);
+}
 
 /// A member's logging and telemetry, which are set up before it.
 pub(crate) struct Observers<'a> {

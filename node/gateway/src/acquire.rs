@@ -18,8 +18,10 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// Maximum number of triggering flows remembered per child. Others will trigger again.
-const MAX_FLOWS: usize = 16;
+evergate_catalog::limits! {
+    /// Packets without a Child SA remembered per child. Others will trigger again.
+    const MAX_FLOWS: usize = 16;
+}
 
 /// The full port range, also used for unknown ports.
 const ANY: (u16, u16) = (0, u16::MAX);

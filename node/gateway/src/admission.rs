@@ -18,11 +18,13 @@ use std::{
 };
 use tracing::{Level, enabled};
 
-/// Maximum responses per second to requests of another major version.
-const VERSION_ANSWERS: u32 = 5;
+evergate_catalog::limits! {
+    /// Responses per second to other IKE versions. Prevents reflection attacks.
+    const VERSION_ANSWERS: u32 = 5;
 
-/// Maximum log lines per second that unauthenticated peers can cause.
-const UNAUTH_LOG_RATE: u32 = 5;
+    /// Log lines per second caused by unauthenticated peers. Protects the log's disk.
+    const UNAUTH_LOG_RATE: u32 = 5;
+}
 
 /// Admission control for unauthenticated peers, with rate limits on responses and log lines.
 pub struct AdmissionControl {

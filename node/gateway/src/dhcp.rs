@@ -29,8 +29,10 @@ const MARGIN: Duration = Duration::from_secs(2);
 /// The least time between two attempts to extend a lease.
 const LEAST_RETRY: Duration = Duration::from_secs(1);
 
-/// Maximum number of leases that a gateway extends at a time.
-const MAX_RENEWALS: usize = 64;
+evergate_catalog::limits! {
+    /// DHCP leases that a gateway renews at once. The rest wait.
+    const MAX_RENEWALS: usize = 64;
+}
 
 /// A request to the DHCP servers of a pool.
 pub struct DhcpQuery {

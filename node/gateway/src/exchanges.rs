@@ -10,12 +10,15 @@ use evergate_model::Secret;
 use std::{future::Future, io, thread};
 use tokio::sync::oneshot;
 
-/// Capacity of the key exchange queue. With the most expensive common group (MODP-3072) this is a
-/// second or two on one CPU; a peer that waits longer retransmits.
-const EXCHANGES: usize = 256;
+evergate_catalog::limits! {
+    /// Queued key exchanges with unauthenticated peers. With the most expensive common group
+    /// (MODP-3072) this is a second or two on one CPU; a peer that waits longer retransmits.
+    const EXCHANGES: usize = 256;
 
-/// Queue slots reserved for additional key exchanges, whose peers have already completed the first.
-const RESERVED_FOR_ADDITIONAL: usize = 64;
+    /// Slots in the queue of key exchanges that are reserved for additional key exchanges. Their
+    /// peers have already completed the first key exchange.
+    const RESERVED_FOR_ADDITIONAL: usize = 64;
+}
 
 /// The `nice` increment of these threads: on an overloaded CPU they get a quarter of a normal
 /// thread's share.

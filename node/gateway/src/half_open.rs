@@ -14,22 +14,27 @@ use std::{
 /// customer, or share it among 256.
 const PER_SITE: usize = 4;
 
-/// The most SAs of one source, as a multiple of `block_threshold`. One more evicts the source's
-/// oldest, so that logins which are kept open lock nobody out behind the same address.
-const MOST_PER_SOURCE: usize = 10;
+evergate_catalog::limits! {
+    /// Half-open IKE SAs of a source, as a multiple of `block_threshold`. One more evicts the
+    /// source's oldest, so that logins which are kept open lock nobody out behind the same address.
+    const MOST_PER_SOURCE: usize = 10;
 
-/// Minimum interval between new half-open IKE SAs for a source that is at its limit.
-const NEXT: Duration = Duration::from_secs(1);
+    /// Interval between half-open IKE SAs from a source at its limit. Other peers may share the
+    /// offender's address.
+    const NEXT: Duration = Duration::from_secs(1);
 
-/// The shorter interval for a peer that is still retransmitting some time after it got its cookie,
-/// and that time. A client that keeps retrying its login starts over instead, so it does not block
-/// others behind the same address.
-const NEXT_OF_PATIENT: Duration = Duration::from_millis(100);
-const PATIENT: Duration = Duration::from_millis(500);
+    /// Interval between half-open IKE SAs from a source at its limit, for a peer that keeps
+    /// retransmitting. A client that keeps retrying its login starts over instead, so it does not
+    /// block others behind the same address.
+    const NEXT_OF_PATIENT: Duration = Duration::from_millis(100);
+    /// Time for which a peer must retransmit, after it got its cookie, to get the shorter interval.
+    /// Implementations retransmit IKE_SA_INIT after 0.5 to 4 s.
+    const PATIENT: Duration = Duration::from_millis(500);
 
-/// Messages per second processed for an SA with an unauthenticated peer: one maximally fragmented
-/// message and one retransmission.
-const MESSAGES_PER_SECOND: u32 = 256;
+    /// Messages per second for an unauthenticated IKE SA. One maximally fragmented message and one
+    /// retransmission.
+    const MESSAGES_PER_SECOND: u32 = 256;
+}
 
 /// Limits on half-open IKE SAs. Zero disables any of the first three.
 #[derive(Clone, Debug)]

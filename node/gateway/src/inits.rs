@@ -9,9 +9,11 @@ use std::{
     time::Instant,
 };
 
-/// Maximum responses per second to a retransmitted IKE_SA_INIT request. A real peer retransmits
-/// once or twice; the source may be spoofed, and the response is larger than the request.
-const RETRANSMITS_PER_SECOND: u32 = 3;
+evergate_catalog::limits! {
+    /// Responses per second to a retransmitted IKE_SA_INIT. A real peer retransmits once or twice;
+    /// the source may be spoofed, and the response is larger than the request.
+    const RETRANSMITS_PER_SECOND: u32 = 3;
+}
 
 /// Source address and initiator SPI of an IKE_SA_INIT request.
 pub(crate) type InitKey = (SocketAddr, u64);

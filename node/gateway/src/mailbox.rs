@@ -19,8 +19,10 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// Capacity of a worker's queue.
-const QUEUE: usize = 1024;
+evergate_catalog::limits! {
+    /// Queued messages per worker. More would be answered too late.
+    const QUEUE: usize = 1024;
+}
 
 /// Checks without a turn after which a worker is woken, since it may be idle.
 const IDLE_CHECKS: u32 = 4;

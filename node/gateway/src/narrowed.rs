@@ -14,18 +14,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Initial and maximum backoff per address pair. If the same pair triggers again, the peer granted
-/// nothing that carries it.
-const FIRST_REST: Duration = Duration::from_secs(5);
-const LONGEST_REST: Duration = Duration::from_secs(3600);
+evergate_catalog::limits! {
+    /// Initial backoff for an address pair that has triggered an additional Child SA. If the same
+    /// pair triggers again, the peer granted nothing that carries it, and the backoff doubles.
+    const FIRST_REST: Duration = Duration::from_secs(5);
+    /// Maximum backoff for an address pair that has triggered an additional Child SA. The peer has
+    /// by then refused the pair more than ten times.
+    const LONGEST_REST: Duration = Duration::from_secs(3600);
 
-/// Initial and maximum backoff per child while requests gain nothing: the peer may reject many
-/// address pairs.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+    /// Initial backoff for a whole child after a request that gained nothing. The peer may reject
+    /// many address pairs; the backoff doubles.
+    const FIRST_PAUSE: Duration = Duration::from_secs(1);
+    /// Maximum backoff for a whole child. Each attempt costs an exchange, plus one for the useless
+    /// Child SA.
+    const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// Number of recent address pairs remembered.
-const MAX_ASKED: usize = 64;
+    /// Address pairs remembered per child as having triggered additional Child SAs. Older ones may
+    /// trigger again.
+    const MAX_ASKED: usize = 64;
+}
 
 /// The time of the next permitted attempt, and the delay leading up to it.
 type Wait = (Instant, Duration);

@@ -14,8 +14,10 @@ use evergate_model::SaId;
 use std::{sync::Arc, time::Duration};
 use tokio::{sync::oneshot, time::timeout};
 
-/// Maximum wait for an operation. Requests to a peer time out sooner.
-pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(300);
+evergate_catalog::limits! {
+    /// Maximum duration of an API call that waits for a peer. Requests to a peer time out sooner.
+    pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(300);
+}
 
 /// The reason an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -10,14 +10,16 @@ use ipnet::IpNet;
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 
-/// Timeout for resolving a name.
-const RESOLVE: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Name lookup timeout. Then the attempt continues without it.
+    const RESOLVE: Duration = Duration::from_secs(5);
 
-/// Maximum number of concurrent lookups. Each occupies a thread.
-const RESOLVERS: usize = 8;
+    /// Concurrent name lookups. Each occupies a thread.
+    const RESOLVERS: usize = 8;
 
-/// Maximum number of addresses used per name.
-const MAX_RESOLVED: usize = 8;
+    /// Addresses of one name. They are tried in turn.
+    const MAX_RESOLVED: usize = 8;
+}
 
 /// Maximum number of our addresses from which one address of a peer is tried.
 const MAX_SOURCES: usize = 4;

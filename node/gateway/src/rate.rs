@@ -7,13 +7,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum characters logged of untrusted text. Enough for a name of normal length, but not one of
-/// thousands.
-const MAX_LINE: usize = 240;
+evergate_catalog::limits! {
+    /// Characters in a log line caused by an unauthenticated peer. Enough for a name of normal
+    /// length, but not one of thousands.
+    const MAX_LINE: usize = 240;
 
-/// Maximum characters logged of proposals, selectors or a certificate: enough for the long default
-/// proposals of common peers.
-const MAX_DETAIL: usize = 600;
+    /// Characters logged of proposals, selectors or a certificate. The peer chooses their length;
+    /// this is enough for the long default proposals of common peers.
+    const MAX_DETAIL: usize = 600;
+}
 
 /// Truncates the description of what a peer offered, or of what we would have taken.
 pub(crate) fn truncated_detail(mut text: String) -> String {

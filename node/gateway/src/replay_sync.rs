@@ -27,9 +27,13 @@ const PACE: Duration = Duration::from_millis(1);
 /// Interval between looks at a window that was closed ahead of the peer's packets.
 const WATCH: Duration = Duration::from_secs(2);
 
-/// Least time between looks at any two windows of a gateway. Every idle Child SA is watched until
-/// its rekey, and a look at kernel states takes two system calls under the data plane's lock.
-pub(crate) const LOOK: Duration = Duration::from_millis(5);
+evergate_catalog::limits! {
+    /// Interval between checks of the replay windows that a gateway closed after a takeover. Every
+    /// idle Child SA is checked until its rekey, and a check of a kernel state takes two system
+    /// calls under the data plane's lock; with 10,000 of them, `replay-window-ahead` can take a
+    /// minute.
+    pub(crate) const LOOK: Duration = Duration::from_millis(5);
+}
 
 /// Lets tasks pass one at a time, in the order in which they came.
 #[derive(Default)]

@@ -7,15 +7,20 @@ use evergate_ike::sa::SaCommand;
 use evergate_state::{Command, MAX_EXTENSION, Outcome};
 use std::sync::{Arc, atomic::Ordering};
 
-/// Minimum extension of a reservation.
-const LEAST_EXTENSION: u64 = 1 << 20;
+evergate_catalog::limits! {
+    /// Minimum reservation extension, in sequence numbers. One commit for many packets.
+    const LEAST_EXTENSION: u64 = 1 << 20;
+}
 
 /// An extension covers this many seconds at the observed peak rate. The data plane asks again
 /// until it has enough for a time without a majority.
 const EXTENSION_SECONDS: u64 = 150;
 
-/// An SA is rekeyed when fewer sequence numbers than this remain.
-const SPACE_LEFT: u64 = 1 << 30;
+evergate_catalog::limits! {
+    /// Remaining 32-bit sequence numbers that trigger a Child SA rekey. Early enough at any packet
+    /// rate.
+    const SPACE_LEFT: u64 = 1 << 30;
+}
 
 /// The most that is skipped for a peer: the largest delta that RFC 6311 §5.2 suggests, and well
 /// below the 2^32 that an ESN receiver can bridge.

@@ -26,8 +26,11 @@ const PIECE: usize = 64;
 /// Least time between two looks, in which the changes of a busy log add up.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Maximum number of CRLs that are kept current for established SAs.
-const MAX_FOLLOWED_CRLS: usize = 48;
+evergate_catalog::limits! {
+    /// CRLs that a gateway keeps current for its established SAs. Fewer than a member caches;
+    /// others are fetched at logins.
+    const MAX_FOLLOWED_CRLS: usize = 48;
+}
 
 /// Runs until the service stops.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {

@@ -21,14 +21,18 @@ use std::{
 use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-/// Minimum time between two batches, and so between two barriers.
-const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+evergate_catalog::limits! {
+    /// Time between a gateway's batches of answers to unknown SPIs. Each costs a log entry.
+    const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum answers per batch. Enough to tell 10,000 peers in about ten seconds.
-const MAX_BATCH: usize = 128;
+    /// Answers to unknown SPIs in one batch. Enough to tell 10,000 peers in about ten seconds; ESP
+    /// gets half.
+    const MAX_BATCH: usize = 128;
 
-/// Maximum answers per batch to one address, which may be spoofed.
-const MAX_PER_ADDRESS: usize = 4;
+    /// Answers to unknown SPIs in one batch to one address. The address may be spoofed for a
+    /// reflection attack.
+    const MAX_PER_ADDRESS: usize = 4;
+}
 
 /// The IKE port of a peer that sends ESP without UDP.
 const IKE_PORT: u16 = 500;

@@ -33,9 +33,10 @@ pub const BEGAN_AGO: &str = "trace.began_ago";
 /// The field with the microseconds by which a span ended before it was dropped.
 pub const ENDED_AGO: &str = "trace.ended_ago";
 
-/// Maximum number of phases of one handshake. An unauthenticated peer can send any number of
-/// messages.
-const MAX_PHASES: u8 = 64;
+evergate_catalog::limits! {
+    /// Spans of a handshake. An unauthenticated peer can send any number of messages.
+    const MAX_PHASES: u8 = 64;
+}
 
 /// A duration as the value of [`BEGAN_AGO`] or [`ENDED_AGO`].
 pub fn micros(duration: Duration) -> i64 {

@@ -10,8 +10,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Minimum interval between log messages about restored state.
-const QUIET: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Interval between log lines about restored kernel state. Another program may keep removing
+    /// it.
+    const QUIET: Duration = Duration::from_secs(10);
+}
 
 /// The number of repairs, and the time window, that indicate recurring interference.
 const OFTEN: usize = 3;

@@ -23,8 +23,10 @@ use x509_cert::{
 /// The type of IPSECKEY records.
 pub const RECORD_TYPE: u16 = 45;
 
-/// Maximum number of keys used of one name. A signature is checked against each.
-const MAX_KEYS: usize = 8;
+evergate_catalog::limits! {
+    /// Keys used of one name in DNS. A signature is checked against each.
+    const MAX_KEYS: usize = 8;
+}
 
 /// Algorithm types: RFC 4025 §2.4, RFC 8005 §5 and RFC 9373.
 const RSA: u8 = 2;

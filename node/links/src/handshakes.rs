@@ -8,25 +8,31 @@ use std::{
     time::Duration,
 };
 
-/// Maximum concurrent handshakes with members.
-const HANDSHAKES: usize = 64;
+evergate_catalog::limits! {
+    /// Concurrent handshakes with members. A cluster has far fewer connections.
+    const HANDSHAKES: usize = 64;
 
-/// Maximum concurrent handshakes with unknown sources, including joiners.
-const MAX_UNKNOWN: usize = 32;
+    /// Concurrent handshakes with unknown hosts on the cluster port. Anybody can start them;
+    /// members do not wait for these.
+    const MAX_UNKNOWN: usize = 32;
 
-/// Maximum per unknown address or IPv6 network.
-const MAX_PER_SOURCE: usize = 8;
+    /// Concurrent handshakes on the cluster port with one unknown address or IPv6 /64. Other hosts
+    /// may want to join.
+    const MAX_PER_SOURCE: usize = 8;
+}
 
 /// Maximum per source that has presented a certificate, but is not a member's address. One caller
 /// must not be able to take the places of all who are known.
 const MAX_PER_PROVEN: usize = 16;
 
-/// Minimum time a rejected unknown source holds its slot, so that the slot count also limits the
-/// rate.
-pub const MIN_HOLD_TIME: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Time that a rejected host keeps its handshake slot. The number of slots thereby also limits
+    /// the rate of handshakes.
+    pub const MIN_HOLD_TIME: Duration = Duration::from_secs(1);
 
-/// Number of addresses remembered for having presented a certificate from the CA.
-const PROVEN: usize = 256;
+    /// Remembered source addresses of members. As many as there are members.
+    const PROVEN: usize = 256;
+}
 
 /// The pool of handshake slots.
 pub struct HandshakeLimiter {

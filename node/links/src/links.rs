@@ -20,13 +20,15 @@ use tokio::{
     time,
 };
 
-/// Connect timeout before retrying. TCP retransmits its SYN only after a second, which would stall
-/// calls after the network has recovered.
-const DIAL: Duration = Duration::from_millis(250);
+evergate_catalog::limits! {
+    /// TCP connect timeout between members. TCP retransmits its SYN only after a second, which
+    /// would stall calls after the network has recovered.
+    const DIAL: Duration = Duration::from_millis(250);
 
-/// Time sent data may stay unacknowledged before the connection is dropped. During a partition TCP
-/// backs off and would resume long after it heals; a new connection works at once.
-const UNACKNOWLEDGED: Duration = Duration::from_millis(1000);
+    /// Acknowledgement timeout between members. During a partition TCP backs off and would resume
+    /// long after it heals; a new connection works at once.
+    const UNACKNOWLEDGED: Duration = Duration::from_millis(1000);
+}
 
 /// A connection: bytes both ways, in order.
 pub trait LinkStream: AsyncRead + AsyncWrite + Send + Unpin + Any {}

@@ -37,8 +37,10 @@ const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
 /// The address of systemd-resolved's stub resolver.
 const STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 
-/// Timeout for a name server's response.
-const ANSWER: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Timeout per name server. Then the next one is asked.
+    const ANSWER: Duration = Duration::from_secs(1);
+}
 /// Delay before also trying the system resolver, unless the marked lookup fails sooner.
 const HEAD_START: Duration = Duration::from_millis(100);
 

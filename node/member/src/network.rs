@@ -15,8 +15,10 @@ use std::{
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Debounce interval for changes.
-const SETTLE: Duration = Duration::from_millis(100);
+evergate_catalog::limits! {
+    /// Debounce time for address and route changes. They come in bursts.
+    const SETTLE: Duration = Duration::from_millis(100);
+}
 
 /// Interval at which the watcher thread checks for shutdown.
 const LOOK_UP: Duration = Duration::from_millis(500);

@@ -26,8 +26,11 @@ use std::{fs, path::Path, sync::Arc};
 /// Name of the file in the state directory that holds the [`SeenFile`].
 const SEEN: &str = "policy-of-file";
 
-/// Characters of a result in the audit log.
-const MAX_RESULT: usize = 512;
+evergate_catalog::limits! {
+    /// Characters that the audit log keeps of the changes made by a configuration file. The history
+    /// has all of them.
+    const MAX_RESULT: usize = 512;
+}
 
 /// The configuration file as it was when the policy last took account of it.
 #[derive(PartialEq, Serialize, Deserialize)]

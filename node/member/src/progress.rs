@@ -8,8 +8,11 @@ use evergate_catalog::log;
 use std::{collections::VecDeque, time::Duration};
 use tokio::{runtime::Handle, task::JoinHandle};
 
-/// Checks without progress from which workers count as stalled.
-const STALLED_CHECKS: u32 = 40;
+evergate_catalog::limits! {
+    /// Checks without progress after which the workers count as stalled. They take ten seconds;
+    /// peers retransmit for much longer.
+    const STALLED_CHECKS: u32 = 40;
+}
 
 /// Number of recent checks that the wait for a CPU is taken from.
 const SAMPLES: usize = 16;

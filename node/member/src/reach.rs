@@ -13,8 +13,11 @@ use std::{
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Interval between checks of the member list.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+evergate_catalog::limits! {
+    /// Polling interval for members and their addresses. Members rarely join, and their connections
+    /// are marked anyway.
+    const POLL_INTERVAL: Duration = Duration::from_secs(2);
+}
 
 /// Number of rounds after which known names are resolved again. A pod has another address each time
 /// it is created.

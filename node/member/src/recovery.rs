@@ -22,8 +22,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// Timeout for probing whether another member is listening.
-const LISTENS: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Timeout when `recover` and `restore` probe another member. The other member may be dead.
+    const LISTENS: Duration = Duration::from_secs(1);
+}
 
 /// Local inputs shared by both commands.
 struct RecoveryContext {

@@ -39,8 +39,11 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Time that a program gets.
 const RUN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Servers, and domains, of all tunnels together that the resolver is given.
-const MAX_ENTRIES: usize = 64;
+evergate_catalog::limits! {
+    /// DNS servers, and domains, of all peers together that the host's resolver gets. Resolvers use
+    /// far fewer.
+    const MAX_ENTRIES: usize = 64;
+}
 
 /// The file in the state directory that exists while the resolver may have settings of ours.
 const IN_USE: &str = "resolver-in-use";

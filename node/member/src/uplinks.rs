@@ -30,8 +30,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_millis(250);
-/// Number of peers sampled for each outer address.
-const PEERS: usize = 8;
+evergate_catalog::limits! {
+    /// Peers whose route is checked, for each outer address. Most share a next hop.
+    const PEERS: usize = 8;
+}
 /// Stand-ins for peers at unknown addresses, which the default routes lead to (RFC 7600 §6, RFC
 /// 9637).
 const ANYBODY: [IpAddr; 2] = [

@@ -11,9 +11,11 @@ use std::{
     ops::RangeInclusive,
 };
 
-/// Maximum traffic selectors per side, in a TS payload and after narrowing: all that the payload
-/// can count (RFC 7296 §3.13).
-pub const MAX_SELECTORS: usize = 255;
+evergate_catalog::limits! {
+    /// Selectors in a TS payload, and after narrowing. All that the payload can count (RFC 7296
+    /// §3.13).
+    pub const MAX_SELECTORS: usize = 255;
+}
 
 /// Every port, whether known or not.
 const ANY: (u16, u16) = (0, u16::MAX);

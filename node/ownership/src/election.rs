@@ -3,8 +3,10 @@
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Maximum number of voters. A larger quorum is not worth its latency.
-pub const MAX_VOTERS: usize = 7;
+evergate_catalog::limits! {
+    /// Voters. A larger quorum is not worth its latency.
+    pub const MAX_VOTERS: usize = 7;
+}
 
 /// A member's Raft ID. A member that lost its disk returns with a new one.
 pub type NodeId = u64;

@@ -18,9 +18,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The duration of a voter's promises, as a multiple of that of its pledges. A promise must outlast
-/// the pledge before it, and the way of the next promise.
-pub const PLEDGES_PER_PROMISE: u32 = 3;
+evergate_catalog::limits! {
+    /// Duration of a voter's promise to an owner, as a multiple of the time for which it holds its
+    /// vote for the leader. A promise must outlast the preceding hold, and the transit time of the
+    /// next promise.
+    pub const PLEDGES_PER_PROMISE: u32 = 3;
+}
 
 /// The longest promise that is believed; far above what any timers yield.
 const LONGEST: Duration = Duration::from_secs(600);

@@ -2,8 +2,10 @@
 
 use std::{fmt, net::IpAddr};
 
-/// The longest value of an attribute, in bytes.
-pub const MAX_VALUE: usize = 253;
+evergate_catalog::limits! {
+    /// Length of a RADIUS attribute, in bytes. RFC 2865 §5; a longer EAP identity is rejected.
+    pub const MAX_VALUE: usize = 253;
+}
 
 /// Microsoft's enterprise number, as it begins a Vendor-Specific value (RFC 2548 §2).
 const MICROSOFT: [u8; 4] = 311_u32.to_be_bytes();

@@ -29,8 +29,10 @@ use tokio::{
     task::JoinSet,
 };
 
-/// Requests in flight to one server; further ones wait. That takes 16 sockets.
-const MAX_IN_FLIGHT: usize = 4096;
+evergate_catalog::limits! {
+    /// Requests in flight to a RADIUS server. 16 sockets; further ones wait.
+    const MAX_IN_FLIGHT: usize = 4096;
+}
 
 /// The reason why a datagram was not taken as an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

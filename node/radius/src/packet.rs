@@ -6,8 +6,10 @@ use hmac::{Hmac, KeyInit, Mac};
 use md5::{Digest, Md5};
 use subtle::ConstantTimeEq;
 
-/// The longest packet, in bytes.
-pub(crate) const MAX_PACKET: usize = 4096;
+evergate_catalog::limits! {
+    /// Length of a RADIUS packet, in bytes. RFC 2865 §3.
+    pub(crate) const MAX_PACKET: usize = 4096;
+}
 
 /// The length of the header, in bytes.
 pub(crate) const HEADER: usize = 20;

@@ -4,9 +4,11 @@ use crate::state::State;
 use evergate_model::SaId;
 use std::collections::VecDeque;
 
-/// Number of changes kept: one second's worth of a connection storm. An observer that misses more
-/// must rescan.
-const KEPT: usize = 4096;
+evergate_catalog::limits! {
+    /// IKE SA changes tracked individually. One second's worth of a connection storm; a reader that
+    /// missed more rescans all IKE SAs.
+    const KEPT: usize = 4096;
+}
 
 /// The latest changes. Not replicated: a member that started from a snapshot knows fewer.
 #[derive(Clone, Debug, Default)]

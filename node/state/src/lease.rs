@@ -28,13 +28,15 @@ use vacancies::Vacancies;
 
 pub use contest::CONTEST_WAIT;
 
-/// The addresses of one identity and family that are looked at, held or former. People have a few
-/// devices, but thousands of peers may share an identity.
-const MAX_LOOKED_AT: usize = 32;
+evergate_catalog::limits! {
+    /// Addresses of one identity and family that are considered for a lease, held or former. People
+    /// have a few devices, but thousands of peers may share an identity.
+    const MAX_LOOKED_AT: usize = 32;
 
-/// The time that an SA keeps an address that its record does not have yet: IKE_AUTH ends well
-/// within.
-pub const PENDING_LEASE: Duration = Duration::from_secs(60);
+    /// How long an address lease waits for the record of its SA. IKE_AUTH ends well within this
+    /// time.
+    pub const PENDING_LEASE: Duration = Duration::from_secs(60);
+}
 
 /// A leased address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,9 +11,12 @@ use std::ops::Range;
 /// The first sequence number of an SA (RFC 4303 §2.2).
 const FIRST: u64 = 1;
 
-/// Size of the initial reservation, for a new Child SA or after a takeover. Without a majority it
-/// lasts an hour at 1,000 packets a second, and 32 bits have room for 1,024 takeovers.
-const INITIAL: u64 = 1 << 22;
+evergate_catalog::limits! {
+    /// Sequence numbers in the first reservation of a new Child SA, or after a takeover. Without a
+    /// majority it lasts an hour at 1,000 packets a second, and 32 bits have room for 1,024
+    /// takeovers.
+    const INITIAL: u64 = 1 << 22;
+}
 
 /// The outbound sequence numbers of one Child SA that the current epoch of its gateway may use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,10 @@ use evergate_model::{Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// Cookie secrets are changed this often (RFC 7296 §2.6).
-const COOKIE_LIFE: Duration = Duration::from_secs(600);
+evergate_catalog::limits! {
+    /// Lifetime of cookie secrets. The previous secret is accepted too (RFC 7296 §2.6).
+    const COOKIE_LIFE: Duration = Duration::from_secs(600);
+}
 
 /// The purpose of a cluster-wide secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,8 +18,11 @@ use std::{
     },
 };
 
-/// Number of salts whose key is cached: enough for the processes that sealed one log's entries.
-const MAX_SALTS: usize = 256;
+evergate_catalog::limits! {
+    /// Salts whose cluster key is remembered. One per process that sealed log entries, plus one for
+    /// every 65,536 of its blobs.
+    const MAX_SALTS: usize = 256;
+}
 
 /// A salt of [`seal`](crate::seal).
 pub(crate) type Salt = [u8; 32];

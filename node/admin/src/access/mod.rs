@@ -45,20 +45,26 @@ use tonic::{
 };
 use tracing::{Instrument, info_span};
 
-/// Connections over TCP for each role, so that readers cannot lock out administrators.
-const MAX_CONNECTIONS: usize = 64;
+evergate_catalog::limits! {
+    /// Connections to the API over TCP, for each role. Readers cannot lock out administrators.
+    const MAX_CONNECTIONS: usize = 64;
 
-/// Calls in progress over TCP for each role, streams included.
-const MAX_CALLS: usize = 64;
+    /// API calls in progress over TCP for each role, streams included. This bounds their memory.
+    const MAX_CALLS: usize = 64;
 
-/// Bytes in a request, unless it is an administrator's, which may hold a policy document.
-const MAX_REQUEST: usize = 64 << 10;
+    /// Size of an API request of a reader or operator, in bytes. Only administrators send policy
+    /// documents.
+    const MAX_REQUEST: usize = 64 << 10;
+}
 
 /// Refused connections and calls per second that are logged.
 const REFUSALS_PER_SECOND: u32 = 5;
 
-/// Callers whose denied calls are counted apart. With more of them, all counts start over.
-const MAX_DENIED_CALLERS: usize = 256;
+evergate_catalog::limits! {
+    /// Callers whose denied API calls are rate-limited separately. With more of them, all counts
+    /// start over.
+    const MAX_DENIED_CALLERS: usize = 256;
+}
 
 /// The header with the ID of a request.
 const REQUEST_ID: &str = "x-request-id";

@@ -13,14 +13,18 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-/// Time from accepting a connection until it must have shown a role.
-const PROBATION: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Time in which a client of the API over TCP must authenticate. Anybody can connect.
+    const PROBATION: Duration = Duration::from_secs(10);
+}
 
 /// Interval at which the credentials of a connection are checked again.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// Calls in progress on one connection; further ones wait in the client.
-pub(crate) const MAX_STREAMS: u32 = 16;
+evergate_catalog::limits! {
+    /// API calls in progress on one TCP connection. Further ones wait in the client.
+    pub(crate) const MAX_STREAMS: u32 = 16;
+}
 
 /// Connections that the kernel holds until they are accepted.
 const BACKLOG: u32 = 128;

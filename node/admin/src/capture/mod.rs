@@ -23,12 +23,14 @@ use tokio::{
     time::{MissedTickBehavior, interval, sleep},
 };
 
-/// Maximum number of packets in a capture.
-const MAX_PACKETS: u64 = 1_000_000;
-/// Maximum size of a capture, in bytes.
-const MAX_BYTES: u64 = 1 << 30;
-/// Maximum duration of a capture in seconds, so that a forgotten one ends.
-const MAX_SECONDS: u32 = 3600;
+evergate_catalog::limits! {
+    /// Packets of a capture. More than people look through.
+    const MAX_PACKETS: u64 = 1_000_000;
+    /// Bytes of a capture. This bounds the disk space.
+    const MAX_BYTES: u64 = 1 << 30;
+    /// Seconds of a capture. Ends forgotten captures.
+    const MAX_SECONDS: u32 = 3600;
+}
 /// Default duration of a capture, in seconds.
 const DEFAULT_SECONDS: u32 = 60;
 /// Maximum packet length.
@@ -41,8 +43,10 @@ const CHUNKS: usize = 4;
 const MAX_SUCCESSORS: usize = 8;
 /// Interval between checks for added or removed SAs.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// Time a slow reader has to accept the final chunk.
-const FINAL_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Time for a slow reader to take the end of a capture. Then it is cut off.
+    const FINAL_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+}
 
 type Chunks = mpsc::Sender<Result<CaptureChunk, AdminError>>;
 

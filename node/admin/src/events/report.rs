@@ -12,8 +12,10 @@ use futures::FutureExt;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Interval between reports.
-const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+evergate_catalog::limits! {
+    /// Interval at which a member reports its events. Handshakes share the commit.
+    const REPORT_INTERVAL: Duration = Duration::from_millis(200);
+}
 
 /// Events that make a report before its time. They fit into an entry at their longest.
 const MAX_BATCH: usize = 512;

@@ -10,12 +10,14 @@ use tokio::{
 };
 use tonic::transport::Server;
 
-/// Maximum number of connections. One more ends the oldest: if it were refused, idle connections
-/// could fail the liveness probe and have the member killed.
-const MAX_CONNECTIONS: usize = 64;
+evergate_catalog::limits! {
+    /// Connections to `health_listen`. One more ends the oldest: if it were refused, idle
+    /// connections could fail the liveness probe and have the member killed.
+    const MAX_CONNECTIONS: usize = 64;
 
-/// Maximum number of concurrent calls on one connection.
-const MAX_CALLS: u32 = 8;
+    /// Concurrent calls on one connection to `health_listen`. A probe makes one call.
+    const MAX_CALLS: u32 = 8;
+}
 
 /// Bytes buffered for each connection and direction.
 const BUFFER: usize = 4096;

@@ -31,9 +31,11 @@ const MAX_RATE: u32 = 10_000;
 /// Default number of seconds to wait for a peer to leave.
 const DEFAULT_WAIT: u32 = 30;
 
-/// Maximum number of peers that were asked and are still awaited. A destination that cannot keep up
-/// slows the operation down.
-const MAX_DEPARTURES: usize = 1024;
+evergate_catalog::limits! {
+    /// Peers that `ctl redirect` awaits at once. A destination that cannot keep up slows the
+    /// operation down.
+    const MAX_DEPARTURES: usize = 1024;
+}
 
 /// Redirects the selected peers as the returned stream is read.
 pub(crate) fn peers(

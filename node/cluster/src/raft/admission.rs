@@ -37,13 +37,18 @@ pub(crate) enum EnrolmentError {
     Internal(String),
 }
 
-/// Rate limit on wrong tokens per name. 256 bits cannot be guessed, but each attempt costs the
-/// leader a round of messages.
-const WRONG_TOKENS: u32 = 10;
+evergate_catalog::limits! {
+    /// Invalid tokens per name and minute. 256 bits cannot be guessed, but each attempt costs the
+    /// leader a round of messages.
+    const WRONG_TOKENS: u32 = 10;
+}
 const WRONG_TOKENS_IN: Duration = Duration::from_secs(60);
 
-/// Maximum number of names tracked for wrong tokens. Each needs a certificate from the cluster CA.
-const MAX_NAMES: usize = 64;
+evergate_catalog::limits! {
+    /// Member names whose invalid join tokens are counted. Each needs a certificate from the
+    /// cluster CA.
+    const MAX_NAMES: usize = 64;
+}
 
 /// Time since its last acknowledgement for which a node counts as running.
 pub(super) const ANSWERING: Duration = Duration::from_secs(2);

@@ -28,9 +28,11 @@ use tokio::{sync::watch, task::JoinSet, time};
 /// Retry interval for a new member's queries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time a member waits for hellos before forming a cluster alone. Other members send one each
-/// second.
-const HELLO_WAIT: Duration = Duration::from_millis(2500);
+evergate_catalog::limits! {
+    /// Time that a sole founding member waits for hellos from an existing cluster. Other members
+    /// send one each second.
+    const HELLO_WAIT: Duration = Duration::from_millis(2500);
+}
 
 /// This member's node ID and start mode.
 pub(super) struct StartPlan {

@@ -12,7 +12,10 @@ use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 /// they are longer than any network or disk needs. Pulses and [elections](super::election) keep the
 /// time instead.
 const RAFT_HEARTBEAT: Duration = Duration::from_millis(250);
-pub(super) const RAFT_PATIENCE: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Timeout for entries to become durable on a member. Then the connection is considered dead.
+    pub(super) const RAFT_PATIENCE: Duration = Duration::from_secs(10);
+}
 
 /// Raft configuration of a member.
 #[derive(Debug)]

@@ -29,8 +29,11 @@ pub(crate) struct GenerationMismatch {
     pub(crate) theirs: Generation,
 }
 
-/// Time a starting member waits when asking others about a later generation. They may be dead.
-const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+evergate_catalog::limits! {
+    /// Time that a starting member waits for reports of a later generation. The members that it
+    /// asks may be dead.
+    const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+}
 
 /// The cluster's generation, once known. Clones share it.
 #[derive(Clone, Debug, Default)]

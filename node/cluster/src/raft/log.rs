@@ -33,8 +33,11 @@ use tokio::sync::oneshot;
 /// Maximum bytes of entries per message to another member, unless a single entry is larger.
 const MAX_READ: usize = 1 << 20;
 
-/// Bytes of the newest entries cached in memory: one full message to another member.
-const RESIDENT: usize = 1 << 20;
+evergate_catalog::limits! {
+    /// Log entries kept in memory, in bytes. One full message to another member; older entries are
+    /// read from disk for a lagging member.
+    const RESIDENT: usize = 1 << 20;
+}
 
 /// Raft's log storage. Clones share the same log.
 #[derive(Clone)]

@@ -39,12 +39,16 @@ use tokio::{
 };
 use tonic::Status;
 
-/// Time without a quorum in Raft itself, or without a commit while entries wait, after which a
-/// leader sends no pulses: they must not keep a leader in office that can commit nothing.
-const STALLED: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Time without a Raft quorum, or without a commit while entries wait, after which a leader
+    /// stops its lease heartbeats. Heartbeats must not preserve a leader that can commit nothing;
+    /// the time is at least ten times `election_max`.
+    const STALLED: Duration = Duration::from_secs(5);
 
-/// Time for an answer, after which the stream is opened anew; at least `election_max`.
-const ANSWER: Duration = Duration::from_millis(500);
+    /// Timeout for the answer to a lease heartbeat. After that the stream is opened again; the
+    /// timeout is at least `election_max`.
+    const ANSWER: Duration = Duration::from_millis(500);
+}
 
 /// A leader's message to one voter.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

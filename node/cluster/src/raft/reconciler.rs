@@ -26,9 +26,10 @@ use tokio::time::{self, MissedTickBehavior};
 /// Reconciliation interval.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// Maximum lag, in entries, of a learner that counts as caught up: a few round trips' worth under
-/// load.
-const MAX_LAG: u64 = 256;
+evergate_catalog::limits! {
+    /// Entries by which a learner may lag when promoted. A few round trips' worth under load.
+    const MAX_LAG: u64 = 256;
+}
 
 /// Minimum time as a learner. A leader that was alone grants itself unlimited leases, and must
 /// first notice that it no longer is.

@@ -46,12 +46,14 @@ use std::{
 
 /// A payload size that always fits, since Linux never accepts a path MTU below 552.
 const ALWAYS_FITS: usize = 500;
-/// Receive and send buffers, in bytes: some milliseconds of traffic at full speed.
-const BUFFER: usize = 4 << 20;
-/// Maximum time that a full send buffer may block the sending thread.
-const SEND_TIMEOUT: Duration = Duration::from_millis(100);
-/// Maximum number of sockets for path MTU queries: more than a member has outer addresses.
-const MAX_MTU_SOCKETS: usize = 256;
+evergate_catalog::limits! {
+    /// Buffers of outer sockets, in bytes. Some milliseconds at full speed.
+    const BUFFER: usize = 4 << 20;
+    /// Send timeout on a full buffer. Then the packet is dropped.
+    const SEND_TIMEOUT: Duration = Duration::from_millis(100);
+    /// Sockets for path MTU queries. One per local outer address; beyond that they are recreated.
+    const MAX_MTU_SOCKETS: usize = 256;
+}
 /// Constants from `linux/udp.h`, `linux/in.h` and `linux/in6.h` that libc lacks.
 const UDP_ENCAP: i32 = 100;
 const UDP_ENCAP_ESPINUDP: i32 = 2;

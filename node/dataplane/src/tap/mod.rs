@@ -20,12 +20,14 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Maximum number of concurrent captures. Each copies packets and is started by a person.
-pub const MAX_CAPTURES: usize = 8;
-/// Maximum packets queued for a capture's reader: a few milliseconds of a busy tunnel.
-pub const CAPTURE_QUEUE: usize = 4096;
-/// Maximum bytes queued for a capture's reader.
-pub const CAPTURE_QUEUE_BYTES: usize = 8 << 20;
+evergate_catalog::limits! {
+    /// Captures at a time. Each copies packets and is started by a person.
+    pub const MAX_CAPTURES: usize = 8;
+    /// Packets queued for a capture's reader. Excess packets are missing from the capture.
+    pub const CAPTURE_QUEUE: usize = 4096;
+    /// Bytes queued for a capture's reader. Excess packets are missing from the capture.
+    pub const CAPTURE_QUEUE_BYTES: usize = 8 << 20;
+}
 
 /// The SAs to capture.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

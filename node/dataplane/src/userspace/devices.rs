@@ -37,8 +37,11 @@ use std::{
     },
 };
 
-/// Maximum number of devices for marks. They stay until the process ends.
-const MAX_MARK_DEVICES: usize = 256;
+evergate_catalog::limits! {
+    /// Different marks in the user-space data plane. Each takes a device, which stays until the
+    /// process ends.
+    const MAX_MARK_DEVICES: usize = 256;
+}
 /// Maximum number of devices read in one batch.
 const AT_ONCE: usize = 8;
 

@@ -9,12 +9,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum number of announced SPIs. We never have more requests in flight.
-const MAX_EXPECTED: usize = 4096;
-/// Maximum packets buffered per Child SA: a few milliseconds of traffic.
-const MAX_WAITING: usize = 256;
-/// Maximum packets buffered in total, which bounds memory use.
-const MAX_EARLY: usize = 4096;
+evergate_catalog::limits! {
+    /// SPIs of requested Child SAs whose packets may arrive before the response. We never have more
+    /// requests in flight.
+    const MAX_EXPECTED: usize = 4096;
+    /// Packets queued per Child SA that arrive before its response. A few milliseconds of traffic.
+    const MAX_WAITING: usize = 256;
+    /// Packets queued in total that arrive before the response for their Child SA. This bounds
+    /// their memory.
+    const MAX_EARLY: usize = 4096;
+}
 /// Lifetime of an announced SPI: as long as a retransmitted request can still get a timely
 /// response.
 const EXPECTED_FOR: Duration = Duration::from_secs(30);

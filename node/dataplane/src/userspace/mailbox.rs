@@ -9,10 +9,14 @@ use std::{
     sync::Mutex,
 };
 
-/// Maximum bytes in a mailbox: as in a socket's receive buffer.
-const MAILBOX_BYTES: usize = 4 << 20;
-/// Maximum packets in a mailbox, which bounds the memory for very short ones.
-const MAILBOX_PACKETS: usize = 16_384;
+evergate_catalog::limits! {
+    /// Bytes of per-CPU Child SAs that wait for a worker. Like a socket's buffer; more are counted
+    /// as `overrun`.
+    const MAILBOX_BYTES: usize = 4 << 20;
+    /// Packets of per-CPU Child SAs that wait for a worker. This bounds the memory for very short
+    /// packets.
+    const MAILBOX_PACKETS: usize = 16_384;
+}
 
 /// Arrival metadata of a packet.
 #[derive(Clone, Copy)]

@@ -15,15 +15,20 @@ use std::{
     },
 };
 
-/// Lifetime of a cached path MTU in seconds (RFC 8201 §4: at least five minutes, ten recommended).
-pub(crate) const PATH_MTU_LIFETIME: u64 = 600;
+evergate_catalog::limits! {
+    /// Path MTU cache lifetime, in seconds. RFC 8201 §4 asks for at least five minutes, and
+    /// recommends ten.
+    pub(crate) const PATH_MTU_LIFETIME: u64 = 600;
+}
 /// Minimum path MTUs (RFC 1122 §3.3.2, RFC 8200 §5).
 pub(crate) const MIN_PATH_MTU_V4: u32 = 576;
 const MIN_PATH_MTU_V6: u32 = 1280;
 /// Maximum packet length.
 const MAX_PATH_MTU: u32 = 65_535;
-/// Maximum number of cached paths, equal to the limit on Child SAs. Beyond it the cache is cleared.
-const MAX_PATHS: usize = 1 << 20;
+evergate_catalog::limits! {
+    /// Cached path MTUs. One per possible Child SA; beyond that all are queried again.
+    const MAX_PATHS: usize = 1 << 20;
+}
 /// Number of paths kept without pruning expired ones.
 const FEW_PATHS: usize = 1024;
 

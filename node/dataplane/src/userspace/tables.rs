@@ -18,8 +18,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum number of Child SAs: several times a member's intended load.
-const MAX_CHILDREN: usize = 1 << 20;
+evergate_catalog::limits! {
+    /// Child SAs in the user-space data plane. Several times a member's intended load.
+    const MAX_CHILDREN: usize = 1 << 20;
+}
 
 /// Bits that order SAs created in the same millisecond, enough for more than can start sending in
 /// one. The remaining bits hold times up to the year 2527.

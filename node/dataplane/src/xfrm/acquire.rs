@@ -6,8 +6,11 @@
 
 use std::time::Duration;
 
-/// Time after which a flow is reported again.
-const AGAIN: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Interval between reports of a flow without a Child SA. The kernel itself would wait for half
+    /// a minute.
+    const AGAIN: Duration = Duration::from_secs(5);
+}
 /// The `reqid` range for traps, large enough to outlast the kernel's acquires.
 const FIRST: u32 = 0xE5FF_F000;
 const COUNT: u64 = 0x1000;

@@ -30,8 +30,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum number of Child SAs: several times a member's intended load.
-const MAX_CHILDREN: usize = 1 << 18;
+evergate_catalog::limits! {
+    /// Child SAs in the kernel's data plane. Several times a member's intended load.
+    const MAX_CHILDREN: usize = 1 << 18;
+}
 
 /// All Child SAs.
 pub(super) struct Children {

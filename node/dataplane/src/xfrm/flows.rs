@@ -9,9 +9,11 @@ use ipnet::{IpNet, Ipv4Subnets, Ipv6Subnets};
 use netlink_packet_xfrm as xfrm;
 use std::net::IpAddr;
 
-/// Maximum policies per Child SA and direction. Peers propose the selectors, and each policy uses
-/// kernel memory.
-pub(super) const MAX_FLOWS: usize = 256;
+evergate_catalog::limits! {
+    /// Kernel policies per Child SA and direction. Peers propose the selectors, and each policy
+    /// uses kernel memory.
+    pub(super) const MAX_FLOWS: usize = 256;
+}
 
 /// The traffic that one policy matches, in either direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

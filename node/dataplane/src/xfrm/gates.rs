@@ -8,9 +8,11 @@
 use crate::Gate;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-/// A lease that is regained within this time changes no policies, of which there may be as many as
-/// Child SAs.
-const CLOSE_DELAY: Duration = Duration::from_millis(500);
+evergate_catalog::limits! {
+    /// Delay before kernel policies block traffic after a lost lease. The dead-man switch blocks it
+    /// meanwhile; there may be a policy per Child SA.
+    const CLOSE_DELAY: Duration = Duration::from_millis(500);
+}
 
 /// The gates of all Child SAs.
 #[derive(Default)]

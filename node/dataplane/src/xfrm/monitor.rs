@@ -26,8 +26,10 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// Event buffer size in bytes, enough for many SAs that receive at once.
-const BUFFER: i32 = 4 << 20;
+evergate_catalog::limits! {
+    /// Kernel event buffer, in bytes. Lost events are recovered by querying.
+    const BUFFER: i32 = 4 << 20;
+}
 /// Maximum number of events read before doing other work.
 const AT_ONCE: usize = 1024;
 /// Interval between timer sweeps.

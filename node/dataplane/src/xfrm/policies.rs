@@ -13,9 +13,11 @@ use std::net::{IpAddr, Ipv4Addr};
 /// ESP's IP protocol.
 const ESP: u8 = 50;
 
-/// Maximum number of `reqid`s that may receive the same traffic: the kernel's template limit
-/// (`XFRM_MAX_DEPTH`).
-pub(super) const MAX_RECEIVERS: usize = 6;
+evergate_catalog::limits! {
+    /// Kinds of Child SAs that may receive the same traffic. The kernel's template limit
+    /// (`XFRM_MAX_DEPTH`); more than two are rare.
+    pub(super) const MAX_RECEIVERS: usize = 6;
+}
 
 /// The unique key of a kernel policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

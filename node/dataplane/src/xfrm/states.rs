@@ -18,9 +18,11 @@ pub(super) const MAX_WINDOW: u32 = 4096;
 const REPLAY_THRESHOLD: u32 = 32_768;
 /// Time after which it reports the edge anyway, in kernel ticks: 100 ms at the usual 250 Hz.
 const REPLAY_TICKS: u32 = 25;
-/// Interval of activity reports for an outbound state, after one when it starts sending. In kernel
-/// ticks: 5 s, or 12.5 s at 100 Hz.
-const SENDING_TICKS: u32 = 1250;
+evergate_catalog::limits! {
+    /// Interval between kernel reports that a Child SA is sending, in ticks. That is 5 s on most
+    /// kernels, and 12.5 s at 100 Hz; the reports avoid polling every SA.
+    const SENDING_TICKS: u32 = 1250;
+}
 /// Interval between reports of the same changed peer address, in seconds. A further move is always
 /// reported.
 const MAPPING_SECONDS: u32 = 1;

@@ -2,9 +2,11 @@
 
 use crate::EapError;
 
-/// Maximum length of a flight in bytes: enough for a long chain, and little for a stranger to tie
-/// up.
-pub const MAX_TLS_MESSAGE: usize = 32_768;
+evergate_catalog::limits! {
+    /// Length of one flight of EAP-TLS, in bytes. Enough for a long chain, and little memory for an
+    /// unauthenticated peer to tie up.
+    pub const MAX_TLS_MESSAGE: usize = 32_768;
+}
 
 /// TLS bytes in one packet. With the headers of EAP and IKE it fits the IPv6 minimum MTU.
 const FRAGMENT_LEN: usize = 1024;

@@ -9,8 +9,10 @@ use std::mem;
 
 /// Length of the header with congestion information, which is ignored (RFC 9347 §6.1.2).
 const CONGESTION_HEADER_LEN: usize = 24;
-/// Maximum bytes of fragments that one SA keeps: two of the longest packets.
-const MAX_KEPT: usize = 128 << 10;
+evergate_catalog::limits! {
+    /// Bytes of IP-TFS fragments that wait, per Child SA. Two of the longest packets.
+    const MAX_KEPT: usize = 128 << 10;
+}
 
 /// An authentic payload that violates RFC 9347 §6.1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -15,9 +15,11 @@ use std::{
     time::Instant,
 };
 
-/// Maximum number of connections remembered. Only configured ones get here, but configurations come
-/// and go. Further ones are not explained, and their retries are logged.
-const MAX_CONNECTIONS: usize = 16_384;
+evergate_catalog::limits! {
+    /// Connections whose last failure a member remembers. Only configured ones get here, but
+    /// configurations come and go. Further ones are not explained, and their retries are logged.
+    const MAX_CONNECTIONS: usize = 16_384;
+}
 
 /// A connection's last failure.
 #[derive(Clone, Debug)]

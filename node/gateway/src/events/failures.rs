@@ -21,18 +21,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Time after which a cause that persists is logged again.
-pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(300);
+evergate_catalog::limits! {
+    /// Time until a cause of failure is logged again. Peers retry every few seconds.
+    pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(300);
 
-/// Maximum number of causes remembered. Further ones are logged every time.
-const MAX_CAUSES: usize = 4096;
+    /// Causes of failure that are remembered. More than unauthenticated peers can have logged
+    /// before one is repeated; further ones are logged every time.
+    const MAX_CAUSES: usize = 4096;
 
-/// Maximum number of those for one address, so that no peer can take all places.
-const MAX_CAUSES_PER_ADDRESS: usize = 32;
+    /// Causes of failure that are remembered for one address. No peer may take all places; further
+    /// ones are logged every time.
+    const MAX_CAUSES_PER_ADDRESS: usize = 32;
 
-/// Maximum number of refused IKE_SA_INIT requests diagnosed per second. Further ones are only
-/// counted: they come from any address at any rate, and one thread answers them all.
-const MAX_DIAGNOSED_INITS: u32 = 100;
+    /// Refused IKE_SA_INIT requests diagnosed per second. Further ones are only counted: they come
+    /// from any address at any rate, and one thread answers them all.
+    const MAX_DIAGNOSED_INITS: u32 = 100;
+}
 
 /// Minimum interval between searches of a full table for old causes.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);

@@ -43,8 +43,10 @@ use tokio::sync::broadcast::{
 };
 use watchers::Watchers;
 
-/// Maximum subscriber lag, in events. Enough for a few thousand SAs closing at once.
-const MAX_LAG: usize = 8192;
+evergate_catalog::limits! {
+    /// Events by which a subscriber may lag. Enough for a few thousand SAs closing at once.
+    const MAX_LAG: usize = 8192;
+}
 
 /// An event of a virtual gateway that this process serves.
 #[derive(Clone, Debug)]

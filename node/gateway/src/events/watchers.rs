@@ -13,8 +13,10 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-/// Maximum number of watchers per IKE SA.
-const MAX_WATCHERS: usize = 16;
+evergate_catalog::limits! {
+    /// Calls of the API that wait for one IKE SA. Only operators make such calls.
+    const MAX_WATCHERS: usize = 16;
+}
 
 /// Waits for the outcome of a command. If the IKE SA stops being served first, the watcher is
 /// dropped, which notifies the receiver.

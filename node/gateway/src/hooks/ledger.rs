@@ -17,9 +17,11 @@ use std::{
     sync::Arc,
 };
 
-/// Maximum number of selector pairs per Child SA for which the hook runs. It runs once per pair, as
-/// in other implementations.
-const MAX_PAIRS: usize = 16;
+evergate_catalog::limits! {
+    /// Pairs of selectors per Child SA for which the `updown` program runs. The program runs once
+    /// per pair, as in other implementations, and peers may narrow selectors into many.
+    const MAX_PAIRS: usize = 16;
+}
 
 /// The Child SAs that hooks currently know as up.
 pub(super) struct Ledger {

@@ -21,20 +21,27 @@ use tokio::{
     time::timeout,
 };
 
-/// Maximum number of concurrent programs.
-const LANES: usize = 4;
-/// Maximum number of queued jobs per lane.
-const QUEUE: usize = 4096;
-/// Timeout after which a program and its process group are killed.
-const RUN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum bytes logged from each of a program's stdout and stderr.
-const MAX_OUTPUT: usize = 4096;
+evergate_catalog::limits! {
+    /// Concurrent `updown` programs. They share the machine with the member.
+    const LANES: usize = 4;
+    /// `updown` programs queued behind each running one. This bounds their memory; a takeover
+    /// queues many.
+    const QUEUE: usize = 4096;
+    /// Timeout after which an `updown` program and its process group are killed. Other programs are
+    /// waiting.
+    const RUN_TIMEOUT: Duration = Duration::from_secs(30);
+    /// Bytes logged of each of the stdout and stderr of an `updown` program. The output is read by
+    /// people.
+    const MAX_OUTPUT: usize = 4096;
+}
 /// Time to keep reading output after a program exits, since its children may hold the pipes open.
 const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 /// Maximum log lines per second about dropped jobs.
 const LINES: u32 = 20;
-/// Time that shutdown waits for pending jobs.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Time that shutdown waits for `updown` programs. Shutdown must finish.
+    const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+}
 /// Search path passed to the programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 

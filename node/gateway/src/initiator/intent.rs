@@ -9,9 +9,12 @@ use evergate_ike::{
 use evergate_model::SaId;
 use std::time::{Duration, Instant};
 
-/// Initial and maximum retry delay.
-pub(super) const FIRST_WAIT: Duration = Duration::from_secs(1);
-const LONGEST_WAIT: Duration = Duration::from_secs(60);
+evergate_catalog::limits! {
+    /// Initial retry delay for `start_action`. The delay doubles with each failure.
+    pub(super) const FIRST_WAIT: Duration = Duration::from_secs(1);
+    /// Maximum retry delay for `start_action`. A peer that is back is noticed within a minute.
+    const LONGEST_WAIT: Duration = Duration::from_secs(60);
+}
 
 /// The desired state of a Child SA, from least to most active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,9 +21,11 @@ use tokio::{sync::oneshot, task::JoinSet};
 
 /// Time between two attempts for one host.
 const REST: Duration = Duration::from_secs(5);
-/// Maximum number of hosts that are called within [`REST`], and of a connection's unanswered calls.
-/// A scan of the network must not fill the log of the cluster.
-const MAX_CALLS: usize = 256;
+evergate_catalog::limits! {
+    /// Hosts of a mesh to which IKE SAs are initiated within 5 s, and unanswered attempts of a
+    /// connection. A scan of the network must not fill the log of the cluster.
+    const MAX_CALLS: usize = 256;
+}
 
 /// The hosts that were called lately, by connection.
 #[derive(Default)]

@@ -43,8 +43,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Interval between checks, in addition to those triggered by events.
 const PERIOD: Duration = Duration::from_millis(500);
-/// Maximum number of attempts started at once. The rest wait for the next check.
-const AT_ONCE: usize = 64;
+evergate_catalog::limits! {
+    /// IKE SAs and Child SAs that a gateway initiates at once. The rest follow at the next check.
+    const AT_ONCE: usize = 64;
+}
 
 /// Child SA events since the last check.
 #[derive(Debug, Default)]

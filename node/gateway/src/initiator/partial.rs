@@ -17,9 +17,14 @@ use std::{
 /// end may still be setting them up.
 const CHECK: Duration = Duration::from_secs(2);
 
-/// Initial and maximum delay before the same pairs are asked for again.
-const FIRST_RETRY: Duration = Duration::from_secs(30);
-const LONGEST_RETRY: Duration = Duration::from_secs(900);
+evergate_catalog::limits! {
+    /// Initial delay before refused pairs of networks are requested again. The delay doubles with
+    /// each refusal.
+    const FIRST_RETRY: Duration = Duration::from_secs(30);
+    /// Maximum delay before refused pairs of networks are requested again. A corrected
+    /// configuration of the peer is noticed within this time.
+    const LONGEST_RETRY: Duration = Duration::from_secs(900);
+}
 
 /// The children that are up in part.
 #[derive(Debug, Default)]

@@ -4,8 +4,11 @@ use crate::inits::InitKey;
 use evergate_model::UnixMillis;
 use std::{collections::HashMap, mem};
 
-/// Minimum number of requests remembered. The maximum is twice this.
-const REMEMBERED: usize = 4096;
+evergate_catalog::limits! {
+    /// IKE_SA_INIT requests whose cookie challenge time is remembered, at least. A retransmission
+    /// gets the same cookie; up to twice as many are remembered.
+    const REMEMBERED: usize = 4096;
+}
 
 /// The time at which each IKE_SA_INIT request was challenged, which the cookie encodes. A
 /// retransmission that crosses our response must get the same cookie. Otherwise the initiator would

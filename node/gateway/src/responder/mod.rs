@@ -15,8 +15,10 @@ use cookie_times::CookieTimes;
 use std::io;
 use tokio::sync::mpsc;
 
-/// Capacity of the request queue: a few milliseconds of work.
-const QUEUE_LEN: usize = 1024;
+evergate_catalog::limits! {
+    /// Queued IKE_SA_INIT requests. A few milliseconds of work.
+    const QUEUE_LEN: usize = 1024;
+}
 
 /// Serves peers that have not authenticated. Its thread ends when this is dropped.
 pub struct InitResponder(mpsc::Sender<IncomingInit>);

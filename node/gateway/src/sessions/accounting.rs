@@ -19,8 +19,11 @@ use std::{
 use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Records of one gateway that are under way to one RADIUS group. The rest wait in the state.
-const MAX_UNDER_WAY: usize = 256;
+evergate_catalog::limits! {
+    /// Accounting records of one gateway in flight to one RADIUS group. The rest wait in the
+    /// replicated state.
+    const MAX_UNDER_WAY: usize = 256;
+}
 
 /// Pause for a group after none of its servers has answered.
 const BACK_OFF: Duration = Duration::from_secs(1);

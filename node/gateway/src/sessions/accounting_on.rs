@@ -6,8 +6,11 @@ use evergate_state::{Command, State};
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 use tokio::time::sleep;
 
-/// Attempts after which the sessions wait no longer: the servers may not take such records.
-const MAX_ATTEMPTS: u32 = 20;
+evergate_catalog::limits! {
+    /// Attempts to send Accounting-On. Other accounting records wait meanwhile, and the servers may
+    /// not accept this kind of record.
+    const MAX_ATTEMPTS: u32 = 20;
+}
 
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -23,12 +23,14 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-/// Interval between checks.
-const PERIOD: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Polling interval for SA traffic counters. About 100 MB at full speed.
+    const PERIOD: Duration = Duration::from_secs(1);
 
-/// Retry interval for an action that has not taken effect. Also the time allowed for replacing an
-/// SA past its limit before it is deleted.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+    /// Retry interval for an SA replacement due by volume, and minimum time before deletion. Also
+    /// the time allowed for replacing an SA past its limit before it is deleted.
+    const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+}
 
 /// Number of reports over an SA's lifetime: one whenever usage grows by that fraction of the limit.
 const REPORTS: u64 = 64;

@@ -8,9 +8,11 @@ use super::slot::QueuedInput;
 use evergate_model::SaId;
 use std::collections::VecDeque;
 
-/// Maximum number of queued messages across all SAs. They wait for one commit; stale ones are
-/// pushed out.
-const MAX_EARLY: usize = 64;
+evergate_catalog::limits! {
+    /// Queued messages per worker for IKE SAs being created. They wait for one commit; stale ones
+    /// are pushed out.
+    const MAX_EARLY: usize = 64;
+}
 
 /// Early messages, in order of arrival.
 #[derive(Debug, Default)]

@@ -61,8 +61,10 @@ const TICK: Duration = Duration::from_millis(20);
 /// Maximum number of timers fired before other work gets a turn.
 const TIMERS_AT_ONCE: usize = 64;
 
-/// Time a stopping worker waits for its pending proposals.
-const DRAIN: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Wait for commits at shutdown. Shutdown must finish.
+    const DRAIN: Duration = Duration::from_secs(3);
+}
 
 /// One worker.
 pub(crate) struct Worker {

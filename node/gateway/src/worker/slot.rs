@@ -16,17 +16,19 @@ use std::{
     sync::Arc,
 };
 
-/// Maximum number of inputs queued while a change is being committed. A peer has no reason to send
-/// this many.
-const MAX_QUEUED: usize = 32;
+evergate_catalog::limits! {
+    /// Datagrams that wait for one SA's commit. A peer has no reason to send this many.
+    const MAX_QUEUED: usize = 32;
 
-/// Queue length up to which commands and route changes are accepted. Nobody retransmits them, so
-/// they have room that datagrams cannot fill.
-const MAX_QUEUED_LOCAL: usize = 256;
+    /// Queued inputs of one SA up to which commands and route changes are accepted. Nobody
+    /// retransmits them, so they have room that datagrams cannot fill; answers to the SA's own
+    /// questions are never dropped.
+    const MAX_QUEUED_LOCAL: usize = 256;
 
-/// Queue length up to which the end of an SA is accepted (invariant 11). There is room for that of
-/// each Child SA that a peer may have, however many other inputs wait.
-const MAX_QUEUED_ENDS: usize = 2048;
+    /// Queued inputs of one SA up to which the end of an SA is accepted. There is room for the end
+    /// of each Child SA that a peer may have, however many other inputs wait (invariant 11).
+    const MAX_QUEUED_ENDS: usize = 2048;
+}
 
 /// An owned input that can be queued.
 #[derive(Debug)]

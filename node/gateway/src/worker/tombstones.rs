@@ -8,9 +8,11 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
-/// Tombstones of one identity in one worker. Thousands of peers may share an identity; one whose
-/// tombstone goes early only gets no answer if it repeats its Delete.
-pub(super) const MAX_TOMBSTONES: usize = 128;
+evergate_catalog::limits! {
+    /// Closed IKE SAs of one identity that each worker remembers. Thousands of peers may share an
+    /// identity; one whose SA is forgotten early only gets no answer if it repeats its Delete.
+    pub(super) const MAX_TOMBSTONES: usize = 128;
+}
 
 /// The tombstones that a worker has made of authenticated SAs.
 #[derive(Default)]

@@ -8,9 +8,11 @@ use crate::signature::{MIN_RSA_BITS, rsa_bits};
 use evergate_model::UnixMillis;
 use x509_cert::{der::Decode, ext::pkix::BasicConstraints};
 
-/// Maximum number of certificates that are tried as issuers. A peer's certificates may all have the
-/// same names, and could then be put into thousands of orders.
-const MAX_STEPS: usize = 32;
+evergate_catalog::limits! {
+    /// Certificates tried as issuers for one peer. A peer's certificates may all have the same
+    /// names, and could then be put into thousands of orders.
+    const MAX_STEPS: usize = 32;
+}
 
 /// Returns the issuers of a certificate, up to the trust anchor.
 ///

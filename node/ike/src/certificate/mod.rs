@@ -46,15 +46,17 @@ use x509_cert::{
     },
 };
 
-/// Maximum certificate size in bytes. Large enough for hundreds of names, but bounded because an
-/// unauthenticated peer can send several.
-pub const MAX_CERTIFICATE: usize = 16_384;
-/// Maximum number of certificates in one message: the peer's own plus intermediates.
-pub const MAX_CERTIFICATES: usize = 8;
-/// Maximum raw public key size in bytes; enough for ML-DSA-87.
-pub const MAX_RAW_KEY: usize = 4096;
-/// Maximum number of URIs used from one certificate, per purpose.
-const MAX_URIS: usize = 4;
+evergate_catalog::limits! {
+    /// Length of a certificate, in bytes. Large enough for hundreds of names, but bounded because
+    /// an unauthenticated peer can send several.
+    pub const MAX_CERTIFICATE: usize = 16_384;
+    /// Certificates taken from a message. The peer's own, plus intermediates.
+    pub const MAX_CERTIFICATES: usize = 8;
+    /// Length of a raw public key, in bytes. ML-DSA-87 is shorter.
+    pub const MAX_RAW_KEY: usize = 4096;
+    /// URIs taken from a certificate, for each purpose. Further ones are mirrors.
+    const MAX_URIS: usize = 4;
+}
 
 /// The reason why a certificate is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -14,8 +14,10 @@ use x509_cert::{
     },
 };
 
-/// Maximum number of names used from one certificate. Bounded because matching is a linear search.
-const MAX_NAMES: usize = 256;
+evergate_catalog::limits! {
+    /// Names taken from a certificate. Bounded because matching is a linear search.
+    const MAX_NAMES: usize = 256;
+}
 
 /// The type of the otherName in which Active Directory puts a user principal name (UPN).
 const UPN: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.4.1.311.20.2.3");

@@ -10,8 +10,10 @@ use evergate_model::UnixMillis;
 use std::time::Duration;
 use x509_cert::der::DateTime;
 
-/// Maximum number of intermediate certificates.
-pub const MAX_DEPTH: usize = 6;
+evergate_catalog::limits! {
+    /// Intermediate certificates in a chain. Real chains have up to three.
+    pub const MAX_DEPTH: usize = 6;
+}
 
 /// The available revocation data.
 #[derive(Clone, Copy, Debug, Default)]

@@ -21,13 +21,15 @@ use crate::{
 use evergate_model::UnixMillis;
 use std::sync::Arc;
 
-/// Maximum number of CRLs consulted for one peer.
-const MAX_CRLS: usize = 16;
-/// Maximum number of responders queried for one certificate; each may cost a timeout.
-const MAX_RESPONDERS: usize = 2;
+evergate_catalog::limits! {
+    /// CRLs checked per peer. Two for each certificate of a long chain.
+    const MAX_CRLS: usize = 16;
+    /// OCSP responders queried per certificate. Each may cost a time-out.
+    const MAX_RESPONDERS: usize = 2;
 
-/// Maximum number of lookups for one peer. Connections share one unless their settings differ.
-const MAX_KEY_QUERIES: usize = 2;
+    /// Lookups in DNS for one peer. Connections share one unless their settings differ.
+    const MAX_KEY_QUERIES: usize = 2;
+}
 
 /// Encodings of CERT payloads (RFC 7296 §3.6).
 pub(crate) mod encoding {

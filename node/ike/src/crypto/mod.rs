@@ -53,8 +53,10 @@ pub struct EspSuite {
     pub wesp: bool,
 }
 
-/// Maximum number of additional key exchanges (RFC 9370 §2.2.1).
-pub const ADDITIONAL: usize = 7;
+evergate_catalog::limits! {
+    /// Additional key exchanges of one exchange. RFC 9370 §2.2.1.
+    pub const ADDITIONAL: usize = 7;
+}
 
 /// The negotiated additional key exchanges (RFC 9370): at most one per transform type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

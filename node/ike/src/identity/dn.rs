@@ -12,8 +12,10 @@ use x509_cert::{
     name::{RdnSequence, RelativeDistinguishedName},
 };
 
-/// Maximum number of attributes in a name; real names have up to about ten.
-const MAX_PARTS: usize = 32;
+evergate_catalog::limits! {
+    /// Relative names in a distinguished name. Real ones have up to ten.
+    const MAX_PARTS: usize = 32;
+}
 
 /// Attribute types with a short name (RFC 4519, RFC 2985), and their string types. Of several names
 /// for one type, the first is shown and the others are OpenSSL's or Windows'.

@@ -3,8 +3,10 @@
 use super::{Authority, Policy};
 use crate::certificate::Crl;
 
-/// The number of removed CAs whose revocations are remembered.
-const MAX_FORMER_AUTHORITIES: usize = 16;
+evergate_catalog::limits! {
+    /// Removed authorities whose CRLs still count. Each is part of every later policy.
+    const MAX_FORMER_AUTHORITIES: usize = 16;
+}
 
 impl Authority {
     fn is_same(&self, other: &Self) -> bool {

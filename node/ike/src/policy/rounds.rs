@@ -5,8 +5,10 @@ use crate::identity::{IdPattern, Identity};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// Maximum number of rounds for either end. Two is typical: the machine, then its user.
-pub const MAX_ROUNDS: usize = 4;
+evergate_catalog::limits! {
+    /// Authentication rounds per side. Two are typical: the machine, then its user.
+    pub const MAX_ROUNDS: usize = 4;
+}
 
 /// An additional local authentication round.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

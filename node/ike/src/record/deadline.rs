@@ -5,12 +5,16 @@ use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The time from a Delete to the deadline of its SA. A peer that answers is gone sooner.
-pub const DELETE_TIMEOUT: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Time from our Delete to the last packet of the SA. It holds whatever the peer does, and the
+    /// Delete is still retransmitted afterwards; the SA of a peer that answers is gone sooner.
+    pub const DELETE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time that an SA is kept after another has replaced it. The peer may use the old SA until the
-/// Delete arrives, so this outlasts the retransmissions of the Delete (invariant 10).
-pub(crate) const REPLACED_LINGER: Duration = Duration::from_secs(180);
+    /// How long a replaced SA is kept if the peer does not acknowledge its Delete. The peer may use
+    /// the old SA until the Delete arrives, so this outlasts the retransmissions of the Delete
+    /// (invariant 10).
+    pub(crate) const REPLACED_LINGER: Duration = Duration::from_secs(180);
+}
 
 /// The end of an IKE SA or a Child SA. A later decision can only bring it forward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,16 +7,21 @@ use crate::crypto::IkeKeys;
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 
-/// Bytes of the log after which a login ends. One more exchange and the removal stay below 64 kB.
-const MAX_WRITTEN: usize = 56_000;
+evergate_catalog::limits! {
+    /// Bytes of the log for one login. This leaves room for ML-DSA chains in IKE and in TLS; one
+    /// more exchange and the removal stay below 64 kB.
+    const MAX_WRITTEN: usize = 56_000;
 
-/// The part of them that is not our own messages, for a peer that has proved nothing. Only our
-/// certificates make those long, while the rest is the peer's choice.
-const MAX_WRITTEN_FOR_PEER: usize = 10_000;
+    /// Bytes of the log for one login, apart from our own messages, until the peer has
+    /// authenticated in a round. An unauthenticated peer chooses these bytes; this allows about 30
+    /// exchanges besides those that carry the server's certificates.
+    const MAX_WRITTEN_FOR_PEER: usize = 10_000;
 
-/// The EAP exchanges of such a peer. The store writes each byte of the log about three times, and
-/// short entries more often, which stays below 64 kB with this limit.
-const MAX_EXCHANGES_FOR_PEER: u32 = 28;
+    /// EAP exchanges until the peer has authenticated in a round, unless our own certificates are
+    /// post-quantum ones. The store writes about 2 kB for each, which stays below 64 kB; a client's
+    /// chain of 9 kB fits.
+    const MAX_EXCHANGES_FOR_PEER: u32 = 28;
+}
 
 /// Bytes of our own messages from which the exchanges are not limited that far. Our certificates
 /// are post-quantum ones then, and the peer's need as many fragments.

@@ -3,9 +3,11 @@
 use super::{AgreedSa, PendingRequest, RequestKind};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of our requests in flight, whatever the peer's window size. Each is stored in
-/// full in the record.
-pub const MAX_IN_FLIGHT: u8 = 8;
+evergate_catalog::limits! {
+    /// Our requests in flight per IKE SA. Each is stored in the record in full; a peer may allow
+    /// any number.
+    pub const MAX_IN_FLIGHT: u8 = 8;
+}
 
 /// Our Message IDs and pending requests.
 ///

@@ -27,12 +27,14 @@ use evergate_model::{
 };
 use std::time::Duration;
 
-/// Maximum number of Child SAs per IKE SA. Some peers need one for each pair of networks.
-pub(super) const MAX_CHILDREN: usize = 256;
+evergate_catalog::limits! {
+    /// Child SAs that a peer may request per IKE SA. Some peers need one for each pair of networks.
+    pub(super) const MAX_CHILDREN: usize = 256;
 
-/// Number of selectors in all Child SAs of an IKE SA at which the peer gets no further one. Each
-/// change commits the whole record.
-const MAX_ALL_SELECTORS: usize = 8192;
+    /// Selectors in all Child SAs of an IKE SA at which the peer gets no further one. Each change
+    /// commits the whole record.
+    const MAX_ALL_SELECTORS: usize = 8192;
+}
 
 /// The peer's request for a Child SA.
 pub(super) struct ChildRequest<'a> {

@@ -29,8 +29,10 @@ use std::{
     time::Duration,
 };
 
-/// Delay before retrying something that the policy no longer allows.
-const RETRY_REFUSED: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Retry delay after a rejected Child SA. An immediate retry would fail again.
+    const RETRY_REFUSED: Duration = Duration::from_secs(10);
+}
 
 impl EstablishedContext<'_, '_> {
     /// Asks for a Child SA: a new one, or one that replaces `replaces`.

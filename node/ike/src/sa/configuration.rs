@@ -13,8 +13,10 @@ use crate::{
 use ipnet::{IpNet, Ipv4Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// DNS servers, and domains, that are taken from one reply. Resolvers use far fewer.
-const MAX_DNS_ENTRIES: usize = 32;
+evergate_catalog::limits! {
+    /// DNS servers, and domains, taken from a peer. Resolvers use far fewer.
+    const MAX_DNS_ENTRIES: usize = 32;
+}
 
 /// The attributes that a pool has settings for.
 const SUPPORTED: [CfgAttrType; 13] = [

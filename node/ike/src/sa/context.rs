@@ -15,9 +15,10 @@ use crate::{
 use evergate_model::{Endpoints, Secret, Transport, UnixMillis};
 use std::{net::SocketAddr, time::Duration};
 
-/// Lifetime of a tombstone, which answers retransmissions; longer than any peer retransmits a
-/// request.
-const TOMBSTONE: Duration = Duration::from_secs(180);
+evergate_catalog::limits! {
+    /// How long a closed IKE SA answers retransmissions. Longer than a peer retransmits a request.
+    const TOMBSTONE: Duration = Duration::from_secs(180);
+}
 
 /// The replication required before a step's effects may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

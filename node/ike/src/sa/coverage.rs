@@ -19,8 +19,10 @@ use crate::{
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use std::{fmt, net::IpAddr};
 
-/// Maximum number of missing pairs that are listed, and so asked for.
-const MAX_MISSING: usize = 256;
+evergate_catalog::limits! {
+    /// Missing pairs of networks that are requested per child. As many as an IKE SA has Child SAs.
+    const MAX_MISSING: usize = 256;
+}
 
 /// Child SAs of an IKE SA beyond which no pair is asked for, so that rekeys find room.
 const FULL: usize = MAX_CHILDREN - 16;

@@ -28,9 +28,11 @@ use std::time::Duration;
 /// Child SAs of the new one.
 const DISPLACED_GRACE: Duration = Duration::from_secs(10);
 
-/// Grace period for inbound packets still in flight when a Child SA is deleted. No later decision
-/// shortens it, so it is below the two seconds in which a withdrawal takes effect.
-const INBOUND_GRACE: Duration = Duration::from_millis(1500);
+evergate_catalog::limits! {
+    /// How long a deleted Child SA still receives. This covers packets in flight; no later decision
+    /// shortens it, so it is below the two seconds in which a withdrawal takes effect.
+    const INBOUND_GRACE: Duration = Duration::from_millis(1500);
+}
 
 /// The way to close an IKE SA that a new authentication has replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,10 @@ use crate::record::{CloseReason, Deadline};
 use evergate_model::SaId;
 use std::time::Duration;
 
-/// NAT keepalive interval (RFC 3948 §4: default 20 s).
-const KEEPALIVE: Duration = Duration::from_secs(20);
+evergate_catalog::limits! {
+    /// Time between NAT keepalives. The default of RFC 3948 §4.
+    const KEEPALIVE: Duration = Duration::from_secs(20);
+}
 
 impl EstablishedContext<'_, '_> {
     /// Handles an input.

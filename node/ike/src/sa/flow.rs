@@ -11,9 +11,11 @@ use super::{
 use crate::record::{ChildRecord, ChildState};
 use evergate_model::selector::{MAX_SELECTORS, TrafficSelector, covers};
 
-/// Maximum number of packet-triggered Child SAs with the same name in one IKE SA. Bounds peers that
-/// create one per flow.
-const MAX_TRIGGERED_CHILDREN: usize = 16;
+evergate_catalog::limits! {
+    /// Traffic-triggered Child SAs per child and IKE SA. Otherwise unbounded if the peer grants one
+    /// per flow.
+    const MAX_TRIGGERED_CHILDREN: usize = 16;
+}
 
 /// The narrowest selectors that match a packet's flow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,14 +19,19 @@ use crate::{
 use evergate_model::{Secret, UnixMillis};
 use std::time::Duration;
 
-/// The responder's timeout for the next exchange; longer than an initiator retransmits a request.
-const FOLLOW_UP_TIMEOUT: Duration = Duration::from_secs(180);
+evergate_catalog::limits! {
+    /// How long an unfinished CREATE_CHILD_SA waits for IKE_FOLLOWUP_KE. Longer than a peer
+    /// retransmits a request; one per IKE SA.
+    const FOLLOW_UP_TIMEOUT: Duration = Duration::from_secs(180);
+}
 
 /// Length in bytes of the value that links follow-up exchanges.
 const LINK_LEN: usize = 8;
 
-/// Delay before retrying after a failure.
-const RETRY: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Retry delay after a failed IKE_FOLLOWUP_KE. An immediate retry would fail again.
+    const RETRY: Duration = Duration::from_secs(10);
+}
 
 impl FollowUp {
     /// The state after the first key exchange, whose secret is `shared`.

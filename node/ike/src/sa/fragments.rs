@@ -22,16 +22,18 @@ use std::{
 };
 use zeroize::Zeroizing;
 
-/// Maximum fragments per message; enough for the longest message at the smallest fragment size that
-/// peers use.
-const MAX_FRAGMENTS: u16 = 128;
+evergate_catalog::limits! {
+    /// Fragments of an IKE message. Fits the longest message at the smallest fragment size that
+    /// peers use.
+    const MAX_FRAGMENTS: u16 = 128;
 
-/// Maximum payload bytes in reassembly per SA. Enough for five certificates and two signatures of
-/// ML-DSA-87, and bounds the memory that an unauthenticated peer can tie up.
-const MAX_REASSEMBLED: usize = 48 << 10;
+    /// Bytes of IKE fragments in reassembly per SA. Enough for five certificates and two signatures
+    /// of ML-DSA-87, and bounds the memory that an unauthenticated peer can tie up.
+    const MAX_REASSEMBLED: usize = 48 << 10;
 
-/// Maximum messages in reassembly per SA: a full window in each direction.
-const MAX_PARTIAL: usize = 16;
+    /// IKE messages in reassembly per SA. A full window in each direction.
+    const MAX_PARTIAL: usize = 16;
+}
 
 /// Length of a UDP header, and of the non-ESP marker (RFC 3948 §2.2).
 const UDP_AND_MARKER: usize = 8 + 4;

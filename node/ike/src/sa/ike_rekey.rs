@@ -20,17 +20,20 @@ use crate::{
 use evergate_model::{SaId, Secret, UnixMillis};
 use std::time::Duration;
 
-/// Time to wait for the peer to delete an IKE SA that it has rekeyed.
-pub(super) const REPLACED_TIMEOUT: Duration = Duration::from_secs(60);
+evergate_catalog::limits! {
+    /// How long a replaced IKE SA waits for its deletion by the peer. Then we delete it.
+    pub(super) const REPLACED_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Delay before retrying a refused rekey.
-const RETRY_REFUSED: Duration = Duration::from_secs(10);
+    /// Retry delay for a rekey whose policy was removed. The policy may be restored.
+    const RETRY_REFUSED: Duration = Duration::from_secs(10);
 
-/// Number of IKE rekeys that a peer may make in quick succession. Each leaves a record for minutes.
-const REKEY_BURST: u32 = 16;
+    /// IKE rekeys by a peer in quick succession. Each leaves a record for minutes; more get
+    /// TEMPORARY_FAILURE.
+    const REKEY_BURST: u32 = 16;
 
-/// The time in which a peer earns another IKE rekey.
-const REKEY_COST: Duration = Duration::from_secs(2);
+    /// Time in which a peer earns another IKE rekey. Far below any useful lifetime.
+    const REKEY_COST: Duration = Duration::from_secs(2);
+}
 
 /// The negotiated parameters of a rekeyed IKE SA.
 pub(super) struct NewIke<'a> {

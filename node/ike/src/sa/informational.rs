@@ -7,9 +7,11 @@ use crate::{
     wire::{Delete, ExchangeType, NotifyType, Payload, Protocol},
 };
 
-/// Maximum number of unknown, deleted Child SAs remembered per pending request. A request creates
-/// only one, and a peer has no reason to name others.
-const MAX_DELETED: usize = 16;
+evergate_catalog::limits! {
+    /// Child SA deletions by the peer remembered while our request for one is in flight. A request
+    /// creates only one, and a peer has no reason to name others.
+    const MAX_DELETED: usize = 16;
+}
 
 /// Our outbound SPIs of the Child SAs that a request of the peer deletes.
 pub(super) fn deleted_children(payloads: &[Payload]) -> Vec<u32> {

@@ -27,11 +27,13 @@ use std::net::{IpAddr, SocketAddr};
 /// Longest cookie in bytes (RFC 7296 §2.6).
 const MAX_COOKIE: usize = 64;
 
-/// Maximum number of restarts for cookies or groups before the peer is considered broken.
-const MAX_RESTARTS: u8 = 4;
+evergate_catalog::limits! {
+    /// IKE_SA_INIT restarts for cookies and groups. Then the peer is considered broken.
+    const MAX_RESTARTS: u8 = 4;
 
-/// Maximum number of fallback addresses; more than any one peer has.
-pub(super) const MAX_OTHERS: usize = 15;
+    /// Addresses of a peer that are tried besides the first. More than one peer has.
+    pub(super) const MAX_OTHERS: usize = 15;
+}
 
 /// Initiates an IKE SA. Returns a record whose pending request must be committed and then sent.
 /// `pairs` are the (local, remote) addresses to try, in order; `ike_port` is our port. `alone`

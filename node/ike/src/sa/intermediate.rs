@@ -25,8 +25,11 @@ use crate::{
 use evergate_model::Secret;
 use std::net::SocketAddr;
 
-/// Exchanges that an initiator may add after the key exchanges: one for methods, one for a PPK.
-const MAX_EXTRA_EXCHANGES: usize = 2;
+evergate_catalog::limits! {
+    /// IKE_INTERMEDIATE exchanges without a key exchange. One for authentication methods and one
+    /// for a PPK; each costs a commit.
+    const MAX_EXTRA_EXCHANGES: usize = 2;
+}
 
 /// The payloads of an authentic message, if they are well-formed.
 type Opened = Result<Vec<Payload>, ParseError>;

@@ -7,8 +7,10 @@
 use super::Failure;
 use crate::wire::Payload;
 
-/// Bytes of a label that are shown to the operator.
-const MAX_SHOWN_LABEL: usize = 100;
+evergate_catalog::limits! {
+    /// Bytes of a security label in the log. The peer chooses them.
+    const MAX_SHOWN_LABEL: usize = 100;
+}
 
 /// Fails if a request for a Child SA, or the response to ours, has a label.
 pub(super) fn check_none(payloads: &[Payload]) -> Result<(), Failure> {

@@ -8,9 +8,11 @@ use crate::{
 };
 use std::net::IpAddr;
 
-/// Number of unanswered transmissions before trying the next address. The last address gets the
-/// full retransmission schedule.
-const TRIES_PER_ADDRESS: u32 = 3;
+evergate_catalog::limits! {
+    /// Transmissions to one address before trying the next. Three take 12 s with the defaults; the
+    /// last address gets the full retransmission schedule.
+    const TRIES_PER_ADDRESS: u32 = 3;
+}
 
 /// The same for a ticket, which a gateway may ignore, and which gets a second round.
 const TRIES_WITH_TICKET: u32 = 2;

@@ -19,9 +19,11 @@ use crate::{
 use evergate_model::{Endpoints, UnixMillis};
 use std::{collections::BTreeSet, time::Duration};
 
-/// Time for which requests wait for a commit before any is refused. It outlasts an election and a
-/// takeover, after which the request is carried out.
-const PATIENCE: Duration = Duration::from_secs(2);
+evergate_catalog::limits! {
+    /// Wait before a request is refused in holdover. It outlasts an election and a takeover, after
+    /// which the request is carried out.
+    const PATIENCE: Duration = Duration::from_secs(2);
+}
 
 /// What an SA has put off since commits became impossible.
 #[derive(Debug)]

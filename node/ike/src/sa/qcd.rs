@@ -26,8 +26,10 @@ const TOKEN_LEN: usize = *TOKEN_LENS.start();
 /// Maximum number of tokens checked in one message (§4.5).
 const MAX_TOKENS: usize = 4;
 
-/// Minimum time between two INVALID_SPI hints that an SA acts on.
-const HINT_INTERVAL: Duration = Duration::from_secs(2);
+evergate_catalog::limits! {
+    /// Time between INVALID_SPI hints that an SA acts on. Anyone on the path can forge one.
+    const HINT_INTERVAL: Duration = Duration::from_secs(2);
+}
 
 /// Our token for an IKE SA (§5.1). It covers our address, so that a copy of the cluster at another
 /// address cannot be asked for it.

@@ -24,16 +24,21 @@ use crate::{
 use evergate_model::UnixMillis;
 use std::time::Duration;
 
-/// Minimum interval between IKE SAs started for a refused Child SA. If that attempt fails too, the
-/// two ends are incompatible.
-const NEW_IKE_SA_BACKOFF: Duration = Duration::from_secs(120);
+evergate_catalog::limits! {
+    /// Interval between new IKE SAs initiated because the peer rejects Child SAs on the existing
+    /// one. If that attempt fails too, the two ends are incompatible.
+    const NEW_IKE_SA_BACKOFF: Duration = Duration::from_secs(120);
+}
 
 /// The age up to which an SA is prolonged for a peer that refuses our rekeys. Built-in clients
 /// rekey by themselves within this time.
 const LONGEST_LIFE: Duration = Duration::from_secs(25 * 3600);
 
-/// Retry interval for a refused volume-triggered rekey when no rekey time is configured.
-const VOLUME_REKEY_RETRY: Duration = Duration::from_secs(600);
+evergate_catalog::limits! {
+    /// Retry delay for a rejected rekey that was due by volume, if no rekey time is configured. The
+    /// peer may start its own rekey.
+    const VOLUME_REKEY_RETRY: Duration = Duration::from_secs(600);
+}
 
 impl EstablishedContext<'_, '_> {
     /// Handles a Child SA (by inbound SPI) or the IKE SA (`None`) reaching its volume limit.

@@ -13,15 +13,21 @@ use crate::{
 };
 use std::time::Duration;
 
-/// Maximum number of times in a row that refused requests are repeated.
-const MAX_RETRIES: u32 = 16;
+evergate_catalog::limits! {
+    /// Consecutive retries of requests that the peer refuses temporarily. After that the refusal is
+    /// final.
+    const MAX_RETRIES: u32 = 16;
+}
 
 /// The shortest wait, and the random time that is added to it.
 const SHORTEST_WAIT: Duration = Duration::from_millis(300);
 const JITTER_MS: u32 = 1200;
 
-/// The number of refusals after which the wait of an IKE rekey stops doubling.
-const MAX_DOUBLINGS: u32 = 4;
+evergate_catalog::limits! {
+    /// Doublings of the retry delay of a refused IKE rekey. The growing delay lets exchanges for
+    /// Child SAs go first.
+    const MAX_DOUBLINGS: u32 = 4;
+}
 
 impl EstablishedContext<'_, '_> {
     /// Counts the response to a request that creates an SA.

@@ -20,8 +20,10 @@ use std::{
     time::Duration,
 };
 
-/// Maximum number of queued commands per SA; well above any legitimate need.
-const MAX_QUEUED_COMMANDS: usize = 32;
+evergate_catalog::limits! {
+    /// Queued commands per SA. No legitimate use needs more.
+    const MAX_QUEUED_COMMANDS: usize = 32;
+}
 
 /// Silence after which we check the liveness of a peer that we are sending packets to.
 pub const SILENCE: Duration = Duration::from_secs(20);

@@ -17,9 +17,12 @@ use crate::{
 use evergate_model::{SaId, UnixMillis};
 use std::time::Duration;
 
-/// Time allowed for the older IKE SA's peer to respond. Some waiting initiators (Android) give up
-/// after 15 s and retransmit for the last time after half that.
-const LIVENESS_TIMEOUT: Duration = Duration::from_secs(7);
+evergate_catalog::limits! {
+    /// Liveness timeout for an existing IKE SA while its peer authenticates on a new one. This
+    /// allows three checks; some waiting initiators (Android) give up after 15 s, and retransmit
+    /// for the last time after half that.
+    const LIVENESS_TIMEOUT: Duration = Duration::from_secs(7);
+}
 
 /// The time in which a peer must answer to keep a virtual address that its user waits for.
 pub const PROOF_OF_LIFE: Duration = Duration::from_secs(2);

@@ -4,8 +4,11 @@ use super::{Constraint, Hash, Scheme, SigningMethod, identifier};
 use crate::wire::AuthMethod;
 use serde::{Deserialize, Serialize};
 
-/// Bytes that are kept of a peer's announcements. All that we know take 381.
-const MAX_ANNOUNCED: usize = 1024;
+evergate_catalog::limits! {
+    /// Bytes kept of a peer's announced authentication methods. All methods that we know take 381
+    /// bytes.
+    const MAX_ANNOUNCED: usize = 1024;
+}
 
 /// The Cert Link of an announcement that holds for every CA (RFC 9593 §3.2.2).
 pub(crate) const ANY_AUTHORITY: u8 = 0;

@@ -32,8 +32,10 @@ use x509_cert::{
     spki::SubjectPublicKeyInfoOwned,
 };
 
-/// Longest signature in bytes: that of ML-DSA-87.
-pub const MAX_SIGNATURE: usize = 4627;
+evergate_catalog::limits! {
+    /// Length of a signature, in bytes. That of ML-DSA-87, the longest.
+    pub const MAX_SIGNATURE: usize = 4627;
+}
 
 /// Hash algorithms of SIGNATURE_HASH_ALGORITHMS (RFC 7427 §7, RFC 8420 §2). SHA-1 is not among them
 /// (RFC 8247 §3.2.1).

@@ -8,8 +8,10 @@ use std::{fmt, net::IpAddr};
 pub const MAX_RESOLVER_ADDRESSES: usize = 8;
 /// Maximum number of protocols of one resolver; four are defined for DNS.
 pub const MAX_RESOLVER_PROTOCOLS: usize = 8;
-/// Maximum number of resolvers taken from one reply. They are stored in the record.
-const MAX_RESOLVERS: usize = 8;
+evergate_catalog::limits! {
+    /// Encrypted DNS resolvers taken from a peer. They are stored in the record.
+    const MAX_RESOLVERS: usize = 8;
+}
 
 /// SHA2-256 in the registry of hash algorithms. Every client has it (RFC 9464 §5).
 const SHA2_256: [u8; 2] = [0, 2];

@@ -22,9 +22,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bytes of a CRL that are read. One that is too long for a policy must still find its authority,
-/// which is then left out.
-const MAX_CRL: u64 = 64 << 20;
+evergate_catalog::limits! {
+    /// Bytes of a CRL that the importer reads. As many as a member fetches by default; a CRL that
+    /// is too long for a policy must still find its authority, which is then left out.
+    const MAX_CRL: u64 = 64 << 20;
+}
 
 pub(super) const TOKENS: &[Unsupported] = &[
     ("handle slot module", LeftOut, "tokens are not supported"),

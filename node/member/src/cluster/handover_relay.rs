@@ -17,9 +17,11 @@ use std::{
 use tokio::task::{JoinHandle, block_in_place};
 use tokio_util::sync::CancellationToken;
 
-/// Duration of relaying. It covers the successor's first four announcements and the packets in
-/// flight.
-const RELAY_DURATION: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// How long a former owner relays. It covers the successor's first four announcements and the
+    /// packets in flight.
+    const RELAY_DURATION: Duration = Duration::from_secs(1);
+}
 
 /// The queue of packets held for a gateway, and the outer addresses it covers.
 #[derive(Clone)]

@@ -8,11 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Minimum duration of a reported outage. An election takes less.
-const LONGER: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Delay before majority loss is reported. An election takes less.
+    const LONGER: Duration = Duration::from_secs(1);
 
-/// Silence after which the leader, which is polled constantly, is presumed gone.
-const HEARD: Duration = Duration::from_millis(500);
+    /// Silence after which the leader is presumed gone. The leader answers lease requests
+    /// continuously.
+    const HEARD: Duration = Duration::from_millis(500);
+}
 
 /// Advice for operators when quorum is lost.
 pub const ADVICE: &str = "start the other members, or repair the network between them; if most of them are gone for good, see `evergate recover`";

@@ -22,21 +22,24 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for the successor's reply, after which the handover proceeds without a relay.
-const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
+evergate_catalog::limits! {
+    /// Timeout for a successor's answer before a handover. Then the gateway is handed over without
+    /// relaying.
+    const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Approximate number of packet bytes per message.
-const PORTION: usize = 256 << 10;
+    /// Approximate size of a relay message, in bytes. No other message waits long behind it.
+    const PORTION: usize = 256 << 10;
 
-/// Number of messages queued for sending. Further packets stay in the bounded hold queue.
-const PORTIONS: usize = 4;
+    /// Queued relay messages. Further packets stay in the bounded hold queue.
+    const PORTIONS: usize = 4;
 
-/// Time packets wait for the receiver to learn that it owns the gateway. It may apply the log
-/// slightly later than others, or never.
-const ASSIGNMENT_WAIT: Duration = Duration::from_secs(2);
+    /// Time that relayed packets wait for the receiver to learn of its gateway. The receiver may
+    /// apply the log slightly later than others, or never get the gateway.
+    const ASSIGNMENT_WAIT: Duration = Duration::from_secs(2);
 
-/// Time the successor has at the end to accept the packets in flight.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+    /// Timeout for the last relayed packets. Shutdown must finish.
+    const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+}
 
 /// Identifies the gateway and epoch of relayed packets.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -21,18 +21,25 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// Maximum number of lookups at a time of names that the policy does not spell out.
-const MAX_LOOKUPS: usize = 16;
-/// Minimum time for which such a lookup keeps its slot, which bounds their rate too.
-const SLOT_TIME: Duration = Duration::from_millis(250);
-/// Time that a lookup may take, and that it may wait for a slot before.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
-/// Maximum number of such names that are remembered or wait for a slot.
-const MAX_NAMES: usize = 1024;
-/// Longest time for which keys are used without asking again, whatever their TTL.
-const MAX_KEPT: Duration = Duration::from_secs(300);
-/// Time for which a failure is remembered, and keys at the least.
-const MIN_KEPT: Duration = Duration::from_secs(2);
+evergate_catalog::limits! {
+    /// Concurrent DNS lookups of names that only match a pattern of the policy. Unauthenticated
+    /// peers can make up such names.
+    const MAX_LOOKUPS: usize = 16;
+    /// Minimum time for which the lookup of a name that only matches a pattern keeps its slot. This
+    /// bounds the rate of such lookups.
+    const SLOT_TIME: Duration = Duration::from_millis(250);
+    /// Timeout of the lookup of a key, and of the wait for a slot before it. A chain of zones takes
+    /// several queries.
+    const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
+    /// Names that only match a pattern, and are cached or wait for their lookup. This bounds their
+    /// memory.
+    const MAX_NAMES: usize = 1024;
+    /// Maximum cache time of a key from DNS, whatever its TTL. A removed key soon stops working.
+    const MAX_KEPT: Duration = Duration::from_secs(300);
+    /// Cache time of a failed lookup of a key, and minimum cache time of a key. A peer that retries
+    /// costs no further queries.
+    const MIN_KEPT: Duration = Duration::from_secs(2);
+}
 
 /// Looks a name up, and says how long its keys may be used.
 type LookUp = dyn Fn(KeyQuery) -> BoxFuture<'static, (KeyAnswer, Duration)> + Send + Sync;

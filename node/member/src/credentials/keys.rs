@@ -20,8 +20,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Maximum number of cached keys.
-const MAX_READY: usize = 256;
+evergate_catalog::limits! {
+    /// Cached parsed private keys. More than a gateway has.
+    const MAX_READY: usize = 256;
+}
 
 /// A signing error. It contains no key material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -31,9 +31,11 @@ const ROUTES: u8 = 121;
 const MICROSOFT_ROUTES: u8 = 249;
 const END: u8 = 255;
 
-/// Routes in one answer, and servers of one kind. With them it still fits the smallest MTU of the
-/// tunnel device.
-const MAX_ROUTES: usize = 64;
+evergate_catalog::limits! {
+    /// Routes, and servers of one kind, in an answer to DHCPINFORM. With them it still fits the
+    /// smallest MTU of the tunnel device.
+    const MAX_ROUTES: usize = 64;
+}
 const MAX_SERVERS: usize = 8;
 
 /// A client's request for its parameters.

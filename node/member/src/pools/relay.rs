@@ -34,8 +34,10 @@ const OFFERS: usize = 4;
 /// The answers that an exchange may be behind. It sends again if its own is among those it misses.
 const BACKLOG: usize = 256;
 
-/// The DNS servers that are kept of a lease.
-const MAX_DNS: usize = 8;
+evergate_catalog::limits! {
+    /// DNS servers of a DHCP lease. They are replicated.
+    const MAX_DNS: usize = 8;
+}
 
 /// The options of an answer that are read: the wanted ones, the type, the server and its message.
 const READ: [u8; 6] = [6, 51, 58, 53, 54, 56];

@@ -30,8 +30,11 @@ use tokio::{
     time::sleep,
 };
 
-/// Requests that are served at once on one port. Further ones wait in its socket.
-const MAX_SERVED: usize = 64;
+evergate_catalog::limits! {
+    /// Disconnect and CoA requests that are served at once on one port. Each waits for a commit;
+    /// further ones wait in the socket.
+    const MAX_SERVED: usize = 64;
+}
 
 /// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,8 +7,11 @@ use std::{
     time::Duration,
 };
 
-/// Values of Class that are kept, so that an accounting record always fits into a packet.
-pub(super) const MAX_CLASSES: usize = 8;
+evergate_catalog::limits! {
+    /// Values of the RADIUS attribute Class that are kept for a session. An accounting record must
+    /// fit into a packet.
+    pub(super) const MAX_CLASSES: usize = 8;
+}
 
 /// An attribute of this type has a value that it cannot have. To ignore it could lift a limit, so
 /// the Accept counts as a Reject (RFC 2865 §5).

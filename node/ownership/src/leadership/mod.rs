@@ -30,18 +30,23 @@ const CALM_PERIOD: Duration = Duration::from_millis(50);
 /// Timer granularity, added so that a deadline has passed when the timer fires.
 const GRAIN: Duration = Duration::from_millis(1);
 
-/// Time a new leader waits for other members before the first assignment of a gateway, since
-/// members start at about the same time.
-const GATHER: Duration = Duration::from_secs(2);
+evergate_catalog::limits! {
+    /// Time that a new leader waits for members before it first assigns gateways. Members start at
+    /// about the same time.
+    const GATHER: Duration = Duration::from_secs(2);
+}
 
 /// While members are missing, the time the live set must be stable before gateways are rebalanced.
 const SETTLED: Duration = Duration::from_secs(2);
 
-/// Time in which an owner in holdover has connected again after the majority's return.
-pub(crate) const RECONNECT: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Time that the leader waits for owners in holdover to reconnect after the majority has
+    /// returned. A takeover would cost packets.
+    pub(crate) const RECONNECT: Duration = Duration::from_secs(3);
 
-/// Timeout after which an unfinished handover is planned again.
-const HANDOVER: Duration = Duration::from_secs(5);
+    /// Timeout before handovers are replanned. The member that was asked may have died.
+    const HANDOVER: Duration = Duration::from_secs(5);
+}
 
 /// A gateway that should go to another process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

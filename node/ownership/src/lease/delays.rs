@@ -3,8 +3,10 @@
 use super::BootTime;
 use std::{collections::VecDeque, time::Duration};
 
-/// Hours for which a delay is remembered: a day has the usual peaks of load.
-const HOURS: u64 = 24;
+evergate_catalog::limits! {
+    /// Hours for which delays of lease renewals are remembered. A day has the usual peaks of load.
+    const HOURS: u64 = 24;
+}
 
 /// Longer delays are outages, which a takeover should end and no lease outlast.
 const OUTAGE: Duration = Duration::from_secs(2);

@@ -9,9 +9,11 @@
 use super::{BootTime, LeaseTiming};
 use std::time::Duration;
 
-/// Time for which an owner that may have missed an announcement probes for a successor before it
-/// sends again.
-const PROBING: Duration = Duration::from_millis(300);
+evergate_catalog::limits! {
+    /// Time for which an owner in holdover that may have missed an announcement probes for a
+    /// successor before it sends again. Enough for three probes.
+    const PROBING: Duration = Duration::from_millis(300);
+}
 
 /// What an owner may do for a gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

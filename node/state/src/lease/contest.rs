@@ -14,9 +14,11 @@ use std::{net::IpAddr, time::Duration};
 /// and for the commit of the end.
 pub const CONTEST_WAIT: Duration = PROOF_OF_LIFE.saturating_add(Duration::from_millis(800));
 
-/// Maximum number of an identity's addresses that are contested because its pools are exhausted.
-/// An identity with more is shared by many peers.
-const MAX_DEVICES: usize = 8;
+evergate_catalog::limits! {
+    /// Addresses of one identity that are contested when its pools are exhausted. An identity with
+    /// more is shared by many peers.
+    const MAX_DEVICES: usize = 8;
+}
 
 impl Leases {
     /// Lists as contested the SAs that stand between a request and its addresses, and returns them.

@@ -25,11 +25,14 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Maximum number of connections. A new one ends the oldest, so idle ones keep nobody out.
-const MAX_CONNECTIONS: usize = 32;
+evergate_catalog::limits! {
+    /// Connections to the metrics port. A new one ends the oldest, so idle ones keep nobody out.
+    const MAX_CONNECTIONS: usize = 32;
 
-/// Lifetime of a connection, which carries one request.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+    /// Lifetime of a connection to the metrics port. A connection carries one request, and
+    /// Prometheus gives up sooner.
+    const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+}
 
 /// Maximum size of a request's head, in bytes.
 const MAX_REQUEST: usize = 16 << 10;

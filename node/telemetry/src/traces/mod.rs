@@ -27,8 +27,10 @@ use tonic::transport::{Channel, Endpoint};
 use tracing::{Level, Subscriber};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
-/// Maximum number of spans that wait for the collector; about 2 MiB.
-const MAX_QUEUED_SPANS: usize = 4096;
+evergate_catalog::limits! {
+    /// Spans that wait for the collector. About 2 MiB.
+    const MAX_QUEUED_SPANS: usize = 4096;
+}
 
 /// Longest time that a span waits for its batch.
 const BATCH_DELAY: Duration = Duration::from_secs(1);

@@ -14,8 +14,10 @@ use tonic::transport::Server;
 /// heartbeats.
 const RESET_CALLS: usize = 1024;
 
-/// Maximum concurrent calls per connection. Members need only a few.
-const CALLS: usize = 64;
+evergate_catalog::limits! {
+    /// Concurrent calls per member connection. Members need only a few.
+    const CALLS: usize = 64;
+}
 
 /// Takes connections to one server.
 pub(super) type Entrance = mpsc::Sender<io::Result<MemberConnection>>;

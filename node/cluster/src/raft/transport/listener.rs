@@ -28,8 +28,10 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tonic::transport::server::Connected;
 
-/// TLS handshake timeout, since unauthenticated clients can start handshakes.
-const HANDSHAKE: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Timeout for a handshake with a member. Anyone can start one.
+    const HANDSHAKE: Duration = Duration::from_secs(3);
+}
 
 /// The other end's certificate.
 #[derive(Clone)]

@@ -30,8 +30,10 @@ use tonic::{
     metadata::{MetadataMap, MetadataValue},
 };
 
-/// Maximum message size: the largest entry or log read, with room to spare.
-pub(crate) const MAX_MESSAGE: usize = 16 << 20;
+evergate_catalog::limits! {
+    /// Length of a message between members, in bytes. The largest entry, or one read from the log.
+    pub(crate) const MAX_MESSAGE: usize = 16 << 20;
+}
 
 /// Metadata key on every Raft message: the target node ID.
 const TO_NODE: &str = "to-node";
@@ -51,8 +53,10 @@ const INQUIRY: &str = "inquiry-bin";
 /// Snapshot chunk size.
 pub(crate) const SNAPSHOT_PART: usize = 256 * 1024;
 
-/// Maximum accepted snapshot size: roughly that of the maximum number of SAs.
-pub(crate) const MAX_SNAPSHOT: usize = 8 << 30;
+evergate_catalog::limits! {
+    /// Length of a snapshot, in bytes. Roughly the size at the maximum number of SAs.
+    pub(crate) const MAX_SNAPSHOT: usize = 8 << 30;
+}
 
 /// The refusal of a vote, or of a request for one, while a pledge binds this member.
 fn pledged() -> Status {

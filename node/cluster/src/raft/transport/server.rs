@@ -54,8 +54,10 @@ use tokio::{sync::watch, time};
 use tonic::{Request, Response, Status, Streaming};
 use zeroize::{Zeroize, Zeroizing};
 
-/// Timeout for receiving one snapshot chunk.
-const STALL: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Timeout for a snapshot chunk. Then the connection is considered dead.
+    const STALL: Duration = Duration::from_secs(10);
+}
 
 /// Handles RPCs from other members.
 #[derive(Clone)]

@@ -32,10 +32,14 @@ use std::{
 };
 pub(crate) use watch::NextHopWatch;
 
-/// Lifetime of a cached next hop in milliseconds, even if the kernel reports no change.
-const LIFETIME: u64 = 5_000;
-/// Minimum interval between lookups in milliseconds, however much changes.
-const AT_MOST_EVERY: u64 = 100;
+evergate_catalog::limits! {
+    /// Next-hop cache lifetime for packet sockets, in milliseconds. The kernel reports changes;
+    /// this keeps its neighbour entries fresh.
+    const LIFETIME: u64 = 5_000;
+    /// Minimum interval between next-hop lookups, in milliseconds. Neighbours change all the time
+    /// where there are many.
+    const AT_MOST_EVERY: u64 = 100;
+}
 
 /// The interfaces that use packet sockets for plain ESP, and their next-hop state.
 pub(crate) struct LinkDevices {

@@ -10,8 +10,10 @@ use std::{io, sync::Arc, thread, time::Duration};
 const GROUPS: [u32; 8] = [1, 3, 5, 7, 8, 9, 11, 19];
 /// Maximum number of notifications read before acting on them.
 const AT_ONCE: usize = 1024;
-/// Pause after a change. With many neighbours, some are always changing.
-const SETTLE: Duration = Duration::from_millis(10);
+evergate_catalog::limits! {
+    /// Debounce time for next-hop changes. With many neighbours, some are always changing.
+    const SETTLE: Duration = Duration::from_millis(10);
+}
 
 /// Listens to the kernel, on a thread of its own.
 pub(crate) struct NextHopWatch {

@@ -14,8 +14,11 @@ use std::{
     sync::Arc,
 };
 
-/// Maximum number of flows coalesced at a time. A further flow flushes the oldest.
-const FLOWS: usize = 8;
+evergate_catalog::limits! {
+    /// Flows coalesced at a time. Each packet is compared with all of them; a further flow flushes
+    /// the oldest.
+    const FLOWS: usize = 8;
+}
 /// Maximum number of segments that [`Coalescer`] coalesces into one packet.
 const PARTS: usize = 64;
 

@@ -18,19 +18,24 @@ use std::{
     time::Duration,
 };
 
-/// Maximum unsent bytes in the kernel per connection. More would only add latency.
-const NOT_SENT: i32 = 128 << 10;
-/// Maximum bytes buffered here while the kernel's buffer is full. A slower receiver loses packets.
-pub(super) const WAITING: usize = 64 << 10;
+evergate_catalog::limits! {
+    /// Unsent bytes in the kernel per TCP connection. More would only add latency.
+    const NOT_SENT: i32 = 128 << 10;
+    /// Send queue per TCP connection, in bytes. Excess packets are dropped, as with UDP; IKE may
+    /// use as much again.
+    pub(super) const WAITING: usize = 64 << 10;
+}
 /// The limit for IKE: one full message more, so that ESP cannot crowd it out.
 pub(super) const WAITING_IKE: usize = WAITING + MAX_MESSAGE;
 /// Capacity that an empty buffer retains.
 const SHRUNK: usize = 2 << 10;
-/// Time after which unacknowledged data marks a connection as dead. Its originator then reconnects.
-const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
-/// Idle time before TCP keepalive probes. The originator probes early to detect a takeover, which
-/// the peer cannot announce (RFC 9329 §7.4).
-const IDLE_ORIGINATOR: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// TCP acknowledgement timeout. Its originator then reconnects.
+    const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
+    /// Idle time before the originator's TCP keepalive. The originator probes early to detect a
+    /// takeover, which the peer cannot announce (RFC 9329 §7.4).
+    const IDLE_ORIGINATOR: Duration = Duration::from_secs(3);
+}
 const IDLE_RESPONDER: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_PROBES: u32 = 5;

@@ -37,12 +37,16 @@ use std::{
 const BACKLOG: i32 = 1024;
 /// The non-ESP marker (RFC 9329 §3.1).
 const NON_ESP_MARKER: &[u8] = &[0; 4];
-/// Delay between connection attempts: short for the first ones, which span a takeover, and long
-/// afterwards.
-const DIAL_AGAIN: Duration = Duration::from_millis(250);
-const DIAL_SELDOM: Duration = Duration::from_secs(5);
-/// Number of attempts with the short delay.
-const FAST_ATTEMPTS: u32 = 40;
+evergate_catalog::limits! {
+    /// Interval between the first TCP connection attempts. A takeover completes within a few
+    /// attempts.
+    const DIAL_AGAIN: Duration = Duration::from_millis(250);
+    /// Interval between later TCP connection attempts. A peer that is away for longer is not
+    /// urgent.
+    const DIAL_SELDOM: Duration = Duration::from_secs(5);
+    /// TCP connection attempts with the short interval. Together they last more than ten seconds.
+    const FAST_ATTEMPTS: u32 = 40;
+}
 
 /// The local and remote endpoints of a connection. For an outgoing connection the local port is
 /// nominal and may differ from the actual one.

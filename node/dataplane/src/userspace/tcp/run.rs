@@ -25,21 +25,27 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Time allowed for the originator to send the stream prefix.
-const PREFIX_TIME: Duration = Duration::from_secs(5);
-/// Lifetime of a connection that no IKE SA has claimed: enough to establish one.
-const UNCLAIMED: Duration = Duration::from_secs(30);
-/// Lifetime of a connection after its last claim is released (RFC 9329 §6.1: a few seconds).
-const DISCLAIMED: Duration = Duration::from_secs(5);
-/// Timeout of one connection attempt. The kernel's retransmissions back off, and a successor that
-/// has just taken over the address should not have to wait for the next one.
-const CONNECT: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Timeout for the prefix of a TCP stream. The prefix has only six bytes.
+    const PREFIX_TIME: Duration = Duration::from_secs(5);
+    /// How long a TCP connection is kept without an IKE SA. Setting one up takes no longer.
+    const UNCLAIMED: Duration = Duration::from_secs(30);
+    /// How long a TCP connection is kept after its last IKE SA. RFC 9329 §6.1 asks for a few
+    /// seconds.
+    const DISCLAIMED: Duration = Duration::from_secs(5);
+    /// TCP connect timeout. The kernel's retransmissions back off, and a successor that has just
+    /// taken over the address should not have to wait for the next one.
+    const CONNECT: Duration = Duration::from_secs(1);
+}
 /// A connection that lasts this long resets the failure count.
 const STABLE_AFTER: Duration = Duration::from_secs(5);
 /// Interval between sweeps of connections and dials.
 const SWEEP: Duration = Duration::from_millis(100);
-/// Number of consecutive invalid messages after which the stream counts as corrupt (RFC 9329 §6.1).
-const MAX_INVALID: u32 = 32;
+evergate_catalog::limits! {
+    /// Consecutive unusable messages on a TCP connection. A few are normal when SAs change; after
+    /// more the stream counts as corrupt (RFC 9329 §6.1).
+    const MAX_INVALID: u32 = 32;
+}
 /// Bytes that are read from one connection before the others get their turn.
 const AT_ONCE: usize = 256 << 10;
 /// Bytes of one read.

@@ -25,8 +25,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum number of Child SAs for which a worker fills payloads at a time.
-const MAX_OPEN: usize = 32;
+evergate_catalog::limits! {
+    /// Child SAs for which a worker aggregates at a time. Each packet is compared with all of them.
+    const MAX_OPEN: usize = 32;
+}
 /// Time for which a busy worker lets small packets gather in the device. Waking up for each costs
 /// more than all else that is done to it. The kernel may add 50 µs.
 const PAUSE: Duration = Duration::from_micros(100);

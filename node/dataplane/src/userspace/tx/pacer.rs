@@ -26,8 +26,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Maximum packets of a Child SA that are sent at once to catch up. Turns beyond that are skipped.
-const MAX_BURST: u32 = 256;
+evergate_catalog::limits! {
+    /// Packets that a paced Child SA sends at once to catch up. After a longer stall, turns are
+    /// skipped.
+    const MAX_BURST: u32 = 256;
+}
 /// Interval at which a Child SA that may not send is looked at again.
 const RECHECK: Duration = Duration::from_millis(5);
 

@@ -11,8 +11,10 @@ use std::{ops::Range, sync::Arc};
 const CAPACITY: usize = 256 << 10;
 /// The largest inner packet.
 pub(crate) const MAX_INNER: usize = 65_535;
-/// Maximum packets per batch.
-pub(crate) const MAX_PACKETS: usize = 256;
+evergate_catalog::limits! {
+    /// Packets per transmit batch. Bounds the first packet's delay.
+    pub(crate) const MAX_PACKETS: usize = 256;
+}
 /// Maximum segments per GSO message (UDP_MAX_SEGMENTS of older kernels).
 const MAX_SEGMENTS: usize = 64;
 /// Maximum bytes per GSO message: one UDP datagram over IPv4.

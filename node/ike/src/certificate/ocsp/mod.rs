@@ -28,17 +28,22 @@ use x509_cert::{
     spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned},
 };
 
-/// Maximum response size in bytes. A response for one certificate, including the responder's
-/// certificate, takes about 2,000.
-pub const MAX_OCSP_RESPONSE: usize = 65_536;
+evergate_catalog::limits! {
+    /// Length of an OCSP response, in bytes. A response for one certificate, including the
+    /// responder's certificate, takes about 2,000.
+    pub const MAX_OCSP_RESPONSE: usize = 65_536;
+}
 /// Length of nonces (RFC 9654 §2.1).
 pub const NONCE_LEN: usize = 32;
 /// Maximum number of certificates in a response that are searched for the responder's.
 const MAX_RESPONDERS: usize = 4;
-/// Maximum time by which a responder's clock may be ahead of ours.
-const SKEW: Duration = Duration::from_secs(300);
-/// Validity period of a response without a next-update time.
-const MAX_AGE: Duration = Duration::from_secs(3600);
+evergate_catalog::limits! {
+    /// Clock skew allowed for an OCSP responder. Clocks may be unsynchronised.
+    const SKEW: Duration = Duration::from_secs(300);
+    /// Validity of an OCSP response with no next update time. Its responder always has newer
+    /// information.
+    const MAX_AGE: Duration = Duration::from_secs(3600);
+}
 
 /// The reason why an OCSP response is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

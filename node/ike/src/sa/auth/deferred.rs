@@ -5,9 +5,12 @@ use crate::{
     wire::{Payload, emit_chain},
 };
 
-/// Maximum size in bytes of the proposals, selectors, attributes and notifies. Real clients send
-/// less than 1,000, and this leaves room for 200 IPv4 selectors.
-const MAX_DEFERRED: usize = 4096;
+evergate_catalog::limits! {
+    /// Proposals, selectors, attributes and notifies that wait for the end of a login or of further
+    /// rounds, in bytes. They are replicated; real clients send less than 1,000 bytes, and this
+    /// leaves room for 200 IPv4 selectors.
+    const MAX_DEFERRED: usize = 4096;
+}
 
 /// Bytes of CERTREQ payloads that are kept besides: about as many CAs as are read.
 const MAX_REQUESTS: usize = 5120;

@@ -9,9 +9,12 @@ use crate::{
     wire::{self, HEADER_LEN, NotifyType, Payload},
 };
 
-/// The longest IKE_SA_INIT response that has the list: with the headers of IPv6 and UDP and the
-/// non-ESP marker, it fits the minimum MTU.
-const MAX_ANNOUNCING_RESPONSE: usize = 1228;
+evergate_catalog::limits! {
+    /// Length of an IKE_SA_INIT response that lists authentication methods, in bytes. The response
+    /// cannot be fragmented; with the headers of IPv6 and UDP and the non-ESP marker, it fits the
+    /// minimum MTU.
+    const MAX_ANNOUNCING_RESPONSE: usize = 1228;
+}
 
 /// The notify that lists what these connections accept. There is none unless one of them takes
 /// signatures: with pre-shared keys alone the peer has nothing to choose.

@@ -7,10 +7,12 @@ use crate::{
     wire::Payload,
 };
 
-/// Maximum number of CAs in our CERTREQ; IKE_SA_INIT must fit in one datagram.
-const MAX_AUTHORITIES: usize = 32;
-/// Maximum number of CAs read from a peer's CERTREQ.
-const MAX_REQUESTED: usize = 256;
+evergate_catalog::limits! {
+    /// CAs listed in our CERTREQ. IKE_SA_INIT has to fit into one datagram.
+    const MAX_AUTHORITIES: usize = 32;
+    /// CAs read from a peer's CERTREQ. More than anyone trusts for IKE.
+    const MAX_REQUESTED: usize = 256;
+}
 
 /// Builds CERTREQ payloads for the CAs that these connections trust, and for raw public keys (RFC
 /// 7670 §3). Empty if no peer uses signatures.

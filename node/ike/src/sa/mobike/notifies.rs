@@ -8,8 +8,10 @@ use crate::{
 use evergate_model::selector::SelectorTemplate;
 use std::net::{IpAddr, SocketAddr};
 
-/// Maximum number of additional addresses stored or announced; more than a host has uplinks.
-pub(in crate::sa) const MAX_ADDRESSES: usize = 16;
+evergate_catalog::limits! {
+    /// Additional outer addresses announced, or stored per peer. More than a host has uplinks.
+    pub(in crate::sa) const MAX_ADDRESSES: usize = 16;
+}
 
 /// Lengths of COOKIE2 (RFC 4555 §4.2.5).
 const COOKIE: std::ops::RangeInclusive<usize> = 8..=64;

@@ -18,14 +18,17 @@ use std::{
     time::Duration,
 };
 
-/// Number of unanswered transmissions before another path is tried.
-pub(in crate::sa) const UNANSWERED: u32 = 3;
+evergate_catalog::limits! {
+    /// Unanswered transmissions before trying another path. A message or two may be lost.
+    pub(in crate::sa) const UNANSWERED: u32 = 3;
 
-/// Maximum number of paths that one search tries.
-const MAX_TRIED: usize = 64;
+    /// Failed paths remembered. Then they are tried again.
+    const MAX_TRIED: usize = 64;
 
-/// Minimum interval between address updates triggered by ESP.
-const FOLLOW_AGAIN: Duration = Duration::from_secs(1);
+    /// Minimum interval between address updates triggered by ESP. Each is a commit, and an on-path
+    /// attacker could trigger one per packet.
+    const FOLLOW_AGAIN: Duration = Duration::from_secs(1);
+}
 
 /// Roaming state local to the member that serves the SA.
 #[derive(Debug, Default)]

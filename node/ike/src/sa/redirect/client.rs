@@ -25,8 +25,11 @@ use crate::{
 use evergate_model::UnixMillis;
 use std::{net::IpAddr, time::Duration};
 
-/// Maximum number of redirects followed within [`LOOP_PERIOD`] (RFC 5685 §7).
-const MAX_REDIRECTS: usize = 5;
+evergate_catalog::limits! {
+    /// Redirects followed in five minutes. RFC 5685 §7; beyond that a setup fails, and an
+    /// established SA stays.
+    const MAX_REDIRECTS: usize = 5;
+}
 const LOOP_PERIOD: Duration = Duration::from_secs(300);
 
 /// The local and remote addresses with which to reach a gateway, in the order to try them.

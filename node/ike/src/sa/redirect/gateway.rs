@@ -14,9 +14,11 @@ use crate::{
 use evergate_model::UnixMillis;
 use std::time::Duration;
 
-/// Time that a client gets to act on a redirect. It is not redirected again meanwhile, because it
-/// might set up an IKE SA for each.
-const TIME_TO_LEAVE: Duration = Duration::from_secs(30);
+evergate_catalog::limits! {
+    /// Time between two redirects of one IKE SA. It is not redirected again meanwhile, because it
+    /// might set up an IKE SA for each.
+    const TIME_TO_LEAVE: Duration = Duration::from_secs(30);
+}
 
 /// The time that a client has to delete an IKE SA which was turned away in IKE_AUTH. The SA carries
 /// nothing, and Libreswan never deletes it.

@@ -18,8 +18,11 @@ use crate::{
 use evergate_model::{SaId, UnixMillis};
 use std::time::Duration;
 
-/// Maximum length of a ticket that we keep. Libreswan's have 856 bytes.
-const MAX_HELD_TICKET: usize = 4096;
+evergate_catalog::limits! {
+    /// Length of a ticket that we keep, in bytes. The ticket is replicated; those of Libreswan have
+    /// 856 bytes.
+    const MAX_HELD_TICKET: usize = 4096;
+}
 
 /// Tickets with a shorter lifetime are not renewed: their session is about to end.
 const MIN_RENEWED_LIFETIME: Duration = Duration::from_secs(600);

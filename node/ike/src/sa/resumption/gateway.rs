@@ -15,9 +15,11 @@ use crate::{
 use evergate_model::Endpoints;
 use std::{mem::discriminant, sync::Arc};
 
-/// Maximum length of our tickets. IKE_SESSION_RESUME cannot be fragmented, and with such a ticket
-/// it still fits the IPv6 minimum MTU.
-const MAX_ISSUED_TICKET: usize = 960;
+evergate_catalog::limits! {
+    /// Length of a ticket that we issue, in bytes. IKE_SESSION_RESUME cannot be fragmented, and
+    /// with such a ticket it still fits the IPv6 minimum MTU.
+    const MAX_ISSUED_TICKET: usize = 960;
+}
 
 /// Opens and checks the ticket of an IKE_SESSION_RESUME request. Whatever can be refused is refused
 /// here, because clients answer TICKET_NACK with a full handshake.

@@ -34,8 +34,10 @@ use aws_lc_rs::digest;
 use evergate_model::{Endpoints, Secret, UnixMillis};
 use std::{sync::Arc, time::Duration};
 
-/// Maximum lifetime of a ticket. The cluster keeps a replaced ticket key for this long.
-const MAX_TICKET_LIFETIME: Duration = Duration::from_secs(86400);
+evergate_catalog::limits! {
+    /// Lifetime of a ticket. The cluster keeps a replaced ticket key for this long.
+    const MAX_TICKET_LIFETIME: Duration = Duration::from_secs(86400);
+}
 
 /// The reason why a ticket cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -25,14 +25,17 @@ use tokio::{
     time::{sleep_until, timeout},
 };
 
-/// Timeout for gracefully releasing a gateway.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Handover timeout for workers and the commit. Then others wait for the lease to expire.
+    const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time without a lease after which waiting for a majority is pointless.
-const NO_LEASE_TIMEOUT: Duration = Duration::from_millis(200);
+    /// Handover timeout once the lease has expired. There is no majority to wait for.
+    const NO_LEASE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Time a stopping process waits for others to take its gateways.
-const LEAVING: Duration = Duration::from_secs(1);
+    /// Time that a stopping member waits for others to take its gateways. After that the gateways
+    /// are released.
+    const LEAVING: Duration = Duration::from_secs(1);
+}
 
 /// Polling interval during that wait.
 const ASK_AGAIN: Duration = Duration::from_millis(10);

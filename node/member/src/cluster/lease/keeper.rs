@@ -38,8 +38,10 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Maximum number of requests in flight: one lease duration's worth, plus a few extra ones.
-const OUTSTANDING: usize = 12;
+evergate_catalog::limits! {
+    /// Lease requests in flight. Covers a whole lease period.
+    const OUTSTANDING: usize = 12;
+}
 
 /// Initial retry delay after a refusal, doubled each time. A new leader grants nothing until it has
 /// applied all earlier commits.
@@ -48,9 +50,11 @@ const ASK_AGAIN: Duration = Duration::from_millis(5);
 /// Retry delay just after a death certificate, when a takeover waits for this request.
 const HURRY: Duration = Duration::from_millis(1);
 
-/// Time after which a clustered member stops serving if its dead-man switch cannot be set: either
-/// its addresses are silent, or nothing would silence them.
-const SWITCHLESS: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Time after which a cluster member stops serving if its dead-man switch cannot be set. Either
+    /// its addresses are silent or nothing would silence them, and other members can serve.
+    const SWITCHLESS: Duration = Duration::from_secs(3);
+}
 
 /// Duration of a write from which the disk of the only voter counts as hung. No lease shows that.
 const HUNG_DISK: Duration = Duration::from_secs(3);

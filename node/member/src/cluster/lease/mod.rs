@@ -23,8 +23,11 @@ use tokio::{
     time::timeout,
 };
 
-/// Timeout for silencing addresses, after which they are removed instead.
-const SILENCE: Duration = Duration::from_millis(100);
+evergate_catalog::limits! {
+    /// Time for the dead-man switch to silence a gateway's addresses in a handover. After that the
+    /// addresses are removed, and nothing is relayed.
+    const SILENCE: Duration = Duration::from_millis(100);
+}
 
 /// A message to the lease keeper.
 enum KeeperMessage {

@@ -11,11 +11,15 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// Request timeout. The peer whose certificate is being checked is waiting.
-const TIMEOUT: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Timeout of an HTTP request for a CRL or an OCSP response. The peer whose certificate is
+    /// being checked is waiting.
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The bytes that a long response must gain within each [`TIMEOUT`] to be waited for.
-const MIN_PROGRESS: usize = 1_048_576;
+    /// Bytes that the download of a long CRL must gain every 5 s. A peer is waiting; the total
+    /// length is limited by `crl_bytes` of `[limits]`.
+    const MIN_PROGRESS: usize = 1_048_576;
+}
 
 /// The reason a fetch failed.
 #[derive(Debug, thiserror::Error)]

@@ -30,16 +30,20 @@ use tokio::{
     time::timeout,
 };
 
-/// Maximum number of cached CRLs.
-const MAX_CACHED: usize = 64;
+evergate_catalog::limits! {
+    /// Cached CRLs. One per CA.
+    const MAX_CACHED: usize = 64;
+}
 /// Maximum number of complaints about CRLs that are remembered, so as not to repeat them.
 const MAX_COMPLAINTS: usize = 256;
-/// Refresh interval for CRLs fetched over HTTP, even if their next update is later.
-const REFRESH: Duration = Duration::from_secs(3600);
-/// Refresh interval for CRL files.
-const REREAD: Duration = Duration::from_secs(10);
-/// Delay before retrying a CRL after a failure.
-const BACK_OFF: Duration = Duration::from_secs(30);
+evergate_catalog::limits! {
+    /// Maximum cache time of a CRL fetched over HTTP. New revocations should take effect soon.
+    const REFRESH: Duration = Duration::from_secs(3600);
+    /// Cache time of a CRL file. Avoids a file read per handshake.
+    const REREAD: Duration = Duration::from_secs(10);
+    /// Retry delay after a failed CRL fetch. Rejected peers retry immediately.
+    const BACK_OFF: Duration = Duration::from_secs(30);
+}
 /// Least time between two looks at the CRLs of established SAs.
 const LEAST_WAIT: Duration = Duration::from_secs(1);
 

@@ -17,8 +17,10 @@ use std::{
 };
 use tokio::{sync::Mutex, task};
 
-/// Maximum number of cached responses, about a kilobyte each.
-const MAX_ANSWERS: usize = 4096;
+evergate_catalog::limits! {
+    /// Cached OCSP responses. About a kilobyte each.
+    const MAX_ANSWERS: usize = 4096;
+}
 
 /// The cache entry of one certificate.
 #[derive(Default)]

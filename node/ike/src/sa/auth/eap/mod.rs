@@ -30,8 +30,10 @@ use evergate_eap::{EapError, TlsEvidence, TlsRole, TlsSettings, mschapv2::Challe
 use evergate_model::Secret;
 use subtle::ConstantTimeEq;
 
-/// Maximum number of exchanges in a login: enough for two TLS handshakes with long chains.
-const MAX_EAP_EXCHANGES: u32 = 100;
+evergate_catalog::limits! {
+    /// Exchanges of one login by EAP. Two TLS handshakes with long chains.
+    const MAX_EAP_EXCHANGES: u32 = 100;
+}
 
 /// The one EAP packet of a message.
 fn packet_in(payloads: &[Payload]) -> Result<&[u8], EapError> {

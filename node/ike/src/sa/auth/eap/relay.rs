@@ -20,9 +20,11 @@ use crate::{
 use evergate_eap::{EapError, EapType, MSK_LEN, Packet, Server, mschapv2};
 use evergate_model::Secret;
 
-/// Responses of a method with an inner name that one attempt pays for. We cannot see passwords in
-/// such a method, and a server may allow retries. PEAP takes about nine responses.
-const RESPONSES_PER_ATTEMPT: u8 = 12;
+evergate_catalog::limits! {
+    /// Responses of a tunnelled EAP method that count as one guess. We cannot see passwords in such
+    /// a method, and a server may allow retries. PEAP takes about nine responses.
+    const RESPONSES_PER_ATTEMPT: u8 = 12;
+}
 
 /// Number of a peer's proposed methods that an error names.
 const MAX_NAMED_METHODS: usize = 8;

@@ -29,15 +29,17 @@ use evergate_eap::{EapError, Packet, Server, ServerEvent};
 use evergate_model::Secret;
 use std::{net::SocketAddr, time::Duration};
 
-/// Time that we wait for each request of a login. A person may be typing a password, or a server be
-/// waiting for a second factor.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(90);
+evergate_catalog::limits! {
+    /// Wait for each request of a login. A person may be typing a password, or a server be waiting
+    /// for a second factor.
+    const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Time after IKE_SA_INIT at which a login ends, however it progresses.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(300);
+    /// Duration of a login. A login holds a half-open IKE SA.
+    const LOGIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Number of times that a login may begin anew. Each time may ask a person to confirm it.
-const MAX_RESTARTS: u8 = 3;
+    /// Restarts of EAP in one login. Each time may ask a person to confirm it.
+    const MAX_RESTARTS: u8 = 3;
+}
 
 /// A request of a login, with the progress that its response will commit.
 #[derive(Debug)]
