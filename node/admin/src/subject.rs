@@ -2,84 +2,131 @@
 
 use evergate_proto::admin::{Finding, Severity};
 
-/// The subject of a finding. Each is listed in the table in docs/operations/troubleshooting.md.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Subject {
-    Quorum,
-    Failure,
-    Redundancy,
-    Workers,
-    Cpu,
-    Clock,
-    Lease,
-    Replication,
-    Gateway,
-    Address,
-    Kernel,
-    Network,
-    Link,
-    Routing,
-    Filter,
-    Forwarding,
-    Names,
-    Firewall,
-    Tunnel,
-    Packets,
-    Pool,
-    Policy,
-    Revocation,
-    Radius,
-    Program,
-    Privileges,
-    File,
-    Disk,
-    Certificate,
-    Abilities,
-    Version,
-    Keys,
-    Placement,
+/// Declares the subjects. The first sentence of each doc comment is the symptom, and the others
+/// say what is wrong.
+macro_rules! subjects {
+    ($($(#[doc = $doc:literal])+ $name:ident = $label:literal,)*) => {
+        /// The subject of a finding.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Subject { $($(#[doc = $doc])+ $name,)* }
+
+        impl Subject {
+            /// Returns the display label.
+            pub(crate) fn label(self) -> &'static str {
+                match self { $(Self::$name => $label,)* }
+            }
+        }
+
+        #[test]
+        fn the_reference_of_findings_is_current() {
+            use evergate_catalog::{Table, prose};
+
+            let mut table = Table::new(["finding", "what you see", "what is wrong, and what helps"]);
+            for (label, doc) in [$(($label, concat!($($doc),+)),)*] {
+                let (symptom, cause) = doc.split_once(". ").expect("a symptom and a cause");
+                table.push([format!("`{label}`"), prose(symptom), prose(cause)]);
+            }
+            table.assert_is_in("operations/troubleshooting.md", "findings");
+        }
+    };
+}
+
+subjects! {
+    /// Changes fail, or would fail after one more member failure. Members do not answer or have not
+    /// started, or they disagree on the leader.
+    Quorum = "quorum",
+    /// A member serves nothing. The member has stopped serving, for the reason given.
+    Failure = "failure",
+    /// No symptom yet. The single failures, of a member or of the network between members, that
+    /// would stop established traffic now. The doctor assumes that all members have the
+    /// `without_quorum` of the one that is asked. Switches, routers and power that members share
+    /// are not known to the doctor.
+    Redundancy = "redundancy",
+    /// Peers get no answers. The member's workers [make no
+    /// progress](cluster.md#when-a-member-makes-no-progress).
+    Workers = "workers",
+    /// Delays and lost packets. Other programs, or a CPU limit, keep the member waiting.
+    Cpu = "cpu",
+    /// Certificates are refused by one member only. Clocks are more than five seconds apart.
+    Clock = "clock",
+    /// Short interruptions. Leases are renewed late: the network between members, or a machine, is
+    /// slow.
+    Lease = "lease",
+    /// Changes are slow, or would fail after one more member failure. A member lags behind the
+    /// replicated log.
+    Replication = "replication",
+    /// A gateway is unreachable. The gateway has no owner, or its owner does not answer.
+    Gateway = "gateway",
+    /// A gateway is unreachable. An address of the gateway is missing, or is on the wrong host.
+    Address = "address",
+    /// Repeated `kernel-restored` events. Another program keeps removing rules, routes, addresses
+    /// or nf_tables tables, or they cannot be restored: see [failing
+    /// closed](data-planes.md#routes-and-failing-closed).
+    Kernel = "kernel",
+    /// Neighbouring hosts cannot reach the gateway. A `remote_ts` contains their network. Exempt it
+    /// with a `mode = "pass"` child.
+    Network = "network",
+    /// An address is unreachable. The link is down on the interface that has, or would get, the
+    /// address. In a cluster also: a route to peers is missing, or its next hop is silent ([when a
+    /// link fails](cluster.md#when-a-link-fails)).
+    Link = "link",
+    /// Protected packets do not reach the tunnel. Another routing rule (`ip rule`) precedes the
+    /// member's.
+    Routing = "routing",
+    /// A peer's first message never arrives. The kernel drops the message because the reverse path
+    /// differs: see [settings](running.md#the-system).
+    Filter = "rp_filter",
+    /// Only the gateway itself reaches the other side. IP forwarding is disabled.
+    Forwarding = "forwarding",
+    /// A tunnel comes up manually, but not automatically. The name servers are behind the tunnel,
+    /// so the peer's name may not resolve until it is up.
+    Names = "names",
+    /// New tunnels and connections fail, but existing ones work. The connection tracking table is
+    /// full.
+    Firewall = "firewall",
+    /// A tunnel is down. The tunnel has been down for 10 s or more; or the peer that a connection
+    /// names has failed in the last ten minutes, and has no Child SA. The finding says why the last
+    /// attempt failed: see [the usual causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
+    Tunnel = "tunnel",
+    /// A tunnel is up, but no traffic passes. Packets were dropped in the last few seconds, for the
+    /// given [reason](reference.md#drop-reasons). Check selectors, NAT rules and the firewall.
+    Packets = "packets",
+    /// New peers get no answer. A pool of virtual addresses is nearly used up.
+    Pool = "pool",
+    /// Some peers are refused, or get the wrong connection. The
+    /// [policy](../configuration.md#warnings) has a warning.
+    Policy = "policy",
+    /// Peers with certificates are rejected, or revoked ones accepted. A CRL has expired or cannot
+    /// be fetched. Or the API has no CRL, cannot read it, or cannot replicate all of it.
+    Revocation = "revocation",
+    /// Logins get no answer, or sessions are not accounted. A [RADIUS](radius.md) server does not
+    /// answer this member, or the port for Disconnect and CoA requests is taken.
+    Radius = "radius",
+    /// A firewall or route is not set after a takeover. The program is not on this member, cannot
+    /// be run, or [may not be](running.md#what-a-script-may-do).
+    Program = "updown",
+    /// No symptom. The kernel or the container lacks Landlock or seccomp, so the member is [less
+    /// confined](running.md#privileges). Landlock must be listed in `/sys/kernel/security/lsm`.
+    Privileges = "privileges",
+    /// No symptom yet. The configuration file has changed: a restart would fail, or the change is
+    /// not in force. In a cluster, use `ctl config apply`.
+    File = "file",
+    /// A member stops serving. The disk with its state is nearly full, is slow, or hangs.
+    Disk = "disk",
+    /// Peers or members will soon fail to connect. A member's certificate, or the cluster CA's, has
+    /// expired or will soon.
+    Certificate = "certificate",
+    /// No symptom. The data planes of the members support different features.
+    Abilities = "abilities",
+    /// No symptom. Members run different versions of Evergate.
+    Version = "version",
+    /// No symptom. Members have different cluster keys, or a key file is unusable.
+    Keys = "keys",
+    /// No symptom. A member is drained, so it gets no gateways.
+    Placement = "placement",
 }
 
 impl Subject {
-    /// Returns the display label.
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            Self::Quorum => "quorum",
-            Self::Failure => "failure",
-            Self::Redundancy => "redundancy",
-            Self::Workers => "workers",
-            Self::Cpu => "cpu",
-            Self::Clock => "clock",
-            Self::Lease => "lease",
-            Self::Replication => "replication",
-            Self::Gateway => "gateway",
-            Self::Address => "address",
-            Self::Kernel => "kernel",
-            Self::Network => "network",
-            Self::Link => "link",
-            Self::Routing => "routing",
-            Self::Filter => "rp_filter",
-            Self::Forwarding => "forwarding",
-            Self::Names => "names",
-            Self::Firewall => "firewall",
-            Self::Tunnel => "tunnel",
-            Self::Packets => "packets",
-            Self::Pool => "pool",
-            Self::Policy => "policy",
-            Self::Revocation => "revocation",
-            Self::Radius => "radius",
-            Self::Program => "updown",
-            Self::Privileges => "privileges",
-            Self::File => "file",
-            Self::Disk => "disk",
-            Self::Certificate => "certificate",
-            Self::Abilities => "abilities",
-            Self::Version => "version",
-            Self::Keys => "keys",
-            Self::Placement => "placement",
-        }
-    }
-
     /// Creates a finding on this subject. The collector fills in the member.
     pub(crate) fn finding(self, severity: Severity, text: String) -> Finding {
         Finding {

@@ -28,6 +28,7 @@ macro_rules! events {
 
         $($crate::inventory::submit! {
             $crate::EventDeclaration {
+                file: file!(),
                 name: $name,
                 level: stringify!($level),
                 doc: concat!($($doc),+),
@@ -55,6 +56,8 @@ macro_rules! log {
 /// A log event, as [`events!`] records it.
 #[derive(Debug)]
 pub struct EventDeclaration {
+    /// The source file, as a path from the root of the workspace.
+    pub file: &'static str,
     /// The value of the field `event` in the log.
     pub name: &'static str,
     /// The name of the level, in upper case.
@@ -79,9 +82,12 @@ impl EventDeclaration {
     /// If two events have the same name, or a warning or an error has no remedy.
     pub fn table(events: &[&Self]) -> Table<4> {
         let mut table = Table::new(["event", "level", "meaning", "what to do"]);
-        for Self { name, level, doc } in events {
-            let namesakes = events.iter().filter(|other| other.name == *name);
-            assert!(namesakes.count() == 1, "event {name} is declared twice");
+        for Self {
+            name, level, doc, ..
+        } in events
+        {
+            let same_name = events.iter().filter(|other| other.name == *name);
+            assert!(same_name.count() == 1, "event {name} is declared twice");
             let (meaning, remedy) = doc.split_once("Remedy:").unwrap_or((doc, ""));
             let needs_remedy = matches!(*level, "WARN" | "ERROR");
             assert!(

@@ -58,6 +58,7 @@ fn a_name_belongs_to_one_event() {
 #[should_panic(expected = "has no remedy")]
 fn a_warning_needs_a_remedy() {
     EventDeclaration::table(&[&EventDeclaration {
+        file: file!(),
         name: "link-slow",
         level: "WARN",
         doc: "The link is slow.",

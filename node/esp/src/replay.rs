@@ -6,6 +6,11 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+evergate_catalog::limits! {
+    /// Largest replay window, in packets. The window takes memory in each Child SA.
+    const MAX_WINDOW: usize = 4096;
+}
+
 /// The reason why a sequence number is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Replayed {
@@ -106,7 +111,7 @@ impl ReplayWindow {
     /// The smallest size.
     pub const MIN_SIZE: usize = 64;
     /// The largest size.
-    pub const MAX_SIZE: usize = 4096;
+    pub const MAX_SIZE: usize = MAX_WINDOW;
 
     /// An empty window. `size` is brought into `MIN_SIZE..=MAX_SIZE` and rounded up to a multiple
     /// of 64.

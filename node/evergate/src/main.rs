@@ -99,6 +99,15 @@ fn finish(result: anyhow::Result<()>) -> ExitCode {
 mod tests {
     use super::Cli;
     use clap::CommandFactory;
+    use evergate_catalog::{EventDeclaration, LimitDeclaration};
+
+    /// This program links all crates that a member runs, so it has all their declarations.
+    #[test]
+    fn the_reference_of_events_and_limits_is_current() {
+        let page = "operations/reference.md";
+        EventDeclaration::table(&EventDeclaration::all()).assert_is_in(page, "log events");
+        LimitDeclaration::table(&LimitDeclaration::all()).assert_is_in(page, "limits");
+    }
 
     #[test]
     fn command_lines_are_as_clap_wants_them() {

@@ -52,3 +52,14 @@ evergate_catalog::events! {
     /// Remedy: Read the hook's own output, which is in the same log.
     WARN RouteHookFailed = "route-hook-failed",
 }
+
+#[test]
+fn the_reference_of_events_is_current() {
+    use evergate_catalog::EventDeclaration;
+
+    // The events of the libraries that this program links are in the member's table.
+    let mut events = EventDeclaration::all();
+    events.retain(|event| event.file == file!());
+    let table = EventDeclaration::table(&events);
+    table.assert_is_in("operations/reference.md", "Kubernetes log events");
+}

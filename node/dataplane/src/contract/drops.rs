@@ -3,10 +3,10 @@
 use evergate_host::guard::GuardDrops;
 
 macro_rules! drop_reasons {
-    ($($(#[$doc:meta])* $name:ident = $label:literal,)*) => {
+    ($($(#[doc = $doc:literal])+ $name:ident = $label:literal,)*) => {
         /// The reason why a packet was dropped.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub enum DropReason { $($(#[$doc])* $name,)* }
+        pub enum DropReason { $($(#[doc = $doc])+ $name,)* }
 
         impl DropReason {
             /// All drop reasons.
@@ -17,6 +17,13 @@ macro_rules! drop_reasons {
                 match self { $(Self::$name => $label,)* }
             }
         }
+
+        #[test]
+        fn the_reference_of_packet_drops_is_current() {
+            let mut table = evergate_catalog::Table::new(["reason", "meaning"]);
+            $(table.push([format!("`{}`", $label), evergate_catalog::prose(concat!($($doc),+))]);)*
+            table.assert_is_in("operations/reference.md", "packet drops");
+        }
     };
 }
 
@@ -25,66 +32,72 @@ drop_reasons! {
     NoChild = "no_child",
     /// Outbound: the virtual gateway's lease has expired.
     NoLease = "no_lease",
-    /// Outbound: the reservation is used up.
+    /// Outbound: no sequence number is reserved.
     Exhausted = "exhausted",
-    /// Outbound: larger than the path allows, and must not be fragmented.
+    /// Outbound: exceeds the path MTU and must not be fragmented; the sender is notified.
     TooBig = "too_big",
-    /// Outbound: not a whole IPv4 or IPv6 packet.
+    /// Outbound: not a whole IP packet.
     MalformedInner = "malformed_inner",
-    /// Outbound: transport mode cannot carry the packet, because it has options or extension
-    /// headers for routers (RFC 4303 §3.1.1).
+    /// Outbound: [transport mode](data-planes.md#transport-mode) cannot carry the packet, because
+    /// it has options or extension headers for routers (RFC 4303 §3.1.1).
     NotTransportable = "not_transportable",
-    /// The fragments of a packet were needed together, but did not all come, or overlap.
+    /// The [fragments](data-planes.md#routes-and-failing-closed) of an inner packet were needed
+    /// together, but some did not arrive in time, or they overlap. Counted when the next fragment
+    /// arrives. Also counts a fragment of [IP-TFS](iptfs.md#loss-and-reordering) that was given up.
     Reassembly = "reassembly",
-    /// Outbound: a tunnel's own outer packet was routed into it.
+    /// Outbound: the route to a peer leads into its own
+    /// [interface](route-based.md#what-stays-and-what-leaks).
     Loop = "loop",
-    /// Outbound: the kernel did not take the packet.
+    /// Outbound: the kernel rejected the packet.
     SendFailed = "send_failed",
     /// Outbound: there is no TCP connection to the peer now.
     NotConnected = "not_connected",
-    /// Outbound: the TCP connection is full, because the path or the peer cannot keep up.
+    /// Outbound: the TCP send queue is full, because the path or the peer is too slow.
     TcpFull = "tcp_full",
-    /// Outbound: packets come faster than the constant rate of IP-TFS takes them.
+    /// Outbound: more is offered than the [constant rate](iptfs.md#a-constant-size-and-rate) of the
+    /// Child SA carries.
     IptfsQueueFull = "iptfs_queue_full",
-    /// Inbound: the kernel's buffer overflowed, because packets arrive faster than they are read.
+    /// Inbound: the kernel's receive buffer overflowed because a worker is overloaded. The kernel
+    /// also counts datagrams with a bad checksum here.
     Overrun = "overrun",
     /// Inbound: no SA has the SPI.
     UnknownSpi = "unknown_spi",
     /// Inbound: too short for ESP.
     MalformedOuter = "malformed_outer",
-    /// Inbound: a WESP header is missing, unexpected, or says what is not so (RFC 5840 §2).
+    /// Inbound: a [WESP](wesp.md) header is missing, unexpected, or does not match the packet (RFC
+    /// 5840 §2).
     WespMismatch = "wesp_mismatch",
     /// Inbound: received before, or left of the window.
     Replay = "replay",
-    /// Inbound: integrity check failed.
+    /// Inbound: the integrity check failed.
     NotAuthentic = "not_authentic",
-    /// Inbound: authentic, but what it contains is not a whole IP packet.
+    /// Inbound: authentic, but not a whole IP packet.
     MalformedPayload = "malformed_payload",
     /// Inbound: not within the selectors of its SA.
     SelectorMismatch = "selector_mismatch",
-    /// Inbound: bound for a member's cluster, API, metrics or health port.
+    /// Inbound: bound for a member's cluster, API, metrics or health port, which [peers cannot
+    /// reach](data-planes.md#what-peers-cannot-reach).
     MemberPort = "member_port",
     /// Inbound: bound for a link-local address or a cloud's metadata service.
     LinkLocal = "link_local",
-    /// Inbound: the outer header signals congestion, but the inner packet is not ECN-capable (RFC
-    /// 6040 §4.2).
+    /// Inbound: congestion was marked on a packet that is not ECN-capable (RFC 6040 §4.2).
     Ecn = "ecn",
-    /// Inbound: a dummy packet (RFC 4303 §2.6), dropped as it should be.
+    /// Inbound: a dummy packet (RFC 4303 §2.6). This is normal.
     Dummy = "dummy",
-    /// Inbound: the TUN device did not take the packet.
+    /// Inbound: the write to the TUN device failed.
     TunFailed = "tun_failed",
-    /// The hold queue was full during a handover.
+    /// The handover queue was full.
     HoldFull = "hold_full",
-    /// Held back during a handover that failed, or that was over already.
+    /// The packet was queued for a handover that failed or had already finished.
     HandoverFailed = "handover_failed",
-    /// A TCP connection was closed immediately, because the total or per-address limit was reached.
+    /// A TCP connection exceeded the total or per-address limit.
     TcpRefused = "tcp_refused",
-    /// A TCP connection was closed because its stream is not IKE and ESP, or carries no valid
+    /// A TCP connection was closed because it is not an IKE and ESP stream, or carries no valid
     /// messages.
     TcpCorrupt = "tcp_corrupt",
-    /// An IKE message for which the queue had no room.
+    /// IKE messages arrived faster than they were processed.
     IkeQueueFull = "ike_queue_full",
-    /// An IKE message or datagram with an invalid length.
+    /// A datagram was too short for IKE, or had an invalid length.
     IkeMalformed = "ike_malformed",
 }
 
