@@ -215,6 +215,11 @@ impl GatewayService {
         })
     }
 
+    /// The name of the gateway, for logs and errors.
+    pub fn name(&self) -> String {
+        self.policy.load().gateway_name(self.gateway).to_owned()
+    }
+
     /// Changes whenever the log has applied an entry.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.process.applied()

@@ -118,6 +118,16 @@ impl Policy {
         self.gateways.iter().find(|g| g.id == id)
     }
 
+    /// The name of a virtual gateway, for logs and errors. The sole gateway of a policy that
+    /// configures none is called `default`.
+    pub fn gateway_name(&self, id: GatewayId) -> &str {
+        match self.gateway(id) {
+            Some(gateway) => &gateway.name,
+            None if id == GatewayId::default() => "default",
+            None => "(removed)",
+        }
+    }
+
     /// Whether a load balancer forwards this gateway's datagrams.
     pub fn is_forwarded(&self, id: GatewayId) -> bool {
         self.gateway(id).is_some_and(|g| g.forwarded.is_some())
