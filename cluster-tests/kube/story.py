@@ -20,7 +20,7 @@ def kill(release, _):
     """kill -9 of the active member"""
     pod = release.owner()
     os.kill(release.pid(pod), signal.SIGKILL)
-    told = "its addresses are silent, and 2 members were told"
+    told = "its gateway addresses are blocked, and 2 other members were notified"
     until("its fencer tells", lambda: told in kubectl("logs", pod, "--container=fencer"), 30)
 
 

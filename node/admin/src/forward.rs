@@ -142,7 +142,8 @@ pub(super) async fn ask_briefly(node: &RunningMember, member: &str, call: Call) 
     let request = CallRequest { call: Some(call) };
     let cluster = &node.coordinator.cluster;
     let reply = cluster.forward(member, request, COUNTERS_TIMEOUT).await;
-    let failed = |error: &_| log!(ForwardFailed, member, %error, "no answer");
+    let failed =
+        |error: &_| log!(ForwardFailed, member, %error, "cannot fetch another member's counters");
     reply.inspect_err(failed).ok()?.result
 }
 

@@ -35,7 +35,7 @@ impl Stop {
         match poll(&mut all, timeout) {
             Ok(_) | Err(nix::errno::Errno::EINTR) => {}
             Err(error) => {
-                log!(PlaneThreadFailed, %error, "cannot wait for packets: this direction stops");
+                log!(PlaneThreadFailed, %error, "cannot wait for packets: this thread of the data plane stops");
                 return None;
             }
         }

@@ -43,12 +43,12 @@ pub fn testify(post: &mut dyn Post) {
                 Fenced,
                 told,
                 took_us,
-                "the member has died: its addresses are silent, and {told} members were told"
+                "the member has died and is fenced: its gateway addresses are blocked, and {told} other members were notified"
             );
         }
         Err(e) => log!(
             FenceFailed,
-            "the member has died, and its leases must run out: {e}"
+            "the member has died but could not be fenced, so the takeover waits for its leases: {e}"
         ),
     }
 }

@@ -60,7 +60,7 @@ pub fn serve(
         let limited = socket.set_read_timeout(Some(PATIENCE));
         let limited = limited.map_err(cannot("accept a member"));
         if let Err(e) = limited.and_then(|()| watch(FencerChannel::accepted(socket))) {
-            log!(FencerFailed, "the member is not watched: {e}");
+            log!(FencerFailed, "the fencer cannot watch its member: {e}");
         }
     }
 }
@@ -146,7 +146,10 @@ impl Post for HostPost {
         // The switch keeps an address silent that cannot be removed, as it does without a fencer.
         let removed = self.addresses.set(&[], &self.contacts.addresses);
         for e in removed.map_or_else(|e| vec![e], |changes| changes.errors) {
-            log!(FenceAddressFailed, "an address of a gateway: {e}");
+            log!(
+                FenceAddressFailed,
+                "cannot add or remove a gateway address: {e}"
+            );
         }
         closed.map_err(FencerError::from)
     }

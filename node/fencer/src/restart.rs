@@ -87,7 +87,7 @@ pub fn supervise(member: impl Fn() -> Command) -> Result<u8, FencerError> {
         };
         log!(
             Restarting,
-            "the member has ended with {how}: it starts again in {} ms",
+            "the member has ended with {how}; restarting the member in {} ms",
             pause.as_millis()
         );
         signals.pause(pause).map_err(cannot("receive signals"))?;
@@ -102,7 +102,7 @@ fn start(mut member: Command) -> Result<Pid, FencerError> {
     let (channel, other) = FencerChannel::pair().map_err(cannot("open a socket"))?;
     let watch = move || {
         if let Err(e) = attend(channel) {
-            log!(FencerFailed, "the member is not watched: {e}");
+            log!(FencerFailed, "the fencer cannot watch its member: {e}");
         }
     };
     let watching = thread::Builder::new().name("fencer".into()).spawn(watch);

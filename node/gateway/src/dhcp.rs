@@ -240,7 +240,7 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
             let retry = service.local.clock.now() + left() / 2;
             match is_lost {
                 true => {
-                    log!(DhcpLost, pool, %address, "ending the tunnel of {peer}, whose DHCP lease is over: {error}")
+                    log!(DhcpLost, pool, %address, "ending the tunnel of {peer}, whose DHCP lease has ended: {error}")
                 }
                 false => {
                     log!(DhcpFailed, pool, %address, "cannot extend the DHCP lease of {peer}, which has {} s left: {error}", left().as_secs())

@@ -97,8 +97,8 @@ async fn delete(service: &GatewayService, tunnel: &Tunnel) {
             ChildInactive,
             %sa,
             spi_in = %format_args!("{spi_in:08x}"),
-            "deleting a Child SA that has carried nothing for {:?}",
-            tunnel.limit
+            "deleting a Child SA that has carried no traffic for {} s",
+            tunnel.limit.as_secs()
         );
         let command = SaCommand::DeleteChild(spi_in);
         service.workers.command(sa, command).await;

@@ -129,7 +129,7 @@ async fn resolve(
     if failures.is_news(connection, "resolve-failed", &why) {
         log!(
             ResolveFailed,
-            gateway = service.gateway.0,
+            gateway = service.name(),
             connection,
             name,
             "{why}"

@@ -49,7 +49,10 @@ async fn report(service: &GatewayService, reported: &mut BTreeMap<u32, u64>) {
         };
         match service.log.propose(command).await {
             Ok(Outcome::Refused(refusal)) => {
-                log!(ReportRefused, "a report was refused: {refusal}");
+                log!(
+                    ReportRefused,
+                    "the replicated state refused a report: {refusal}"
+                );
             }
             Ok(_) => {}
             Err(failed) => return service.go_passive(&failed),

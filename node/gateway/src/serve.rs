@@ -60,7 +60,7 @@ pub fn prepare(service: &Arc<GatewayService>, mut preinstalled: Preinstalled) ->
         let sas = sas.iter().filter(|r| r.identities().is_some()).count();
         log!(
             Resumed,
-            gateway = service.gateway.0,
+            gateway = service.name(),
             sas,
             children,
             preinstalled = activated.len(),

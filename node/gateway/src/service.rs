@@ -289,7 +289,7 @@ impl GatewayService {
             log!(
                 AddressUnusable,
                 %address,
-                "{peer} does not get the address {address} that is assigned to it: it is no host's, or a member's or gateway's"
+                "{peer} does not get the address {address} that is assigned to it: the address is no host address, or belongs to a member or a gateway"
             );
         }
         may
@@ -457,9 +457,9 @@ impl GatewayService {
         if !self.passive.is_cancelled() {
             log!(
                 GatewayHalted,
-                gateway = self.gateway.0,
+                gateway = self.name(),
                 epoch = self.epoch,
-                "no longer serving: {why}"
+                "no longer serving this gateway: {why}"
             );
             self.stop_sending();
         }

@@ -155,13 +155,13 @@ impl<'a> Review<'a> {
         let exists = |(sa, _): &(SaId, Option<u32>)| log.read(|state| state.sa(*sa).is_some());
         self.told.retain(exists);
         if sas > 0 {
-            let (gateway, micros) = (self.service.gateway.0, began.elapsed().as_micros());
+            let (gateway, micros) = (self.service.name(), began.elapsed().as_micros());
             log!(
                 SasRechecked,
                 gateway,
                 sas,
                 micros,
-                "judged {sas} IKE SAs again"
+                "checked {sas} IKE SAs against the policy"
             );
         }
     }

@@ -57,13 +57,13 @@ fn close(switch: DeadMan) {
         Ok(left) if left.is_empty() => {
             log!(
                 SwitchRemoved,
-                "no address of a gateway is left here; the dead-man switch is removed"
+                "removed all gateway addresses and the dead-man switch"
             );
         }
         Ok(left) => log!(
             SwitchKept,
             ?left,
-            "addresses of gateways are still on an interface: the dead-man switch stays, and keeps them silent"
+            "addresses of gateways are still on an interface: the dead-man switch remains, and blocks them"
         ),
         Err(e) => log!(SwitchKept, "cannot remove the dead-man switch: {e}"),
     }

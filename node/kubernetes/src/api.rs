@@ -141,7 +141,7 @@ impl ApiServer {
         match failed.replace(Instant::now()) {
             None => log!(
                 KubernetesApiLost,
-                "{error}; tunnels go on, but endpoints, policy and scaling may stand still"
+                "{error}; tunnels are not affected, but endpoints, policy and scaling may not be updated"
             ),
             Some(_) => debug!("{error}"),
         }

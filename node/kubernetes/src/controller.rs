@@ -64,7 +64,11 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
         let listener = listener.with_context(|| format!("cannot serve metrics on {address}"))?;
         tasks.spawn(metrics.serve(listener));
     }
-    log!(ControllerStarted, "running beside {}", pod.name);
+    log!(
+        ControllerStarted,
+        "the controller of pod {} is running",
+        pod.name
+    );
 
     tokio::select! {
         _ = terminate.recv() => {}

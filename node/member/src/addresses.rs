@@ -194,7 +194,7 @@ impl KernelAddressManager {
     fn announce(&self, taken: &[AssignedAddress]) {
         for address in taken {
             if let Err(e) = self.announcer.announce(address) {
-                log!(AnnounceFailed, address = %address.address, "cannot announce: {e}");
+                log!(AnnounceFailed, address = %address.address, "cannot announce a gateway address: {e}");
             }
         }
     }
@@ -215,12 +215,12 @@ impl KernelAddressManager {
         match self.addresses.set(&wanted, &all) {
             Ok(changed) => {
                 for e in &changed.errors {
-                    log!(AddressFailed, "an address of a gateway: {e}");
+                    log!(AddressFailed, "cannot add or remove a gateway address: {e}");
                 }
                 changed.added
             }
             Err(e) => {
-                log!(AddressFailed, "addresses of gateways: {e}");
+                log!(AddressFailed, "cannot update the gateway addresses: {e}");
                 Vec::new()
             }
         }
@@ -257,7 +257,7 @@ async fn repeat(announcer: &Announcer, taken: &[AssignedAddress]) {
         before = *at;
         for address in taken {
             if let Err(e) = announcer.announce(address) {
-                log!(NeighbourDiscoveryFailed, address = %address.address, "cannot announce again: {e}");
+                log!(NeighbourDiscoveryFailed, address = %address.address, "cannot repeat the announcement of a gateway address: {e}");
             }
         }
     }

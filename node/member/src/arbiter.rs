@@ -96,7 +96,7 @@ async fn log_leaders(replica: &Replica) {
     while leaders.changed().await.is_ok() {
         if let Some(leader) = &*leaders.borrow_and_update() {
             let (member, term) = (&leader.name, leader.term);
-            log!(LeaderChanged, member, term, "{member} leads");
+            log!(LeaderChanged, member, term, "{member} is now the leader");
         }
     }
 }

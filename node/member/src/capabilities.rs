@@ -44,7 +44,7 @@ pub(crate) fn narrowed(policy: &Arc<Policy>, can: MemberCapabilities) -> Arc<Pol
                     ChildUnsupported,
                     connection = name,
                     child = child.name,
-                    "child {} of connection {name} is left out: not all members support {lack}",
+                    "child {} of connection {name} is disabled: not all members support {lack}",
                     child.name
                 );
             }

@@ -77,7 +77,7 @@ impl<'a> LinuxMachine<'a> {
                 Box::new(LifelineSwitch { switch, lifeline })
             }
             Err(e) => {
-                log!(FencerLost, "there will be no fencer: {e}");
+                log!(FencerLost, "cannot start a fencer: {e}");
                 Box::new(switch)
             }
         }

@@ -142,7 +142,7 @@ impl Privileges {
             landlock = self.landlock.is_ok(),
             seccomp = self.seccomp.is_ok(),
             hooks,
-            "gave up all other privileges"
+            "dropped all privileges except those listed"
         );
         for gap in self.gaps() {
             log!(Unconfined, "{gap}");

@@ -145,10 +145,16 @@ pub(crate) async fn put_in_place(
         });
         match stop.run_until_cancelled(told).await {
             Some(Ok(Outcome::Refused(refusal))) => {
-                log!(PlacementRefused, "zone and weight: {refusal}");
+                log!(
+                    PlacementRefused,
+                    "the cluster refused this member's zone and weight: {refusal}"
+                );
                 return;
             }
-            Some(Err(why)) => log!(PlacementWaiting, "zone and weight: {why}"),
+            Some(Err(why)) => log!(
+                PlacementWaiting,
+                "zone and weight are not published yet: {why}"
+            ),
             Some(Ok(_)) => continue,
             None => return,
         }

@@ -141,11 +141,11 @@ fn log_changes(before: &BTreeSet<UplinkFault>, now: &BTreeSet<UplinkFault>) {
     for fault in now.difference(before) {
         log!(
             UplinkFailed,
-            "{fault}: members without this fault serve first"
+            "{fault}: gateways move to members without this fault"
         );
     }
     for fault in before.difference(now) {
-        log!(UplinkRecovered, "no longer so: {fault}");
+        log!(UplinkRecovered, "uplink recovered: {fault}");
     }
 }
 

@@ -275,7 +275,7 @@ fn uplinks(node: &RunningMember) -> Vec<(Severity, String)> {
         };
         Some((
             severity,
-            format!("{fault}: members without this fault serve first"),
+            format!("{fault}: gateways move to members without this fault"),
         ))
     };
     faults.filter_map(say).collect()

@@ -40,7 +40,7 @@ pub(super) async fn hand_over(cluster: Cluster) {
             log!(
                 SteppingDown,
                 member = next.name,
-                "{:?} has this arbiter's entries, and is to lead",
+                "{:?} has caught up with this arbiter; transferring leadership to that member",
                 next.name
             );
             if let Err(error) = cluster.transfer_leader(&next.name).await {

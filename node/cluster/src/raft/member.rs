@@ -563,7 +563,10 @@ async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<
         }
         if metrics.changed().await.is_err() {
             // A graceful shutdown would have stopped this task first.
-            log!(RaftFailed, "raft is gone: this member must stop serving");
+            log!(
+                RaftFailed,
+                "raft stopped unexpectedly: this member must stop serving"
+            );
             return shared
                 .failed
                 .set("raft stopped unexpectedly; this is a bug");

@@ -396,7 +396,7 @@ impl<'a> Term<'a> {
             if !self.stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
                 log!(
                     LeaderStalled,
-                    "this leader commits nothing, and lets the other voters elect another one"
+                    "this leader cannot commit, so it lets the other voters elect a new leader"
                 );
             }
         }

@@ -167,7 +167,7 @@ impl RaftLogWriter {
         let result = self.measurements.access(|| work(self.store.as_mut()));
         result.map_err(|e| {
             let why = e.to_string();
-            log!(StorageFailed, %why, "the log cannot be used");
+            log!(StorageFailed, %why, "cannot write the replicated log");
             self.failed.set(&why);
             self.broken.insert(Arc::new(e)).clone()
         })

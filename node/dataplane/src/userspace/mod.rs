@@ -488,12 +488,12 @@ impl DataPlane for Userspace {
         // It fails if the pacer has stopped already.
         let _ = self.pacer.send(PacerCommand::Stop);
         if let Err(error) = self.shared.stop.stop() {
-            log!(PlaneStopFailed, %error, "cannot stop the plane's threads");
+            log!(PlaneStopFailed, %error, "cannot stop the threads of the data plane");
             return;
         }
         for thread in lock(&self.threads).drain(..) {
             if thread.join().is_err() {
-                log!(PlaneThreadFailed, "a thread of the plane had panicked");
+                log!(PlaneThreadFailed, "a thread of the data plane had panicked");
             }
         }
         lock(&self.guard).remove();

@@ -489,22 +489,22 @@ impl DataPlane for Xfrm {
             return;
         }
         if let Err(error) = self.shared.stop.stop() {
-            log!(PlaneStopFailed, %error, "cannot stop the plane's threads");
+            log!(PlaneStopFailed, %error, "cannot stop the threads of the data plane");
             return;
         }
         for thread in threads {
             if thread.join().is_err() {
-                log!(PlaneThreadFailed, "a thread of the plane had panicked");
+                log!(PlaneThreadFailed, "a thread of the data plane had panicked");
             }
         }
         if let Err(error) = self.shared.children().clear() {
-            log!(PlaneStopFailed, %error, "cannot remove states and policies");
+            log!(PlaneStopFailed, %error, "cannot remove XFRM states and policies");
         }
         let mut protection = lock(&self.protection);
         protection.lower_shield();
         let TunnelDevice { netlink, index, .. } = protection.device();
         if let Err(error) = netlink.remove_device(*index) {
-            log!(PlaneStopFailed, %error, "cannot remove the device");
+            log!(PlaneStopFailed, %error, "cannot remove the XFRM device");
         }
         lock(&self.guard).remove();
     }

@@ -223,7 +223,7 @@ impl Monitor {
         let all = match children.kernel.states() {
             Ok(all) => all,
             Err(error) => {
-                log!(XfrmFailed, %error, "cannot ask the kernel for states");
+                log!(XfrmFailed, %error, "cannot ask the kernel for XFRM states");
                 return;
             }
         };

@@ -51,7 +51,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
             log!(ReplayCounterSync, %sa, connection, %peer, delta, "the peer has failed over, and asks to skip {delta} sequence numbers")
         }
         IkeEvent::Postponed { why } => {
-            log!(RequestPostponed, %sa, connection, %peer, "the peer has to ask again: {why}")
+            log!(RequestPostponed, %sa, connection, %peer, "answered a request with TEMPORARY_FAILURE: {why}")
         }
         IkeEvent::IkeClosed { .. } if is_unauthenticated => {}
         IkeEvent::IkeClosed { reason } => ike_closed(event, *reason, bus),

@@ -211,7 +211,7 @@ impl ChildInitiator {
                     KeyingtriesExhausted,
                     connection,
                     child,
-                    "giving up: keyingtries are used up"
+                    "no longer initiating this Child SA: keyingtries is exhausted"
                 );
                 intent.give_up();
             }

@@ -130,7 +130,10 @@ async fn ask(service: &GatewayService, sa: SaId, command: SaCommand) {
 pub(crate) async fn report(service: &GatewayService, command: Command) -> bool {
     match service.log.propose(command).await {
         Ok(Outcome::Refused(refusal)) => {
-            log!(ReportRefused, "a report was refused: {refusal}");
+            log!(
+                ReportRefused,
+                "the replicated state refused a report: {refusal}"
+            );
             true
         }
         Ok(_) => true,

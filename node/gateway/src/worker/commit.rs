@@ -368,7 +368,7 @@ impl Worker {
             return self.resume_inputs(id);
         }
         let record = slot.sa.record();
-        log!(ChangeRefused, sa = %id, connection = record.connection, peer = %record.path.remote, "a change was refused: {refusal}");
+        log!(ChangeRefused, sa = %id, connection = record.connection, peer = %record.path.remote, "the replicated state refused a change: {refusal}");
         slot.not_before = rest_until;
         // A new SA that was never committed or announced is dropped with its first record.
         if self.service.log.read(|state| state.sa(id).is_none()) {

@@ -180,7 +180,7 @@ impl Worker {
         let id = record.id;
         let peer = record.path.remote;
         if failures.attempt(connection, watcher.is_some()) {
-            log!(InitiationRetried, sa = %id, connection, child, %peer, "trying again");
+            log!(InitiationRetried, sa = %id, connection, child, %peer, "initiating again after a failure");
         } else {
             log!(Initiating, sa = %id, connection, child, %peer, "initiating an IKE SA");
         }

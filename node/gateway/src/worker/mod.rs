@@ -153,7 +153,7 @@ impl Worker {
             log!(
                 CommitsUnfinished,
                 worker = self.index,
-                "the log did not answer in time"
+                "a worker stopped before its last changes were committed"
             );
         }
     }

@@ -75,7 +75,7 @@ impl Hook {
         loop {
             let outcome = self.reconcile(&current(&mut served)).await;
             if let (Err(error), false) = (&outcome, failing) {
-                log!(RouteHookFailed, "{error:#}; it is run again");
+                log!(RouteHookFailed, "{error:#}; the hook will be run again");
             }
             failing = outcome.is_err();
             pace.wait(!failing, &mut served).await;

@@ -70,7 +70,10 @@ impl Scaler {
                 None => format!("{error:#}"),
             });
             if let Some(problem) = problem.as_ref().filter(|_| problem != reported) {
-                log!(ScalingBlocked, "members cannot change: {problem}");
+                log!(
+                    ScalingBlocked,
+                    "cannot add or remove a member yet: {problem}"
+                );
             }
             reported = problem;
             sleep(INTERVAL).await;

@@ -152,7 +152,7 @@ impl Departure {
             if !std::mem::replace(&mut said, true) {
                 log!(
                     PreStopWaiting,
-                    "the others are no majority yet; waiting for them"
+                    "the other members have no majority without this pod; waiting for them"
                 );
             }
             sleep(RETRY).await;

@@ -98,7 +98,7 @@ fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Own
         MemberDead,
         member = dead.member,
         led = led.is_some(),
-        "{} has died, and its fencer has fenced it",
+        "member {} has died and is fenced",
         dead.member
     );
 }

@@ -51,7 +51,7 @@ async fn while_needed<F: Future<Output = anyhow::Result<Infallible>>>(
         until_needed(gateways, needs, true).await;
         tokio::select! {
             () = until_needed(gateways, needs, false) => continue,
-            Err(e) = run() => log!(PoolServiceFailed, "{key} is not served: {e:#}"),
+            Err(e) = run() => log!(PoolServiceFailed, "cannot open the socket for {key}: {e:#}"),
         }
         sleep(RETRY).await;
     }

@@ -139,7 +139,7 @@ impl Neighbours<'_> {
             && via.device == query.device
             && let Err(e) = socket.answer(&query, via)
         {
-            log!(NeighbourDiscoveryFailed, address = %query.target, "cannot answer for a peer: {e}");
+            log!(NeighbourDiscoveryFailed, address = %query.target, "cannot answer ARP or neighbour discovery for a peer's address: {e}");
         }
     }
 
@@ -220,7 +220,7 @@ impl Neighbours<'_> {
             if let IpAddr::V6(address) = address
                 && let Err(e) = self.groups.join(device, address)
             {
-                log!(NeighbourDiscoveryFailed, %address, "cannot listen for a peer: {e}");
+                log!(NeighbourDiscoveryFailed, %address, "cannot listen for neighbour discovery of a peer's address: {e}");
             }
         }
         for &(address, device) in before.iter().filter(|one| !now.contains(one)) {

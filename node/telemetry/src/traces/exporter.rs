@@ -83,10 +83,10 @@ impl SpanExporter for Exporter {
             .unwrap_or(Err(OTelSdkError::Timeout(EXPORT_TIMEOUT)));
         let was_failing = self.is_failing.swap(result.is_err(), Ordering::Relaxed);
         match &result {
-            Ok(()) if was_failing => log!(TracesExported, "the collector takes traces again"),
+            Ok(()) if was_failing => log!(TracesExported, "the collector accepts traces again"),
             Err(error) if !was_failing => log!(
                 TracesLost,
-                "traces are dropped until the collector takes them again: {error}"
+                "traces are dropped until the collector accepts them again: {error}"
             ),
             _ => {}
         }

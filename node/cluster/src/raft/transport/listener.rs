@@ -54,7 +54,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Usually too many open files, which may be transient.
-                    log!(ClusterAcceptFailed, %error, "member connections cannot be accepted");
+                    log!(ClusterAcceptFailed, %error, "cannot accept a connection on the cluster port");
                     time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }

@@ -153,7 +153,7 @@ impl GatewaySupervisor {
             log!(
                 DrainIncomplete,
                 gateway = gateway.0,
-                "the workers did not end in time"
+                "the workers did not finish in time for the handover"
             );
         }
         Some((service, held))

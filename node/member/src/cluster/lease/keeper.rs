@@ -309,7 +309,7 @@ impl LeaseKeeper {
                     self.coordinator.supervisor.send(wanted);
                 }
             }
-            Err(e) => log!(LeaseDenied, "no lease: {e}"),
+            Err(e) => log!(LeaseDenied, "the leader granted no lease: {e}"),
         }
     }
 
@@ -468,7 +468,7 @@ impl LeaseKeeper {
             }
             Err(e) => {
                 if !self.upkeep.is_broken(UpkeepPart::Switch) {
-                    log!(SwitchFailed, "the dead-man switch: {e}");
+                    log!(SwitchFailed, "cannot refresh the dead-man switch: {e}");
                 }
                 self.upkeep.note(UpkeepPart::Switch, &[], &[e]);
                 let since = *self.switchless.get_or_insert_with(Instant::now);
