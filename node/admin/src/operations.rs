@@ -140,6 +140,5 @@ pub(crate) fn not_served(node: &RunningMember, gateway: GatewayId) -> AdminError
 /// Returns a gateway's display name.
 pub(super) fn name_of(node: &RunningMember, gateway: GatewayId) -> String {
     let policy = node.gateways.parts.policy.load();
-    let config = policy.gateway(gateway);
-    config.map_or_else(|| gateway.0.to_string(), |g| g.name.clone())
+    policy.gateway_name(gateway).to_owned()
 }

@@ -453,7 +453,7 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The epoch is not the current one: somebody else has the gateway.
-    #[error("epoch {given} of gateway {gateway:?} is over, it is {current} now")]
+    #[error("epoch {given} of the gateway has ended; the current epoch is {current}")]
     StaleEpoch {
         /// The gateway.
         gateway: GatewayId,
@@ -464,7 +464,7 @@ pub enum Refusal {
     },
     /// The epoch is the last one, but its owner gave the gateway up, or a newer process of the same
     /// member runs.
-    #[error("epoch {epoch} of gateway {gateway:?} has no owner any more")]
+    #[error("epoch {epoch} of the gateway has no owner any more")]
     NotOwned {
         /// The gateway.
         gateway: GatewayId,
@@ -518,7 +518,7 @@ pub enum Refusal {
     #[error("address {0} is already fixed for somebody else")]
     AddressFixed(IpAddr),
     /// An SA belongs to another gateway than the command says.
-    #[error("SA {sa} does not belong to gateway {given:?}")]
+    #[error("SA {sa} belongs to another gateway")]
     WrongGateway {
         /// The SA.
         sa: SaId,

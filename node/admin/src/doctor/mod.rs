@@ -23,7 +23,6 @@ use evergate_member::{
     running::RunningMember,
     waiting::{PortState, port_state},
 };
-use evergate_model::GatewayId;
 use evergate_proto::{
     admin::{DiagnoseResponse, Severity},
     forward::{CallRequest, Examination, call_reply::Result as Answer, call_request::Call},
@@ -263,10 +262,4 @@ fn unix_ms(node: &RunningMember) -> u64 {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns a gateway's display name.
-fn name_of(policy: &evergate_ike::policy::Policy, id: GatewayId) -> String {
-    let found = policy.gateway(id);
-    found.map_or_else(|| id.0.to_string(), |g| g.name.clone())
 }

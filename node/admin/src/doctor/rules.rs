@@ -4,7 +4,7 @@ mod redundancy;
 #[cfg(test)]
 mod tests;
 
-use super::{name_of, own::truncated};
+use super::own::truncated;
 use crate::AdminError;
 use crate::subject::Subject;
 use evergate_cluster::raft::MemberStatus;
@@ -79,7 +79,7 @@ impl ClusterFacts {
             let owner = state.gateway(g.id).and_then(|g| g.owner.as_ref());
             let addresses = g.outer.iter().chain(&g.inner);
             OwnedGateway {
-                name: name_of(policy, g.id),
+                name: policy.gateway_name(g.id).to_owned(),
                 owner: owner.map(|o| o.member.clone()),
                 addresses: addresses.map(|a| a.addr().to_string()).collect(),
             }

@@ -40,9 +40,7 @@ pub(crate) fn to_proto(node: &RunningMember, number: u64, event: &Event) -> admi
     };
     if let Some((id, epoch)) = event.gateway {
         let policy = node.gateways.parts.policy.load();
-        told.gateway = policy
-            .gateway(id)
-            .map_or_else(|| id.0.to_string(), |g| g.name.clone());
+        told.gateway = policy.gateway_name(id).to_owned();
         told.epoch = epoch;
     }
     if let Some(sa) = event.sa.clone() {

@@ -37,9 +37,9 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
         .iter()
         .map(|g| {
             let name = if g.name.is_empty() {
-                g.id.to_string()
+                "default"
             } else {
-                g.name.clone()
+                &g.name
             };
             format!(
                 "{name} epoch {} {}",
@@ -544,7 +544,7 @@ CHILD SA    NAME  IKE SA              STATE  OUT         LOCAL TS     REMOTE TS 
             ..GetStatusResponse::default()
         };
         let text = status(&s, false);
-        assert!(text.starts_with("member      m1\nversion     0.1.0\nuptime      1h 2m\ncluster     leads, generation 1\ngateways    0 epoch 3 active\n"), "{text}");
+        assert!(text.starts_with("member      m1\nversion     0.1.0\nuptime      1h 2m\ncluster     leads, generation 1\ngateways    default epoch 3 active\n"), "{text}");
         assert!(!text.contains("dropped"));
         s.ike_drops.insert("malformed".into(), 4);
         assert!(status(&s, false).ends_with("dropped     4 IKE messages: malformed\n"));

@@ -1,7 +1,6 @@
 //! Errors of requests between members.
 
 use evergate_cluster::{lease::Denied, raft::ClusterError};
-use evergate_model::GatewayId;
 
 /// The failure of a request for leases, for a move of a gateway, or for a relay of its packets.
 #[derive(Debug, thiserror::Error)]
@@ -33,10 +32,10 @@ pub enum CoordinationError {
     #[error("member {0:?} has a link or route that does not work: see `ctl doctor`")]
     TargetUnfit(String),
     /// Packets were offered for an epoch that has ended.
-    #[error("epoch {epoch} of gateway {} is over", gateway.0)]
+    #[error("epoch {epoch} of gateway {gateway} has ended")]
     EpochOver {
-        /// The gateway that the packets are for.
-        gateway: GatewayId,
+        /// The name of the gateway that the packets are for.
+        gateway: String,
         /// The epoch that has ended.
         epoch: u32,
     },

@@ -103,6 +103,7 @@ impl HandoverRelay {
     ) -> Self {
         let stop = CancellationToken::new();
         let relay = relay.run(
+            service.name(),
             Arc::clone(&service.plane),
             Arc::clone(&held.hold),
             stop.clone(),

@@ -189,13 +189,13 @@ fn ask_to_move(
         MoveRefusal::Down => CoordinationError::TargetDown(member.to_owned()),
         MoveRefusal::Unfit => CoordinationError::TargetUnfit(member.to_owned()),
     })?;
+    let name = state.policy().gateway_name(gateway);
     log!(
         HandoverRequested,
-        gateway = gateway.0,
+        gateway = name,
         epoch,
         to = member,
-        "moving gateway {} to {member} at an operator's request",
-        gateway.0
+        "moving gateway {name} to {member} at an operator's request"
     );
     coordinator.leader.replan();
     Ok(Bytes::new())
@@ -368,14 +368,14 @@ fn announce(state: &State, action: PlacementAction) -> Option<(GatewayId, u32, O
     match action {
         PlacementAction::Assign { gateway, epoch, to } => {
             let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
+            let name = state.policy().gateway_name(gateway);
             log!(
                 Assigning,
-                gateway = gateway.0,
+                gateway = name,
                 epoch,
                 before = owner.map(|o| o.member.as_str()),
                 to = to.member,
-                "assigning gateway {} to {}",
-                gateway.0,
+                "assigning gateway {name} to {}",
                 to.member
             );
             Some((gateway, epoch, to))
@@ -386,15 +386,15 @@ fn announce(state: &State, action: PlacementAction) -> Option<(GatewayId, u32, O
             from,
             to,
         } => {
+            let name = state.policy().gateway_name(gateway);
             log!(
                 HandoverRequested,
-                gateway = gateway.0,
+                gateway = name,
                 epoch,
                 from = from.member,
                 to = to.member,
-                "asking {} to hand gateway {} over to {}",
+                "asking {} to hand gateway {name} over to {}",
                 from.member,
-                gateway.0,
                 to.member
             );
             None
@@ -412,6 +412,7 @@ impl LeaderState {
         let owner = state.gateway(*gateway).and_then(|g| g.owner.as_ref());
         Assignment {
             transition: (*gateway, epoch + 1),
+            gateway_name: state.policy().gateway_name(*gateway).to_owned(),
             from: owner.map(|owner| (owner.member.clone(), renewed)),
             to: to.member.clone(),
             elected,

@@ -178,8 +178,10 @@ impl Relay {
     }
 
     /// Sends held packets until cancelled, then flushes the rest. Undelivered packets are counted.
+    /// `name` is the name of the gateway.
     pub(super) async fn run(
         mut self,
+        name: String,
         plane: Arc<dyn DataPlane>,
         hold: Arc<Hold>,
         stop: CancellationToken,
@@ -202,24 +204,22 @@ impl Relay {
             goes_on = self.send(&*plane, &packets, &mut relayed).await;
         }
         hold.close();
-        let RelayHeader { gateway, epoch } = self.head;
+        let epoch = self.head.epoch;
         drop(self.packets);
         if !goes_on || timeout(FLUSH_TIMEOUT, self.end).await.is_err() {
             log!(
                 RelayFailed,
-                gateway = gateway.0,
+                gateway = name,
                 epoch,
-                "the successor of gateway {} did not accept all relayed packets",
-                gateway.0
+                "the successor of gateway {name} did not accept all relayed packets"
             );
         }
         log!(
             PacketsRelayed,
-            gateway = gateway.0,
+            gateway = name,
             epoch,
             packets = relayed,
-            "relayed {relayed} packets of gateway {} to its successor",
-            gateway.0
+            "relayed {relayed} packets of gateway {name} to its successor"
         );
     }
 
@@ -265,12 +265,22 @@ fn take(
 ) -> Result<BoxFuture<'static, ()>, CoordinationError> {
     let head: RelayHeader = decode(head)?;
     let RelayHeader { gateway, epoch } = head;
-    {
+    let name = {
         let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
+        let name = gateways
+            .parts
+            .policy
+            .load()
+            .gateway_name(gateway)
+            .to_owned();
         if gateways.handovers.is_past(gateway, epoch) || health.has_failed() {
-            return Err(CoordinationError::EpochOver { gateway, epoch });
+            return Err(CoordinationError::EpochOver {
+                gateway: name,
+                epoch,
+            });
         }
-    }
+        name
+    };
     let from = from.to_owned();
     let taken = async move {
         while let Some(bytes) = packets.next().await {
@@ -279,7 +289,7 @@ fn take(
                 Err(e) => {
                     return log!(
                         RelayFailed,
-                        gateway = gateway.0,
+                        gateway = name,
                         epoch,
                         "cannot decode packets relayed by {from:?}: {e}"
                     );

@@ -101,6 +101,7 @@ impl Timeline {
     pub(super) fn root(
         &self,
         of: Transition,
+        gateway: &str,
         name: &'static str,
         (from, to): (Option<&str>, &str),
         began: Instant,
@@ -113,7 +114,7 @@ impl Timeline {
             { KEY } = self.key(of),
             { ROOT } = true,
             { BEGAN_AGO } = micros(began.elapsed()),
-            gateway = i64::from(of.0.0),
+            gateway,
             epoch = i64::from(of.1),
             from,
             to,
@@ -132,6 +133,7 @@ impl Timeline {
 /// An assignment by the leader that is being committed.
 pub(super) struct Assignment {
     pub(super) transition: Transition,
+    pub(super) gateway_name: String,
     /// The silent owner, if there is one, and when its lease was last renewed, as far as known.
     pub(super) from: Option<(String, Instant)>,
     pub(super) to: String,
@@ -146,13 +148,25 @@ impl Assignment {
         let (of, to) = (self.transition, self.to.as_str());
         timeline.phase(of, TakeoverPhase::Assign, self.proposed..Instant::now());
         let Some((from, renewed)) = &self.from else {
-            return timeline.root(of, "assignment", (None, to), self.proposed);
+            return timeline.root(
+                of,
+                &self.gateway_name,
+                "assignment",
+                (None, to),
+                self.proposed,
+            );
         };
         if *renewed < self.elected {
             timeline.phase(of, TakeoverPhase::Election, *renewed..self.elected);
         }
         let waited = self.elected.max(*renewed)..self.proposed;
         timeline.phase(of, TakeoverPhase::LeaseExpiry, waited);
-        timeline.root(of, "takeover", (Some(from), to), *renewed);
+        timeline.root(
+            of,
+            &self.gateway_name,
+            "takeover",
+            (Some(from), to),
+            *renewed,
+        );
     }
 }

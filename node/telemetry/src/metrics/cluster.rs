@@ -121,10 +121,7 @@ fn measured(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
 
 fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> fmt::Result {
     let (coordinator, ids) = (&member.coordinator, policy.gateway_ids());
-    let labels = |id: GatewayId| {
-        let name = policy.gateway(id).map_or("default", |g| &g.name[..]);
-        [("gateway", name)]
-    };
+    let labels = |id: GatewayId| [("gateway", policy.gateway_name(id))];
     let is_served = |id| {
         member
             .gateways

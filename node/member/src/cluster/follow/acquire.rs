@@ -49,13 +49,13 @@ impl GatewaySupervisor {
             .parts
             .events
             .prepared(gateway, epoch, started.elapsed());
+        let name = service.name();
         log!(
             GatewayPrepared,
-            gateway = gateway.0,
+            gateway = name,
             epoch,
             took_us = micros(started),
-            "acquired gateway {} in epoch {epoch}",
-            gateway.0
+            "acquired gateway {name} in epoch {epoch}"
         );
         let installed = Instant::now();
         let timeline = &self.coordinator.timeline;
@@ -162,13 +162,13 @@ impl GatewaySupervisor {
             let (timeline, of) = (&self.coordinator.timeline, (*gateway, epoch));
             timeline.phase(of, TakeoverPhase::Announce, started..Instant::now());
             timeline.phase(of, TakeoverPhase::Lease, assignment.installed..started);
+            let name = policy.gateway_name(*gateway);
             log!(
                 GatewayTaken,
-                gateway = gateway.0,
+                gateway = name,
                 epoch,
                 took_us = micros(started),
-                "serving gateway {} in epoch {epoch}",
-                gateway.0
+                "serving gateway {name} in epoch {epoch}"
             );
         }
     }

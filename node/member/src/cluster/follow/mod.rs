@@ -260,12 +260,12 @@ impl GatewaySupervisor {
             .collect();
         for gateway in lost {
             if let Some(assignment) = self.assigned.get(&gateway) {
+                let name = assignment.service.name();
                 log!(
                     GatewayLost,
-                    gateway = gateway.0,
+                    gateway = name,
                     epoch = assignment.service.epoch,
-                    "no longer serving gateway {} in epoch {}",
-                    gateway.0,
+                    "no longer serving gateway {name} in epoch {}",
                     assignment.service.epoch
                 );
             }
@@ -300,6 +300,11 @@ impl GatewaySupervisor {
         });
     }
 
+    fn name_of(&self, gateway: GatewayId) -> String {
+        let policy = self.gateways.parts.policy.load();
+        policy.gateway_name(gateway).to_owned()
+    }
+
     /// Forgets gateways that have fully stopped.
     fn clear(&mut self) {
         self.assigned.retain(|_, assignment| {
@@ -315,13 +320,13 @@ impl GatewaySupervisor {
         }
         let release = Command::ReleaseGateway { gateway, epoch };
         let done = self.gateways.parts.log.propose(release);
+        let name = self.name_of(gateway);
         tokio::spawn(async move {
             if let Err(e) = done.await {
                 log!(
                     HandoverFailed,
-                    gateway = gateway.0,
-                    "gateway {} was not released: {e}",
-                    gateway.0
+                    gateway = name,
+                    "gateway {name} was not released: {e}"
                 );
             }
         });

@@ -57,14 +57,14 @@ impl GatewaySupervisor {
             assignment.service.epoch == epoch && matches!(assignment.stage, GatewayStage::Served)
         });
         if serves {
+            let name = self.name_of(gateway);
             let relay = Relay::open(&self.coordinator, &to.member, gateway, epoch + 1).await;
             let relay = relay.inspect_err(|e| {
                 log!(
                     RelayFailed,
-                    gateway = gateway.0,
+                    gateway = name,
                     epoch,
-                    "packets for gateway {} are lost during the handover: {e}",
-                    gateway.0
+                    "packets for gateway {name} are lost during the handover: {e}"
                 );
             });
             let command = Command::AssignGateway {
@@ -75,11 +75,10 @@ impl GatewaySupervisor {
             };
             log!(
                 HandingOver,
-                gateway = gateway.0,
+                gateway = name,
                 epoch,
                 to = to.member,
-                "handing gateway {} over to {}",
-                gateway.0,
+                "handing gateway {name} over to {}",
                 to.member
             );
             self.leave(gateway, command, relay.ok()).await;
@@ -95,6 +94,7 @@ impl GatewaySupervisor {
             return;
         };
         let drained = Instant::now();
+        let name = service.name();
         held.packets(&service);
         service.stop_sending();
         self.publish();
@@ -117,7 +117,7 @@ impl GatewaySupervisor {
             timeline.phase(of, TakeoverPhase::Drain, began..drained);
             timeline.phase(of, TakeoverPhase::Release, drained..Instant::now());
             let from = Some(self.coordinator.me.member.as_str());
-            timeline.root(of, "handover", (from, &to), began);
+            timeline.root(of, &name, "handover", (from, &to), began);
         }
         let Some(relay) = relay.filter(|_| is_committed) else {
             held.give_up(&service);
@@ -126,11 +126,10 @@ impl GatewaySupervisor {
         };
         log!(
             HandedOver,
-            gateway = gateway.0,
+            gateway = name,
             epoch = service.epoch,
             took_us = micros(drained),
-            "gateway {} belongs to another member",
-            gateway.0
+            "gateway {name} was handed over to another member"
         );
         let handover = HandoverRelay::start(service, held, records, relay);
         self.relays.insert(gateway, handover);
@@ -152,7 +151,7 @@ impl GatewaySupervisor {
         if self.while_leased(&service, ended).await.is_none() {
             log!(
                 DrainIncomplete,
-                gateway = gateway.0,
+                gateway = service.name(),
                 "the workers did not finish in time for the handover"
             );
         }
@@ -166,11 +165,11 @@ impl GatewaySupervisor {
         let ended = commit_end(&replica, service, last);
         let done = self.while_leased(service, ended).await;
         if done.is_none() {
+            let name = service.name();
             log!(
                 HandoverFailed,
-                gateway = gateway.0,
-                "the release of gateway {} was not committed in time: no quorum",
-                gateway.0
+                gateway = name,
+                "the release of gateway {name} was not committed in time: no quorum"
             );
         }
         self.coordinator.leases.drop_gateway(gateway);
@@ -298,11 +297,11 @@ async fn commit_end(replica: &Replica, service: &GatewayService, last: Command) 
     let commands = commands.into_iter().flatten().collect();
     let done = timeout(RELEASE_TIMEOUT, replica.propose(commands)).await;
     let failed = |why: &dyn std::fmt::Display| {
+        let name = service.name();
         log!(
             HandoverFailed,
-            gateway = gateway.0,
-            "the release of gateway {} was not committed: {why}",
-            gateway.0
+            gateway = name,
+            "the release of gateway {name} was not committed: {why}"
         );
         false
     };

@@ -165,14 +165,14 @@ impl GatewayHoldover {
         if std::mem::replace(&mut self.is_active, is_active) == is_active {
             return;
         }
-        let (gateway, epoch, policy) = (service.gateway.0, service.epoch, service.policy.load());
-        let name = policy.gateway(service.gateway).map_or("", |g| &g.name);
+        let gateway = service.name();
+        let epoch = service.epoch;
         if is_active {
             return log!(
                 Holdover,
                 gateway,
                 epoch,
-                "gateway {name} has no lease: established tunnels go on until a successor appears; new tunnels and rekeys wait"
+                "gateway {gateway} has no lease: established tunnels go on until a successor appears; new tunnels and rekeys wait"
             );
         }
         let why = match (&self.watch, self.permission) {
@@ -189,7 +189,7 @@ impl GatewayHoldover {
             HoldoverEnded,
             gateway,
             epoch,
-            "the holdover of gateway {name} has ended: {why}"
+            "the holdover of gateway {gateway} has ended: {why}"
         );
     }
 }

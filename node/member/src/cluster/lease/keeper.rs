@@ -425,20 +425,20 @@ impl LeaseKeeper {
             );
             if was && !is && !service.passive.is_cancelled() {
                 self.silent.insert(gateway);
+                let name = service.name();
                 log!(
                     LeaseExpired,
-                    gateway = gateway.0,
+                    gateway = name,
                     epoch,
-                    "the lease for gateway {} expired: nothing is sent for it until it is renewed",
-                    gateway.0
+                    "the lease for gateway {name} expired: nothing is sent for the gateway until the lease is renewed"
                 );
             } else if is && self.silent.remove(&gateway) {
+                let name = service.name();
                 log!(
                     LeaseRestored,
-                    gateway = gateway.0,
+                    gateway = name,
                     epoch,
-                    "there is a lease for gateway {} again",
-                    gateway.0
+                    "gateway {name} has a lease again"
                 );
             }
         }
