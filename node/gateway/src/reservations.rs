@@ -67,10 +67,14 @@ async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
             }
         }
         Ok(Outcome::Refused(refusal)) if refusal.is_loss() => service.go_passive(&refusal),
-        Ok(other) => log!(
+        Ok(Outcome::Refused(refusal)) => log!(
             ReservationRefused,
             spi_in = format_args!("{spi_in:08x}"),
-            "no sequence numbers were reserved: {other:?}"
+            "no sequence numbers were reserved: {refusal}"
+        ),
+        Ok(_) => log!(
+            ReservationRefused,
+            "a reservation had an unexpected outcome"
         ),
         Err(failed) => service.go_passive(&failed),
     }
