@@ -62,7 +62,11 @@ fn close(switch: DeadMan) {
         }
         Ok(left) => log!(
             SwitchKept,
-            ?left,
+            addresses = left
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(" "),
             "addresses of gateways are still on an interface: the dead-man switch remains, and blocks them"
         ),
         Err(e) => log!(SwitchKept, "cannot remove the dead-man switch: {e}"),

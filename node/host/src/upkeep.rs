@@ -33,6 +33,18 @@ pub enum UpkeepPart {
     Nat,
 }
 
+impl UpkeepPart {
+    /// The name for logs.
+    fn label(self) -> &'static str {
+        match self {
+            Self::Protection => "protection",
+            Self::Addresses => "addresses",
+            Self::Switch => "dead-man switch",
+            Self::Nat => "NAT",
+        }
+    }
+}
+
 /// The repair status of all parts.
 #[derive(Debug, Default)]
 pub struct Upkeep(Mutex<UpkeepState>);
@@ -64,7 +76,7 @@ impl Upkeep {
             if inner.broken.remove(&part).is_some() {
                 log!(
                     KernelRepaired,
-                    ?part,
+                    part = part.label(),
                     "network configuration changed by another program has been restored"
                 );
             }
@@ -74,7 +86,7 @@ impl Upkeep {
         if inner.broken.insert(part, why.clone()).is_none() {
             log!(
                 KernelRepairFailed,
-                ?part,
+                part = part.label(),
                 "network configuration was changed by another program and cannot be restored: {why}"
             );
         }

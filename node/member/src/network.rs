@@ -136,7 +136,11 @@ async fn look(context: &MemberContext, tun: &str) {
     let addresses = host_addresses(tun);
     log!(
         NetworkChanged,
-        ?addresses,
+        addresses = addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(" "),
         "addresses or routes of this host changed"
     );
     let gateways = &context.gateways;

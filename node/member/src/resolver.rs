@@ -138,9 +138,11 @@ impl Resolver {
         } = &wanted;
         let Some((tool, launcher)) = Tool::choose(self.kind).zip(self.launcher.clone()) else {
             if self.kind == ResolverKind::Auto && !servers.is_empty() {
+                let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
                 log!(
                     ResolverFailed,
-                    "the DNS servers {servers:?} are not used: neither systemd-resolved nor resolvconf serves this network namespace"
+                    "the DNS servers {} are not used: neither systemd-resolved nor resolvconf serves this network namespace",
+                    servers.join(", ")
                 );
             }
             return Some(wanted);
@@ -162,8 +164,9 @@ impl Resolver {
         }
         log!(
             ResolverChanged,
-            "DNS servers from peers: [{}], for {domains:?}",
-            servers.join(", ")
+            "DNS servers from peers: [{}], for the domains [{}]",
+            servers.join(", "),
+            domains.join(", ")
         );
         Some(wanted)
     }

@@ -192,7 +192,12 @@ async fn discover(
             (Some((node, status)), None) => {
                 let why = Some((&node.name, status.message().to_owned()));
                 if why != last_logged {
-                    log!(BootstrapWaiting, member = node.name, %status, "waiting for all members");
+                    log!(
+                        BootstrapWaiting,
+                        member = node.name,
+                        "a new cluster needs all its members, and {} does not answer yet: {status}",
+                        node.name
+                    );
                     last_logged = why;
                 }
             }

@@ -265,13 +265,9 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
             view.next()
         });
         if let Some(step) = step
-            && let Err(why) = take(&cluster, &shared, step.clone()).await
+            && let Err(why) = take(&cluster, &shared, step).await
         {
-            log!(
-                MembershipFailed,
-                ?step,
-                "membership change not applied yet: {why}"
-            );
+            log!(MembershipFailed, "membership change not applied yet: {why}");
             time::sleep(PERIOD * 5).await;
         }
     }
@@ -353,10 +349,12 @@ async fn take(
         }
         MembershipStep::Change { voters, gone } => {
             let named = voters.values().map(|n| n.name.as_str());
+            let members = cluster.members();
+            let leaving = members.iter().filter(|m| gone.contains_key(&m.id));
             log!(
                 MembershipChanging,
                 votes = named.collect::<Vec<_>>().join(" "),
-                ?gone,
+                gone = leaving.map(|m| &*m.name).collect::<Vec<_>>().join(" "),
                 "adding voters or removing members"
             );
             let of = |votes: bool| -> BTreeSet<NodeId> {

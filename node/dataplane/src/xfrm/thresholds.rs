@@ -53,10 +53,9 @@ pub(super) fn choose(kernel: &mut XfrmSocket) -> io::Result<()> {
         Some(INITIAL) => kernel.set_thresholds(MANY_PEERS),
         // The kernel has none, or a former process has set them.
         None | Some(MANY_PEERS) => Ok(()),
-        Some(found) => {
+        Some(_) => {
             log!(
                 XfrmHashingKept,
-                ?found,
                 "XFRM policy hash thresholds are already set"
             );
             Ok(())

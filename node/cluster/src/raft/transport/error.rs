@@ -9,8 +9,15 @@ use tonic::{Code, Status};
 
 /// A failed call to another member.
 #[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub(crate) struct MemberCallError(#[from] Status);
+#[error("{}", self.message())]
+pub(crate) struct MemberCallError(Status);
+
+// `#[from]` would make the status the error's source, and a chain of causes would dump it.
+impl From<Status> for MemberCallError {
+    fn from(status: Status) -> Self {
+        Self(status)
+    }
+}
 
 impl MemberCallError {
     /// The reason, without protocol details.

@@ -97,7 +97,7 @@ impl LinkDevices {
         let names = &config.link_devices;
         log!(
             PacketSocketsUsed,
-            ?names,
+            interfaces = names.join(" "),
             "plain ESP uses packet sockets on these interfaces"
         );
         Ok(Some(links))
