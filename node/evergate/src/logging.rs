@@ -18,14 +18,11 @@ use tracing_subscriber::{
     EnvFilter, Layer, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
-/// Libraries that are quieter unless the filter names them. openraft warns about every message that
-/// it cannot deliver to a dead member, OpenTelemetry about every batch, and hickory about every
-/// bad answer, for names that strangers choose.
-const QUIET: [(&str, LevelFilter); 3] = [
-    ("hickory", LevelFilter::OFF),
-    ("openraft", LevelFilter::ERROR),
-    ("opentelemetry", LevelFilter::OFF),
-];
+/// Libraries that are silent unless the filter names them. openraft logs errors for the messages
+/// that are in flight at a clean shutdown; its real failures are logged as `raft-failed`.
+/// OpenTelemetry warns about every batch, and hickory about every bad answer, for names that
+/// unauthenticated peers choose.
+const QUIET: [&str; 3] = ["hickory", "openraft", "opentelemetry"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
@@ -128,8 +125,8 @@ pub(crate) fn exit_code(format: LogFormat, ended: anyhow::Result<ExitCode>) -> E
 fn parse(text: &str) -> anyhow::Result<EnvFilter> {
     let invalid = || format!("{text:?} is not a valid log filter");
     let mut filter = EnvFilter::try_new(text).with_context(invalid)?;
-    for (target, level) in QUIET.iter().filter(|(target, _)| !text.contains(target)) {
-        filter = filter.add_directive(format!("{target}={level}").parse()?);
+    for target in QUIET.iter().filter(|&target| !text.contains(target)) {
+        filter = filter.add_directive(format!("{target}=off").parse()?);
     }
     Ok(filter.add_directive(format!("{}=off", trace::TARGET).parse()?))
 }

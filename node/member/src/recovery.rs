@@ -92,7 +92,7 @@ impl RecoveryContext {
 pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> {
     let context = RecoveryContext::open(config)?;
     ensure!(
-        context.member.state_dir.join("meta").exists(),
+        crate::waiting::has_store(&context.member),
         "there is nothing in {}: to begin from a backup, see `evergate restore`",
         context.member.state_dir.display()
     );

@@ -8,7 +8,7 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_cluster::paths::split;
-use evergate_config::{ClusterConfig, Config};
+use evergate_config::{ClusterConfig, Config, MemberTable};
 use futures::future::join_all;
 use nix::sys::statvfs::statvfs;
 use std::{convert::Infallible, io::ErrorKind, path::Path, sync::Mutex, time::Duration};
@@ -60,20 +60,41 @@ pub async fn lack_of_room(directory: &Path) -> Option<String> {
     spawn_blocking(look).await.ok()?
 }
 
-/// Logs and publishes what the start is waiting for, until it is dropped.
-pub async fn explain(config: &Config, reason: watch::Sender<String>) -> Infallible {
-    let (Some(member), Some(cluster)) = (&config.member, &config.cluster) else {
-        return std::future::pending().await;
-    };
-    let mut logged = Instant::now();
-    loop {
-        sleep(PATIENCE).await;
-        let text = diagnosis(&absent(&member.name, cluster).await);
-        if reason.send_replace(text.clone()) != text || logged.elapsed() >= REPEAT {
-            logged = Instant::now();
-            log!(MajorityAwaited, "not started yet: {text}");
+/// Logs and publishes what the start is waiting for, until the future is dropped. Must be called
+/// before the start opens the store, because an empty store tells a first start from a restart.
+pub fn explain(config: &Config, reason: watch::Sender<String>) -> impl Future<Output = Infallible> {
+    let is_new = config
+        .member
+        .as_ref()
+        .is_some_and(|member| !has_store(member));
+    async move {
+        let (Some(member), Some(cluster)) = (&config.member, &config.cluster) else {
+            return std::future::pending().await;
+        };
+        let mut logged = Instant::now();
+        loop {
+            sleep(PATIENCE).await;
+            let absent = absent(&member.name, cluster).await;
+            if is_new && cluster.join.is_empty() && !absent.is_empty() {
+                // Members are installed one after another, so this is no reason for a warning.
+                let absent = absent.join(", ");
+                reason.send_replace(format!(
+                    "waiting for all members, which the first start of a cluster needs, with no response from {absent}"
+                ));
+                continue;
+            }
+            let text = diagnosis(&absent);
+            if reason.send_replace(text.clone()) != text || logged.elapsed() >= REPEAT {
+                logged = Instant::now();
+                log!(MajorityAwaited, "not started yet: {text}");
+            }
         }
     }
+}
+
+/// Whether a process of this member has created its store.
+pub(crate) fn has_store(member: &MemberTable) -> bool {
+    member.state_dir.join("meta").exists()
 }
 
 /// The other members that the configuration names, and that accept no connection.
@@ -97,7 +118,7 @@ pub fn diagnosis(absent: &[String]) -> String {
     }
     let absent = absent.join(", ");
     format!(
-        "waiting for a majority of its cluster, with no response from {absent}; {ADVICE}; of two members, the one that was stopped last has the newer state and starts alone, and a recovery on the other loses that state"
+        "waiting for a majority of its cluster (at the very first start, for all members), with no response from {absent}; {ADVICE}; of two members, the one that was stopped last has the newer state and starts alone, and a recovery on the other loses that state"
     )
 }
 

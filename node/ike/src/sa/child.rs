@@ -164,7 +164,7 @@ impl<'e> EstablishedContext<'_, 'e> {
                     Failure::Busy("it wants to rekey a Child SA that we may not know yet");
                 return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
             }
-            let failure = Failure::Invalid("it wants to rekey a Child SA that does not exist");
+            let failure = Failure::UNKNOWN_CHILD;
             let mut refused = Refused::new(NotifyType::CHILD_SA_NOT_FOUND, failure);
             refused.notify.protocol = rekey.protocol;
             refused.notify.spi = rekey.spi.clone();

@@ -3,7 +3,7 @@
 use super::{BadRedirect, Mismatch, MissingPairs, NotRedirectable, TicketError};
 use crate::{
     certificate::CertificateError, crypto::BadPublicValue, eap::LoginFailure, identity::Identity,
-    signature::SignatureError,
+    signature::SignatureError, wire::NotifyType,
 };
 use std::net::IpAddr;
 
@@ -155,7 +155,7 @@ pub enum Failure {
     },
     /// The peer refused; the notify says why.
     #[error("the peer answered {0}")]
-    PeerRefused(crate::wire::NotifyType),
+    PeerRefused(NotifyType),
     /// A Windows client sent this Win32 error code.
     #[error("the peer reports Windows error {0}")]
     Windows(u32),
@@ -223,6 +223,17 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The peer's rekey names a Child SA that we have deleted, or never had.
+    pub(super) const UNKNOWN_CHILD: Self =
+        Self::Invalid("it wants to rekey a Child SA that does not exist");
+
+    /// Whether one end rekeyed a Child SA that the other had already replaced or deleted. This is
+    /// an ordinary collision, which both ends resolve by themselves (RFC 7296 §2.25.1).
+    pub fn is_rekey_collision(&self) -> bool {
+        matches!(self, Self::PeerRefused(NotifyType::CHILD_SA_NOT_FOUND))
+            || *self == Self::UNKNOWN_CHILD
+    }
+
     /// Whether this is a temporary local problem that affects a legitimate peer. Such requests are
     /// dropped rather than refused.
     pub(super) fn is_local(&self) -> bool {

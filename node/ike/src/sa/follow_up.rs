@@ -220,6 +220,10 @@ impl EstablishedContext<'_, '_> {
                 && per_cpu::joined_by(&self.record.phase, goal).is_none()
             {
                 self.ask_again(&goal.name, goal.replaces, wait);
+                // A collision is no failure (RFC 7296 §2.25).
+                if error.kind == NotifyType::TEMPORARY_FAILURE {
+                    return;
+                }
             }
             self.session.pacing.not_before = Some(self.env.now + wait);
             self.fail(Failure::PeerRefused(error.kind));
