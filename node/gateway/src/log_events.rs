@@ -44,6 +44,9 @@ evergate_catalog::events! {
     WARN NegotiationFailed = "negotiation-failed",
     /// A request of the peer collided with one of ours, and was answered with TEMPORARY_FAILURE.
     DEBUG RequestPostponed = "request-postponed",
+    /// One end tried to rekey a Child SA that the other end had already replaced or deleted, and
+    /// got CHILD_SA_NOT_FOUND.
+    DEBUG RekeyCollided = "rekey-collided",
     /// Both ends are authenticated. The line says "resumed" if a ticket was used.
     INFO IkeEstablished = "ike-established",
     /// The IKE SA was replaced by the one in `by`.

@@ -189,6 +189,9 @@ impl FailureLog {
         record: &Record,
         limit: Option<&PerSecondLimit>,
     ) {
+        if failure.is_rekey_collision() {
+            return log!(RekeyCollided, sa = %record.id, connection = record.connection, "{failure}");
+        }
         self.count(failure);
         let diagnosis = failure.diagnose(policy, record.path.ends(), Some(record));
         let peer = record.path.remote;
