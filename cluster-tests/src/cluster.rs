@@ -599,7 +599,7 @@ impl<P: Endpoint> Trio<P> {
         Ok(())
     }
 
-    /// Stops all processes and checks the capture.
+    /// Stops all processes, and checks the capture and the logs.
     pub fn finish(self) -> Result<Findings> {
         let Self {
             peer,
@@ -610,6 +610,7 @@ impl<P: Endpoint> Trio<P> {
         drop((peer, members));
         let findings = capture.check(&[])?;
         findings.verdict()?;
+        lab.logs_are_readable()?;
         lab.passed();
         Ok(findings)
     }

@@ -171,7 +171,7 @@ impl<G: Endpoint> Duo<G> {
         self.agree(children)
     }
 
-    /// Stops both sides and checks the capture.
+    /// Stops both sides, and checks the capture and the log.
     pub fn finish(self) -> Result<Findings> {
         let Self {
             peer,
@@ -183,6 +183,7 @@ impl<G: Endpoint> Duo<G> {
         drop((member, peer));
         let findings = capture.check(&[])?;
         findings.verdict()?;
+        lab.logs_are_readable()?;
         lab.passed();
         Ok(findings)
     }

@@ -348,6 +348,15 @@ impl Lab {
         self.passed = true;
     }
 
+    /// Checks that the log of each member [is readable](crate::log::is_readable).
+    pub(crate) fn logs_are_readable(&self) -> Result<()> {
+        let files = walk(self.dir.path()).unwrap_or_default();
+        for path in files.iter().filter(|path| path.ends_with(LOG)) {
+            crate::log::is_readable(&String::from_utf8_lossy(&std::fs::read(path)?))?;
+        }
+        Ok(())
+    }
+
     /// Reports a broken promise for each member that panicked.
     fn any_panicked(&self) -> bool {
         let logs = walk(self.dir.path()).unwrap_or_default();

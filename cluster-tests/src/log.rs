@@ -1,4 +1,49 @@
-//! Timestamps of events in member logs.
+//! Checks of member logs, and the timestamps of their events.
+
+use crate::Result;
+use anyhow::ensure;
+
+/// Warnings that the test bed causes: the build for drills, a kernel without some feature, and a
+/// CPU that is shared with other drills.
+const OF_THE_TEST_BED: [&str; 7] = [
+    "key-log",
+    "config-warning",
+    "unconfined",
+    "realtime-refused",
+    "holdover",
+    "majority-awaited",
+    "majority-lost",
+];
+
+/// Checks that no event dumps a Rust value, or names a gateway by its number.
+pub fn is_readable(log: &str) -> Result<()> {
+    let has_dump = |line: &str| {
+        let dumps = ["GatewayId(", "tonic::", "Os { code", "Some("];
+        dumps.iter().any(|dump| line.contains(dump))
+    };
+    // Names are quoted.
+    let has_number = |line: &str| {
+        let value = line.split_once(" gateway=").map_or("", |(_, value)| value);
+        value.starts_with(|c: char| c.is_ascii_digit())
+    };
+    let events = log.lines().filter(|line| line.contains(" event="));
+    let bad: Vec<_> = events.filter(|l| has_dump(l) || has_number(l)).collect();
+    ensure!(bad.is_empty(), "unreadable log lines:\n{}", bad.join("\n"));
+    Ok(())
+}
+
+/// Checks that a log has no warning or error, of the member or of a library.
+pub fn has_no_warning(log: &str) -> Result<()> {
+    let is_expected = |line: &str| {
+        let mut events = OF_THE_TEST_BED.iter();
+        events.any(|event| line.contains(&format!("event=\"{event}\"")))
+    };
+    let is_warning = |line: &&str| matches!(line.split_whitespace().nth(1), Some("WARN" | "ERROR"));
+    let warnings = log.lines().filter(is_warning);
+    let bad: Vec<_> = warnings.filter(|line| !is_expected(line)).collect();
+    ensure!(bad.is_empty(), "unexpected warnings:\n{}", bad.join("\n"));
+    Ok(())
+}
 
 /// Returns the time of an event's first occurrence later than `after`, in microseconds of Unix
 /// time.
@@ -43,6 +88,20 @@ mod tests {
             Some(1_772_323_200_000_000)
         );
         assert_eq!(at("not a log line"), None);
+    }
+
+    #[test]
+    fn dumps_and_numbers_of_gateways_are_found() {
+        assert!(is_readable(r#"T INFO serving event="gateway-taken" gateway="g1""#).is_ok());
+        assert!(is_readable(r#"T INFO serving event="gateway-taken" gateway=5468732"#).is_err());
+        assert!(is_readable(r#"T WARN Os { code: 111 } event="relay-failed""#).is_err());
+    }
+
+    #[test]
+    fn warnings_are_found_unless_the_test_bed_causes_them() {
+        assert!(has_no_warning("T  INFO serving\nT  WARN keys event=\"key-log\"").is_ok());
+        assert!(has_no_warning("T ERROR RaftCore stopped").is_err());
+        assert!(has_no_warning("T  WARN refused event=\"negotiation-failed\"").is_err());
     }
 
     #[test]

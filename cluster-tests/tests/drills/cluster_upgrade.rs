@@ -8,7 +8,7 @@ use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
-use evergate_cluster_tests::{Result, secs, until};
+use evergate_cluster_tests::{Result, log, secs, until};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::{collections::BTreeSet, fs, path::PathBuf};
@@ -207,6 +207,10 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
     flow.runs(50, secs(20))?;
     flow.stop().is_lossless()?;
     trio.agree(G, 1)?.ike_only().are_still(&up.ike_only())?;
+    // Neither the first start nor a clean restart alarms the operator.
+    for member in &trio.members {
+        log::has_no_warning(&member.log()?)?;
+    }
     // A downgrade is refused with an explanation.
     trio.members[0].stop()?;
     trio.members[0].spawn(&[])?;

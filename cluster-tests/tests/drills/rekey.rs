@@ -6,7 +6,7 @@ use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::Family::{V4, V6};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
-use evergate_cluster_tests::{Result, patience, secs, until};
+use evergate_cluster_tests::{Result, log, patience, secs, until};
 use std::time::{Duration, Instant};
 
 const MINUTE: Duration = secs(60);
@@ -111,6 +111,7 @@ fn both_sides_rekey_at_once() -> Result<()> {
         duo.agree(1)?;
     }
     flow.stop().is_lossless()?;
+    log::has_no_warning(&duo.member.log()?)?;
     duo.finish()?;
     Ok(())
 }
