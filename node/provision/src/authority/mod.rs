@@ -55,6 +55,10 @@ pub enum AuthorityError {
     /// The directory has no authority.
     #[error("{} has no authority: create one with `evergate pki user init`", .0.display())]
     Missing(PathBuf),
+    /// The directory has the CA of the members. A user's certificate from that CA could pass for a
+    /// member's.
+    #[error("{} has the cluster's CA, which must not certify users: create a CA for them in another directory with `evergate pki user init`", .0.display())]
+    OfCluster(PathBuf),
     /// A name cannot be in a certificate.
     #[error("{name:?} is not a valid name, expected {expected}")]
     Name {
@@ -158,6 +162,10 @@ impl Authority {
         let (certificate, key) = (directory.join("ca.pem"), directory.join("ca.key"));
         if !certificate.exists() {
             return Err(AuthorityError::Missing(directory.to_owned()));
+        }
+        // The two kinds of directory differ in the name of their revocation list.
+        if directory.join("ca.crl").exists() {
+            return Err(AuthorityError::OfCluster(directory.to_owned()));
         }
         let lock = File::open(&key).and_then(|file| file.lock().map(|()| file));
         let lock = lock.map_err(at(&key))?;

@@ -8,6 +8,16 @@ const ONCE: Terms = Terms {
 };
 
 #[test]
+fn the_authority_of_the_cluster_certifies_no_user() {
+    let directory = tempfile::tempdir().unwrap();
+    for file in ["ca.pem", "ca.key", "ca.crl"] {
+        fs::write(directory.path().join(file), "").unwrap();
+    }
+    let opened = Authority::open(directory.path());
+    assert!(matches!(opened, Err(AuthorityError::OfCluster(_))));
+}
+
+#[test]
 fn certificates_are_issued_once_renewed_on_request_and_revoked_together() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ca");
