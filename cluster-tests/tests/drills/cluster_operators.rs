@@ -162,7 +162,7 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
         let well = "nothing is wrong; examined: m1, m2, m3\n";
         ensure!(text.starts_with(well), "{text}");
         ensure!(text.contains("redundancy: no single failure"), "{text}");
-        ensure!(text.contains("\nrecommended: lease = "), "{text}");
+        ensure!(text.contains("renewals were at most"), "{text}");
         Ok(found(&trio, asked)?.is_empty())
     })?;
     // An address of the gateway on another host.

@@ -1,5 +1,6 @@
 //! `evergate check`.
 
+use crate::{ctl::counted, run::DEFAULT_CONFIG};
 use evergate_admin::check::{check_host, wrong_credentials};
 use evergate_config::{Config, ConfigLoadError, render, review};
 use evergate_gateway::clock::calendar;
@@ -12,6 +13,7 @@ const TWO_MEMBERS: &str = "two members survive a planned stop of either, but no 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
     /// The configuration file
+    #[arg(default_value = DEFAULT_CONFIG)]
     file: PathBuf,
 }
 
@@ -58,10 +60,13 @@ fn judge(config: &Config, path: &str) -> (String, ExitCode) {
         None => " (no [member] table: it can be applied, but not run)",
     };
     lines.push(format!(
-        "{path}: good: {} connections, {} secrets, {} pools{use_for}",
-        config.policy.connections.len(),
-        config.policy.secrets.len() + config.policy.private_keys.len(),
-        config.policy.pools.len(),
+        "{path}: good: {}, {}, {}{use_for}",
+        counted(config.policy.connections.len(), "connection"),
+        counted(
+            config.policy.secrets.len() + config.policy.private_keys.len(),
+            "secret"
+        ),
+        counted(config.policy.pools.len(), "pool"),
     ));
     (lines.join("\n"), ExitCode::SUCCESS)
 }

@@ -17,11 +17,14 @@ use nix::sys::{
 };
 use std::{path::PathBuf, process::ExitCode, sync::Arc};
 
+/// The configuration file that is used unless another is named.
+pub(crate) const DEFAULT_CONFIG: &str = "/etc/evergate/evergate.toml";
+
 /// Arguments of `evergate run`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
     /// The configuration file
-    #[arg(long, default_value = "/etc/evergate/evergate.toml")]
+    #[arg(long, default_value = DEFAULT_CONFIG)]
     config: PathBuf,
     /// File with a new member's join token; overrides `join_token_file`
     #[arg(long)]

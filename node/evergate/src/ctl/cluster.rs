@@ -217,7 +217,11 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
     let head = [
         "MEMBER", "ADDRESS", "ROLE", "GATEWAYS", "HEARD", "LAG", "ZONE", "WEIGHT", "",
     ];
-    let text = table(head, rows.collect());
+    let mut text = table(head, rows.collect());
+    let is_at_follower = all.iter().all(|m| m.acknowledged_ms.is_none());
+    if let Some(leader) = all.iter().find(|m| m.leader && is_at_follower) {
+        text += &format!("for HEARD and LAG, ask the leader, {}\n", leader.name);
+    }
     Ok(either(arguments.json, &json, text))
 }
 
@@ -294,10 +298,16 @@ async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
         false => format!("{findings}examined: {examined}\n"),
     };
     text.extend(told.lease.map(|l| {
-        format!(
-            "recommended: lease = \"{}ms\" (it is {} ms); in {} min, renewals were at most {} ms late, at {}\n",
-            l.recommended_ms, l.lease_ms, l.observed_seconds / 60, l.longest_delay_ms, l.member
-        )
+        let advice = match l.recommended_ms == l.lease_ms {
+            true => format!("the lease of {} ms is as recommended", l.lease_ms),
+            false => format!(
+                "recommended: lease = \"{}ms\" (it is {} ms)",
+                l.recommended_ms, l.lease_ms
+            ),
+        };
+        let observed = super::tables::duration(l.observed_seconds.saturating_mul(1000));
+        let (delay, member) = (l.longest_delay_ms, l.member);
+        format!("{advice}; in {observed}, renewals were at most {delay} ms late, at {member}\n")
     }));
     Ok(either(arguments.json, &json, text))
 }

@@ -21,10 +21,11 @@ mod top;
 mod users;
 mod watch;
 
-pub(crate) use tables::table;
+pub(crate) use tables::{counted, table};
 
 use connect::{Client, connect};
 use error::{CtlArgumentError, CtlError};
+use evergate_gateway::clock::calendar;
 use evergate_proto::admin::{
     GetStatusRequest, InitiateRequest, ListSasRequest, RekeyRequest, TerminateRequest,
     rekey_request, terminate_request,
@@ -299,7 +300,7 @@ async fn sas(client: &mut Client, arguments: &CtlArgs, wanted: &Sas) -> Result<S
         read_mask: None,
     };
     let sas = listed::collect(client.list_sas(timed(arguments, request)).await?).await?;
-    Ok(tables::sas(&sas, arguments.json))
+    Ok(tables::sas(&sas, calendar().0, arguments.json))
 }
 
 async fn initiate(

@@ -4,7 +4,10 @@
 use super::commits;
 use evergate_proto::admin::{ChildSa, ChildSaState, GetStatusResponse, IkePhase, IkeSa};
 use serde_json::{Value, json};
-use std::{collections::BTreeMap, fmt::Write};
+use std::{
+    collections::BTreeMap,
+    fmt::{Display, Write},
+};
 
 /// Formats an IKE SPI in the canonical form.
 pub(super) fn spi64(spi: u64) -> String {
@@ -14,6 +17,14 @@ pub(super) fn spi64(spi: u64) -> String {
 /// An SPI of a Child SA.
 pub(super) fn spi32(spi: u32) -> String {
     format!("0x{spi:08x}")
+}
+
+/// Returns a number with a noun, which gets an "s" unless the number is one.
+pub(crate) fn counted(number: impl Display, noun: &str) -> String {
+    match number.to_string().as_str() {
+        "1" => format!("1 {noun}"),
+        number => format!("{number} {noun}s"),
+    }
 }
 
 /// Returns the output in the requested format.
@@ -53,12 +64,21 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
         ("version", s.version.clone()),
         ("uptime", duration(s.uptime_ms)),
         ("cluster", cluster_line(s)),
-        ("gateways", gateways.join(", ")),
+        (
+            "gateways",
+            match gateways.is_empty() {
+                true => "none".to_owned(),
+                false => gateways.join(", "),
+            },
+        ),
         (
             "policy",
             format!(
-                "version {}: {} connections, {} secrets, {} pools",
-                s.policy_version, s.connections, s.secrets, s.pools
+                "version {}: {}, {}, {}",
+                s.policy_version,
+                counted(s.connections, "connection"),
+                counted(s.secrets, "secret"),
+                counted(s.pools, "pool")
             ),
         ),
         (
@@ -69,7 +89,7 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
             ),
         ),
         ("Child SAs", s.children.to_string()),
-        ("leases", s.leases.to_string()),
+        ("addresses", format!("{} leased to peers", s.leases)),
         ("commits", commits::text(&commits)),
         ("data plane", plane.name.clone()),
         (
@@ -182,8 +202,8 @@ fn status_json(s: &GetStatusResponse) -> Value {
     })
 }
 
-/// Formats the output of `sas`.
-pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
+/// Formats the output of `sas`. `now_ms` is the Unix time from which ages are counted.
+pub(super) fn sas(sas: &[IkeSa], now_ms: u64, as_json: bool) -> String {
     if as_json {
         return either(
             true,
@@ -191,7 +211,7 @@ pub(super) fn sas(sas: &[IkeSa], as_json: bool) -> String {
             String::new(),
         );
     }
-    let mut out = ike_table(sas);
+    let mut out = ike_table(sas, now_ms);
     let head = [
         "CHILD SA",
         "NAME",
@@ -244,7 +264,7 @@ fn child_name(c: &ChildSa) -> String {
     }
 }
 
-fn ike_table(sas: &[IkeSa]) -> String {
+fn ike_table(sas: &[IkeSa], now_ms: u64) -> String {
     let head = [
         "IKE SA",
         "CONNECTION",
@@ -255,6 +275,8 @@ fn ike_table(sas: &[IkeSa]) -> String {
         "REMOTE",
         "PEER",
         "SUITE",
+        "AGE",
+        "REKEY IN",
     ];
     let ikes = sas.iter().map(|sa| {
         [
@@ -276,6 +298,9 @@ fn ike_table(sas: &[IkeSa]) -> String {
             },
             peer(sa),
             sa.suite.clone(),
+            duration(now_ms.saturating_sub(sa.created_ms)),
+            sa.rekey_at_ms
+                .map_or_else(|| "-".to_owned(), |at| duration(at.saturating_sub(now_ms))),
         ]
     });
     table(head, ikes.collect())
@@ -416,7 +441,8 @@ fn child_state(c: &ChildSa) -> &'static str {
     }
 }
 
-fn duration(ms: u64) -> String {
+/// Formats milliseconds with the two largest units.
+pub(super) fn duration(ms: u64) -> String {
     let s = ms / 1000;
     match (s / 86_400, s / 3600 % 24, s / 60 % 60, s % 60) {
         (0, 0, 0, s) => format!("{s}s"),
@@ -455,6 +481,7 @@ mod tests {
             remote: "192.0.2.2:500".into(),
             remote_id: "b.test".into(),
             suite: "aes256gcm16-prfsha384-x25519".into(),
+            rekey_at_ms: Some(14_400_000),
             children: vec![ChildSa {
                 name: "net".into(),
                 spi_in: 0xc0ff_ee00,
@@ -481,27 +508,27 @@ mod tests {
             ..IkeSa::default()
         };
         let expected = "\
-IKE SA              CONNECTION  PHASE        ROLE       MEMBER  LOCAL          REMOTE         PEER    SUITE
-0x123456789abcdef0  office      established  initiator  m2      192.0.2.1:500  192.0.2.2:500  b.test  aes256gcm16-prfsha384-x25519
-0x0000000000000000  a           half-open    responder
+IKE SA              CONNECTION  PHASE        ROLE       MEMBER  LOCAL          REMOTE         PEER    SUITE                         AGE    REKEY IN
+0x123456789abcdef0  office      established  initiator  m2      192.0.2.1:500  192.0.2.2:500  b.test  aes256gcm16-prfsha384-x25519  1m 5s  3h 58m
+0x0000000000000000  a           half-open    responder                                                                              1m 5s  -
 
 CHILD SA    NAME  IKE SA              STATE  OUT         LOCAL TS     REMOTE TS                IN/OUT BYTES
 0xc0ffee00  net   0x123456789abcdef0  live   0x000000ff  10.1.0.0/16  10.2.0.0/16,10.3.0.0/16  10/20
 ";
-        assert_eq!(sas(&[sample(), half_open], false), expected);
+        assert_eq!(sas(&[sample(), half_open], 65_000, false), expected);
     }
 
     #[test]
     fn what_was_not_counted_is_not_zero() {
         let mut unknown = sample();
         unknown.children[0].stats = None;
-        let text = sas(&[unknown], false);
+        let text = sas(&[unknown], 0, false);
         assert!(text.ends_with("  -\n"), "{text}");
     }
 
     #[test]
     fn json_has_stable_names_and_spis_that_survive_floating_point() {
-        let value: Value = serde_json::from_str(&sas(&[sample()], true)).unwrap();
+        let value: Value = serde_json::from_str(&sas(&[sample()], 0, true)).unwrap();
         let sa = &value[0];
         assert_eq!(sa["id"], "0x123456789abcdef0");
         assert_eq!(
