@@ -28,7 +28,7 @@ evergate_catalog::limits! {
     const MAX_PACKETS: u64 = 1_000_000;
     /// Bytes of a capture. This bounds the disk space.
     const MAX_BYTES: u64 = 1 << 30;
-    /// Seconds of a capture. Ends forgotten captures.
+    /// Duration of a capture, in seconds. A forgotten capture must end.
     const MAX_SECONDS: u32 = 3600;
 }
 /// Default duration of a capture, in seconds.

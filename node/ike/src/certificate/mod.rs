@@ -52,7 +52,7 @@ evergate_catalog::limits! {
     pub const MAX_CERTIFICATE: usize = 16_384;
     /// Certificates taken from a message. The peer's own, plus intermediates.
     pub const MAX_CERTIFICATES: usize = 8;
-    /// Length of a raw public key, in bytes. ML-DSA-87 is shorter.
+    /// Length of a raw public key, in bytes. Enough for ML-DSA-87.
     pub const MAX_RAW_KEY: usize = 4096;
     /// URIs taken from a certificate, for each purpose. Further ones are mirrors.
     const MAX_URIS: usize = 4;

@@ -30,7 +30,8 @@ pub(super) const WAITING_IKE: usize = WAITING + MAX_MESSAGE;
 /// Capacity that an empty buffer retains.
 const SHRUNK: usize = 2 << 10;
 evergate_catalog::limits! {
-    /// TCP acknowledgement timeout. Its originator then reconnects.
+    /// TCP acknowledgement timeout. The connection then counts as dead, and its originator
+    /// reconnects.
     const UNACKNOWLEDGED: Duration = Duration::from_secs(10);
     /// Idle time before the originator's TCP keepalive. The originator probes early to detect a
     /// takeover, which the peer cannot announce (RFC 9329 §7.4).
