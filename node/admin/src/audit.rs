@@ -9,16 +9,19 @@ use crate::{
     access::{Call, random},
     error::clipped,
 };
+use evergate_catalog::log;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{self, ListAuditEntriesRequest};
 use evergate_state::{AuditEntry, AuditResult, Command};
 use futures::Stream;
 use std::{fmt::Display, sync::Arc, time::Duration};
 use tonic::Code;
-use tracing::{info, warn};
 
-/// Time that a caller over TCP waits for its entry to be committed.
-const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Time that an API call over TCP waits for its audit entry. After that the call is not carried
+    /// out.
+    const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
+}
 
 /// A call that has been entered and has no result yet. If it is dropped, the caller went away.
 pub(crate) struct Audited<'a> {
@@ -102,8 +105,8 @@ impl<'a> Audited<'a> {
     fn propose(&self) {
         if let Err(error) = self.node.replica.propose_lazy(vec![self.command()]) {
             let call = &self.entry.call;
-            warn!(
-                event = "audit-failed",
+            log!(
+                AuditFailed,
                 "{call} is not in the replicated audit log: {error}"
             );
         }
@@ -118,8 +121,8 @@ impl Drop for Audited<'_> {
             text: "the caller did not wait for the result".into(),
             refused: false,
         });
-        info!(
-            event = "audit",
+        log!(
+            Audit,
             caller = entry.caller,
             from = entry.from,
             arguments = entry.arguments,

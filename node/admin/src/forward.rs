@@ -4,6 +4,7 @@
 use super::{blocked, listing, members, operations, troubles};
 use crate::AdminError;
 use crate::doctor::{self, Doctor};
+use evergate_catalog::log;
 use evergate_cluster::raft::ForwardHandler;
 use evergate_gateway::operations::OPERATION_TIMEOUT;
 use evergate_ike::record::Record;
@@ -24,16 +25,17 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tracing::{debug, info};
 
 /// Timeout for a forwarded request. Slightly longer than the other member's own, so that its error
 /// gets through.
 const REPLY_TIMEOUT: Duration = OPERATION_TIMEOUT.saturating_add(Duration::from_secs(5));
-/// Time a listing waits for other members' counters.
-const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of Child SAs per counter reply. This many fit into one cluster message, even with
-/// every drop reason.
-const MAX_COUNTED: usize = 32_768;
+evergate_catalog::limits! {
+    /// Wait for another member's counters. A listing must not hang.
+    const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
+    /// Child SAs whose counters a member reports to another. This many fit into one cluster
+    /// message, even with every drop reason.
+    const MAX_COUNTED: usize = 32_768;
+}
 
 /// The member that serves a gateway.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,7 +142,8 @@ pub(super) async fn ask_briefly(node: &RunningMember, member: &str, call: Call) 
     let request = CallRequest { call: Some(call) };
     let cluster = &node.coordinator.cluster;
     let reply = cluster.forward(member, request, COUNTERS_TIMEOUT).await;
-    let failed = |error: &_| debug!(event = "forward-failed", member, %error, "no answer");
+    let failed =
+        |error: &_| log!(ForwardFailed, member, %error, "cannot fetch another member's counters");
     reply.inspect_err(failed).ok()?.result
 }
 
@@ -180,9 +183,10 @@ async fn answer(
     request: CallRequest,
 ) -> Result<Answer, AdminError> {
     let said = |what: &str| {
-        info!(
-            event = "forwarded",
-            from, "handling a request to {what}, forwarded by {from}"
+        log!(
+            RequestForwarded,
+            from,
+            "handling a request to {what}, forwarded by {from}"
         );
     };
     match request.call {

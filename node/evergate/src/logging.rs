@@ -4,6 +4,7 @@ use crate::log_queue::LogQueue;
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use evergate_admin::LogFilter;
+use evergate_catalog::log;
 use evergate_gateway::events::trace;
 use evergate_telemetry::Telemetry;
 use std::{
@@ -12,19 +13,16 @@ use std::{
     process::ExitCode,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
-use tracing::{error, info, level_filters::LevelFilter, subscriber::with_default};
+use tracing::{level_filters::LevelFilter, subscriber::with_default};
 use tracing_subscriber::{
     EnvFilter, Layer, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
-/// Libraries that are quieter unless the filter names them. openraft warns about every message that
-/// it cannot deliver to a dead member, OpenTelemetry about every batch, and hickory about every
-/// bad answer, for names that strangers choose.
-const QUIET: [(&str, LevelFilter); 3] = [
-    ("hickory", LevelFilter::OFF),
-    ("openraft", LevelFilter::ERROR),
-    ("opentelemetry", LevelFilter::OFF),
-];
+/// Libraries that are silent unless the filter names them. openraft logs errors for the messages
+/// that are in flight at a clean shutdown; its real failures are logged as `raft-failed`.
+/// OpenTelemetry warns about every batch, and hickory about every bad answer, for names that
+/// unauthenticated peers choose.
+const QUIET: [&str; 3] = ["hickory", "openraft", "opentelemetry"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum LogFormat {
@@ -101,7 +99,7 @@ pub(crate) fn last_words(format: LogFormat, error: &dyn Display) {
         LogFormat::Human => drop(output().write_all(format!("error: {error}\n").as_bytes())),
         LogFormat::Json => {
             let line = fmt().json().flatten_event(true).with_writer(output);
-            with_default(line.finish(), || error!(event = "fatal", "{error}"));
+            with_default(line.finish(), || log!(Fatal, "{error}"));
         }
     }
     drain();
@@ -127,8 +125,8 @@ pub(crate) fn exit_code(format: LogFormat, ended: anyhow::Result<ExitCode>) -> E
 fn parse(text: &str) -> anyhow::Result<EnvFilter> {
     let invalid = || format!("{text:?} is not a valid log filter");
     let mut filter = EnvFilter::try_new(text).with_context(invalid)?;
-    for (target, level) in QUIET.iter().filter(|(target, _)| !text.contains(target)) {
-        filter = filter.add_directive(format!("{target}={level}").parse()?);
+    for target in QUIET.iter().filter(|&target| !text.contains(target)) {
+        filter = filter.add_directive(format!("{target}=off").parse()?);
     }
     Ok(filter.add_directive(format!("{}=off", trace::TARGET).parse()?))
 }
@@ -159,8 +157,8 @@ impl LogFilter for Reloadable {
             false => text.to_owned(),
         };
         let (filter, mut current) = (parse(text)?, self.text());
-        info!(
-            event = "log-filter",
+        log!(
+            LogFilterChanged,
             from = *current,
             to = text,
             "changing the log filter"

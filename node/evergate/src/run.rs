@@ -6,6 +6,7 @@ use crate::{
     member::{Observers, until_signal},
 };
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_config::{Config, review};
 use evergate_gateway::clock::calendar;
 use evergate_member::privileges::{Needs, Privileges};
@@ -15,13 +16,15 @@ use nix::sys::{
     stat::{Mode, umask},
 };
 use std::{path::PathBuf, process::ExitCode, sync::Arc};
-use tracing::warn;
+
+/// The configuration file that is used unless another is named.
+pub(crate) const DEFAULT_CONFIG: &str = "/etc/evergate/evergate.toml";
 
 /// Arguments of `evergate run`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RunArgs {
     /// The configuration file
-    #[arg(long, default_value = "/etc/evergate/evergate.toml")]
+    #[arg(long, default_value = DEFAULT_CONFIG)]
     config: PathBuf,
     /// File with a new member's join token; overrides `join_token_file`
     #[arg(long)]
@@ -102,8 +105,8 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     privileges.log();
     for warning in review::warnings(&config, &config.policy, calendar()) {
         let path = arguments.config.display().to_string();
-        warn!(
-            event = "config",
+        log!(
+            ConfigWarning,
             "{}",
             evergate_config::render(&path, &[warning])
         );

@@ -31,4 +31,5 @@ pub mod takeover;
 // Reports to operators.
 pub mod events;
 pub mod hooks;
+mod log_events;
 pub mod wireshark;

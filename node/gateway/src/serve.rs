@@ -12,12 +12,12 @@ use crate::{
     takeover::{replay_edges, replay_sync, standby::Preinstalled},
     worker::Worker,
 };
+use evergate_catalog::log;
 use evergate_ike::record::Record;
 use futures::FutureExt;
 use std::{collections::HashSet, sync::Arc, thread, time::Duration};
 use tokio::{runtime::Handle, sync::mpsc, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::info;
 
 /// Number of Child SAs from which installing them is worth threads. Each takes tens of
 /// microseconds.
@@ -60,9 +60,9 @@ pub fn prepare(service: &Arc<GatewayService>, mut preinstalled: Preinstalled) ->
         .collect();
     if !sas.is_empty() {
         let sas = sas.iter().filter(|r| r.identities().is_some()).count();
-        info!(
-            event = "resumed",
-            gateway = service.gateway.0,
+        log!(
+            Resumed,
+            gateway = service.name(),
             sas,
             children,
             preinstalled = activated.len(),

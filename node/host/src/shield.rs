@@ -11,6 +11,7 @@ use crate::{
     nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
     routes::PrefixPolicy,
 };
+use evergate_catalog::log;
 use evergate_model::prefix::PrefixMap;
 use ipnet::IpNet;
 use std::{
@@ -102,8 +103,8 @@ impl Shield {
         if self.config.clamps_mss
             && let Err(error) = self.clamp_mss()
         {
-            tracing::warn!(
-                event = "mss-unclamped",
+            log!(
+                MssClampFailed,
                 "the TCP MSS in tunnels is not clamped: {error}"
             );
         }

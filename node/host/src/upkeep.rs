@@ -2,16 +2,19 @@
 //! and the dead-man switch's tables. The component that owns the state restores it and reports the
 //! outcome here. It is logged once, and `ctl doctor` shows it for as long as the problem lasts.
 
+use evergate_catalog::log;
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt::Display,
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
-use tracing::{error, info, warn};
 
-/// Minimum interval between log messages about restored state.
-const QUIET: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Interval between log lines about restored kernel state. Another program may keep removing
+    /// it.
+    const QUIET: Duration = Duration::from_secs(10);
+}
 
 /// The number of repairs, and the time window, that indicate recurring interference.
 const OFTEN: usize = 3;
@@ -28,6 +31,18 @@ pub enum UpkeepPart {
     Switch,
     /// Address translation.
     Nat,
+}
+
+impl UpkeepPart {
+    /// The name for logs.
+    fn label(self) -> &'static str {
+        match self {
+            Self::Protection => "protection",
+            Self::Addresses => "addresses",
+            Self::Switch => "dead-man switch",
+            Self::Nat => "NAT",
+        }
+    }
 }
 
 /// The repair status of all parts.
@@ -59,9 +74,9 @@ impl Upkeep {
         let why: Vec<String> = failed.iter().map(ToString::to_string).collect();
         if why.is_empty() {
             if inner.broken.remove(&part).is_some() {
-                info!(
-                    event = "kernel-mended",
-                    ?part,
+                log!(
+                    KernelRepaired,
+                    part = part.label(),
                     "network configuration changed by another program has been restored"
                 );
             }
@@ -69,9 +84,9 @@ impl Upkeep {
         }
         let why = why.join("; ");
         if inner.broken.insert(part, why.clone()).is_none() {
-            error!(
-                event = "kernel-broken",
-                ?part,
+            log!(
+                KernelRepairFailed,
+                part = part.label(),
                 "network configuration was changed by another program and cannot be restored: {why}"
             );
         }
@@ -116,8 +131,8 @@ impl UpkeepState {
             .is_none_or(|at| now.saturating_duration_since(at) >= QUIET);
         if is_news {
             self.logged_at = Some(now);
-            warn!(
-                event = "kernel-restored",
+            log!(
+                KernelRestored,
                 "network configuration was removed by another program and has been restored: {what}"
             );
         }

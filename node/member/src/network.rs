@@ -2,6 +2,7 @@
 //! by other programs are restored.
 
 use crate::{cluster::MemberContext, marked};
+use evergate_catalog::log;
 use evergate_host::{NetworkWatch, host_addresses, loosen_filters, upkeep::UpkeepPart};
 use evergate_ike::protected_prefixes::covered_peers;
 use std::{
@@ -13,10 +14,11 @@ use std::{
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
 
-/// Debounce interval for changes.
-const SETTLE: Duration = Duration::from_millis(100);
+evergate_catalog::limits! {
+    /// Debounce time for address and route changes. They come in bursts.
+    const SETTLE: Duration = Duration::from_millis(100);
+}
 
 /// Interval at which the watcher thread checks for shutdown.
 const LOOK_UP: Duration = Duration::from_millis(500);
@@ -25,8 +27,8 @@ const LOOK_UP: Duration = Duration::from_millis(500);
 pub(crate) async fn watch(context: MemberContext, tun: String, stop: CancellationToken) {
     let (tell, mut changes) = mpsc::channel(1);
     if let Err(e) = spawn(&context, &tun, tell, stop.clone()) {
-        warn!(
-            event = "network-unwatched",
+        log!(
+            NetworkWatchFailed,
             "cannot watch addresses, routes and rules for changes: {e}"
         );
         return;
@@ -61,9 +63,9 @@ fn let_peers_in(peers: &[IpAddr]) {
     }
     match loosen_filters(peers, marked::current()) {
         Ok(links) => links.iter().for_each(|link| {
-            info!(event = "filter-loosened", link, "set rp_filter of {link} to 2: a remote_ts contains the address of a peer, whose packets a strict filter would drop");
+            log!(RpFilterLoosened, link, "set rp_filter of {link} to 2: a remote_ts contains the address of a peer, whose packets a strict filter would drop");
         }),
-        Err(error) => warn!(event = "filter-loosened", "{error}"),
+        Err(error) => log!(RpFilterFailed, "{error}"),
     }
 }
 
@@ -104,8 +106,8 @@ fn spawn(
                     }
                 }
                 Err(e) => {
-                    warn!(
-                        event = "network-unwatched",
+                    log!(
+                        NetworkWatchFailed,
                         "no longer watching addresses, routes and rules for changes: {e}"
                     );
                     return;
@@ -132,9 +134,13 @@ fn restore(context: &MemberContext) {
 
 async fn look(context: &MemberContext, tun: &str) {
     let addresses = host_addresses(tun);
-    debug!(
-        event = "network-changed",
-        ?addresses,
+    log!(
+        NetworkChanged,
+        addresses = addresses
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(" "),
         "addresses or routes of this host changed"
     );
     let gateways = &context.gateways;

@@ -3,6 +3,7 @@
 
 use crate::{marked, policy_file};
 use anyhow::{Context, bail, ensure};
+use evergate_catalog::log;
 use evergate_cluster::paths::split;
 use evergate_cluster::{
     Backup, Generation, KeyRing,
@@ -20,10 +21,11 @@ use std::{
     thread,
     time::{Duration, SystemTime},
 };
-use tracing::info;
 
-/// Timeout for probing whether another member is listening.
-const LISTENS: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Timeout when `recover` and `restore` probe another member. The other member may be dead.
+    const LISTENS: Duration = Duration::from_secs(1);
+}
 
 /// Local inputs shared by both commands.
 struct RecoveryContext {
@@ -71,8 +73,8 @@ impl RecoveryContext {
         self.outwait_leases(&seed.state);
         stored.start_generation(seed)?;
         let (number, name) = (seed.generation.number, &seed.member.name);
-        info!(
-            event = "generation-founded",
+        log!(
+            GenerationFounded,
             generation = number,
             member = name,
             policy = seed.state.policy_version(),
@@ -90,7 +92,7 @@ impl RecoveryContext {
 pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> {
     let context = RecoveryContext::open(config)?;
     ensure!(
-        context.member.state_dir.join("meta").exists(),
+        crate::waiting::has_store(&context.member),
         "there is nothing in {}: to begin from a backup, see `evergate restore`",
         context.member.state_dir.display()
     );

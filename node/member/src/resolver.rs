@@ -6,6 +6,7 @@
 
 use crate::gateways::Gateways;
 use anyhow::{Context, ensure};
+use evergate_catalog::log;
 use evergate_config::{MemberTable, ResolverKind};
 use evergate_confinement::Launcher;
 use evergate_ike::{
@@ -28,7 +29,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 
 /// Interval at which the records are read.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
@@ -39,8 +39,11 @@ const RETRY: Duration = Duration::from_secs(30);
 /// Time that a program gets.
 const RUN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Servers, and domains, of all tunnels together that the resolver is given.
-const MAX_ENTRIES: usize = 64;
+evergate_catalog::limits! {
+    /// DNS servers, and domains, of all peers together that the host's resolver gets. Resolvers use
+    /// far fewer.
+    const MAX_ENTRIES: usize = 64;
+}
 
 /// The file in the state directory that exists while the resolver may have settings of ours.
 const IN_USE: &str = "resolver-in-use";
@@ -135,17 +138,19 @@ impl Resolver {
         } = &wanted;
         let Some((tool, launcher)) = Tool::choose(self.kind).zip(self.launcher.clone()) else {
             if self.kind == ResolverKind::Auto && !servers.is_empty() {
-                warn!(
-                    event = "resolver-failed",
-                    "the DNS servers {servers:?} are not used: neither systemd-resolved nor resolvconf serves this network namespace"
+                let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
+                log!(
+                    ResolverFailed,
+                    "the DNS servers {} are not used: neither systemd-resolved nor resolvconf serves this network namespace",
+                    servers.join(", ")
                 );
             }
             return Some(wanted);
         };
         let (servers, _) = wanted.servers_for(tool);
         if servers.is_empty() && !domains.is_empty() {
-            warn!(
-                event = "resolver-failed",
+            log!(
+                ResolverFailed,
                 "peers have named only encrypted DNS servers that this host's resolver cannot use"
             );
         }
@@ -154,16 +159,14 @@ impl Resolver {
             false => timeout(RUN_TIMEOUT, self.give(&launcher, tool, &wanted)).await,
         };
         if let Err(e) = done.context("it takes too long").and_then(|done| done) {
-            warn!(
-                event = "resolver-failed",
-                "cannot configure the resolver: {e:#}"
-            );
+            log!(ResolverFailed, "cannot configure the resolver: {e:#}");
             return None;
         }
-        info!(
-            event = "resolver-changed",
-            "DNS servers from peers: [{}], for {domains:?}",
-            servers.join(", ")
+        log!(
+            ResolverChanged,
+            "DNS servers from peers: [{}], for the domains [{}]",
+            servers.join(", "),
+            domains.join(", ")
         );
         Some(wanted)
     }

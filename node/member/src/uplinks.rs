@@ -10,6 +10,7 @@ use crate::{
     cluster::MemberContext,
     progress::{Progress, ProgressWatch},
 };
+use evergate_catalog::log;
 use evergate_cluster::placement::{Fitness, FitnessTracker, Impairment};
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
@@ -26,12 +27,13 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 
 /// Interval between checks.
 const PERIOD: Duration = Duration::from_millis(250);
-/// Number of peers sampled for each outer address.
-const PEERS: usize = 8;
+evergate_catalog::limits! {
+    /// Peers whose route is checked, for each outer address. Most share a next hop.
+    const PEERS: usize = 8;
+}
 /// Stand-ins for peers at unknown addresses, which the default routes lead to (RFC 7600 §6, RFC
 /// 9637).
 const ANYBODY: [IpAddr; 2] = [
@@ -131,22 +133,19 @@ pub(crate) fn watch(
             })
     };
     if let Err(error) = start() {
-        warn!(
-            event = "network-unwatched",
-            "cannot check links and routes: {error}"
-        );
+        log!(NetworkWatchFailed, "cannot check links and routes: {error}");
     }
 }
 
 fn log_changes(before: &BTreeSet<UplinkFault>, now: &BTreeSet<UplinkFault>) {
     for fault in now.difference(before) {
-        warn!(
-            event = "uplink-failed",
-            "{fault}: members without this fault serve first"
+        log!(
+            UplinkFailed,
+            "{fault}: gateways move to members without this fault"
         );
     }
     for fault in before.difference(now) {
-        info!(event = "uplink-back", "no longer so: {fault}");
+        log!(UplinkRecovered, "uplink recovered: {fault}");
     }
 }
 

@@ -16,6 +16,7 @@ pub(crate) use tls::ApiTls;
 
 use crate::{AdminError, audit, background};
 use connection::ApiClient;
+use evergate_catalog::log;
 use evergate_gateway::admission::rate::PerSecondLimit;
 use evergate_member::running::RunningMember;
 use evergate_state::ApiRole;
@@ -42,22 +43,28 @@ use tonic::{
     },
     service::Routes,
 };
-use tracing::{Instrument, debug, info_span, warn};
+use tracing::{Instrument, info_span};
 
-/// Connections over TCP for each role, so that readers cannot lock out administrators.
-const MAX_CONNECTIONS: usize = 64;
+evergate_catalog::limits! {
+    /// Connections to the API over TCP, for each role. Readers cannot lock out administrators.
+    const MAX_CONNECTIONS: usize = 64;
 
-/// Calls in progress over TCP for each role, streams included.
-const MAX_CALLS: usize = 64;
+    /// API calls in progress over TCP for each role, streams included. This bounds their memory.
+    const MAX_CALLS: usize = 64;
 
-/// Bytes in a request, unless it is an administrator's, which may hold a policy document.
-const MAX_REQUEST: usize = 64 << 10;
+    /// Size of an API request of a reader or operator, in bytes. Only administrators send policy
+    /// documents.
+    const MAX_REQUEST: usize = 64 << 10;
+}
 
 /// Refused connections and calls per second that are logged.
 const REFUSALS_PER_SECOND: u32 = 5;
 
-/// Callers whose denied calls are counted apart. With more of them, all counts start over.
-const MAX_DENIED_CALLERS: usize = 256;
+evergate_catalog::limits! {
+    /// Callers whose denied API calls are rate-limited separately. With more of them, all counts
+    /// start over.
+    const MAX_DENIED_CALLERS: usize = 256;
+}
 
 /// The header with the ID of a request.
 const REQUEST_ID: &str = "x-request-id";
@@ -146,7 +153,7 @@ impl Access {
     /// Logs that a connection or a call was turned away.
     fn log_refusal(&self, from: std::net::SocketAddr, why: &dyn std::fmt::Display) {
         if let Some(suppressed) = self.strangers.pass(Instant::now()) {
-            warn!(event = "api-refused", %from, suppressed, "refused a caller of the API: {why}");
+            log!(ApiRefused, %from, suppressed, "refused a caller of the API: {why}");
         }
     }
 
@@ -195,12 +202,7 @@ impl Access {
             }
             return Err(error);
         }
-        debug!(
-            event = "api-call",
-            caller = name,
-            "{} is called",
-            call.method
-        );
+        log!(ApiCall, caller = name, "{} is called", call.method);
         let place = call.from.map(|_| self.calls.take(*role, "calls"));
         Ok((call, place.transpose()?))
     }

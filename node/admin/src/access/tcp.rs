@@ -3,6 +3,7 @@
 
 use super::{Access, ApiStream, ApiTls, connection::ApiClient};
 use crate::AdminError;
+use evergate_catalog::log;
 use evergate_links::handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME};
 use evergate_member::marked;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
@@ -11,16 +12,19 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep, sleep_until, timeout_at},
 };
-use tracing::info;
 
-/// Time from accepting a connection until it must have shown a role.
-const PROBATION: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Time in which a client of the API over TCP must authenticate. Anybody can connect.
+    const PROBATION: Duration = Duration::from_secs(10);
+}
 
 /// Interval at which the credentials of a connection are checked again.
 const RECHECK: Duration = Duration::from_secs(1);
 
-/// Calls in progress on one connection; further ones wait in the client.
-pub(crate) const MAX_STREAMS: u32 = 16;
+evergate_catalog::limits! {
+    /// API calls in progress on one TCP connection. Further ones wait in the client.
+    pub(crate) const MAX_STREAMS: u32 = 16;
+}
 
 /// Connections that the kernel holds until they are accepted.
 const BACKLOG: u32 = 128;
@@ -112,7 +116,7 @@ async fn attend(
         .is_some()
     {
         if let Err(why) = check() {
-            info!(event = "api-closed", %from, "closing a connection to the API: {why}");
+            log!(ApiClosed, %from, "closing a connection to the API: {why}");
             client.closed.cancel();
         }
     }

@@ -4,6 +4,7 @@ mod pcapng;
 
 use crate::AdminError;
 use crate::operations;
+use evergate_catalog::log;
 use evergate_dataplane::{Capture, CaptureFilter, PlaneError};
 use evergate_gateway::wireshark;
 use evergate_ike::record::{ChildRecord, Phase, Record};
@@ -21,14 +22,15 @@ use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep},
 };
-use tracing::{info, warn};
 
-/// Maximum number of packets in a capture.
-const MAX_PACKETS: u64 = 1_000_000;
-/// Maximum size of a capture, in bytes.
-const MAX_BYTES: u64 = 1 << 30;
-/// Maximum duration of a capture in seconds, so that a forgotten one ends.
-const MAX_SECONDS: u32 = 3600;
+evergate_catalog::limits! {
+    /// Packets of a capture. More than people look through.
+    const MAX_PACKETS: u64 = 1_000_000;
+    /// Bytes of a capture. This bounds the disk space.
+    const MAX_BYTES: u64 = 1 << 30;
+    /// Duration of a capture, in seconds. A forgotten capture must end.
+    const MAX_SECONDS: u32 = 3600;
+}
 /// Default duration of a capture, in seconds.
 const DEFAULT_SECONDS: u32 = 60;
 /// Maximum packet length.
@@ -41,8 +43,10 @@ const CHUNKS: usize = 4;
 const MAX_SUCCESSORS: usize = 8;
 /// Interval between checks for added or removed SAs.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
-/// Time a slow reader has to accept the final chunk.
-const FINAL_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Time for a slow reader to take the end of a capture. Then it is cut off.
+    const FINAL_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+}
 
 type Chunks = mpsc::Sender<Result<CaptureChunk, AdminError>>;
 
@@ -79,15 +83,13 @@ pub(crate) fn begin(
         _ => AdminError::Refused(e.to_string()),
     })?;
     if request.keys {
-        warn!(
-            event = "capture-keys",
-            subject, "a capture of {subject} started, including its keys"
+        log!(
+            CaptureKeys,
+            subject,
+            "a capture of {subject} started, including its keys"
         );
     } else {
-        info!(
-            event = "capture-begun",
-            subject, "a capture of {subject} started"
-        );
+        log!(CaptureStarted, subject, "a capture of {subject} started");
     }
     let (sender, receiver) = mpsc::channel(CHUNKS);
     let task = CaptureTask {
@@ -101,9 +103,10 @@ pub(crate) fn begin(
     };
     tokio::spawn(async move {
         let ended = task.run(scope, capture, sender).await;
-        info!(
-            event = "capture-ended",
-            subject, "the capture of {subject} ended: {ended}"
+        log!(
+            CaptureEnded,
+            subject,
+            "the capture of {subject} ended: {ended}"
         );
     });
     Ok(receiver)

@@ -6,6 +6,7 @@ use super::{
     types::{Membership, NodeId, Raft, RaftNode},
 };
 use crate::replica::ReplicaContext;
+use evergate_catalog::log;
 use evergate_links::JoinToken;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};
@@ -15,7 +16,6 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
-use tracing::{info, warn};
 
 /// The reason why a request to join was not granted.
 #[derive(Debug, thiserror::Error)]
@@ -37,13 +37,18 @@ pub(crate) enum EnrolmentError {
     Internal(String),
 }
 
-/// Rate limit on wrong tokens per name. 256 bits cannot be guessed, but each attempt costs the
-/// leader a round of messages.
-const WRONG_TOKENS: u32 = 10;
+evergate_catalog::limits! {
+    /// Invalid tokens per name and minute. 256 bits cannot be guessed, but each attempt costs the
+    /// leader a round of messages.
+    const WRONG_TOKENS: u32 = 10;
+}
 const WRONG_TOKENS_IN: Duration = Duration::from_secs(60);
 
-/// Maximum number of names tracked for wrong tokens. Each needs a certificate from the cluster CA.
-const MAX_NAMES: usize = 64;
+evergate_catalog::limits! {
+    /// Member names whose invalid join tokens are counted. Each needs a certificate from the
+    /// cluster CA.
+    const MAX_NAMES: usize = 64;
+}
 
 /// Time since its last acknowledgement for which a node counts as running.
 pub(super) const ANSWERING: Duration = Duration::from_secs(2);
@@ -207,8 +212,8 @@ impl JoinAdmission {
             }
             Outcome::Refused(refusal) => Err(self.refuse(name, &refusal.to_string())),
             _ => {
-                info!(
-                    event = "member-admitted",
+                log!(
+                    MemberAdmitted,
                     member = name,
                     node,
                     "{name:?} joins the cluster with its token, which is used up"
@@ -275,11 +280,7 @@ impl JoinAdmission {
         };
         drop(wrong);
         if count <= WRONG_TOKENS {
-            warn!(
-                event = "join-refused",
-                member = name,
-                "{name:?} may not join: {why}"
-            );
+            log!(JoinRefused, member = name, "{name:?} may not join: {why}");
         }
         EnrolmentError::Denied(why.to_owned())
     }
@@ -309,8 +310,8 @@ async fn readmit(
     node: RaftNode,
     learners: BTreeSet<NodeId>,
 ) -> Result<(), EnrolmentError> {
-    info!(
-        event = "member-rejoins",
+    log!(
+        MemberRejoins,
         member = node.name,
         node = id,
         "{:?} lost its state and rejoins with a new node ID",

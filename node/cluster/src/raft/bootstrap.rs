@@ -17,6 +17,7 @@ use aws_lc_rs::{
     rand::{SecureRandom, SystemRandom},
 };
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_links::JoinToken;
 use evergate_proto::cluster::{HelloRequest, JoinRequest};
 use evergate_store::{Generation, KeyRing, SnapshotStore};
@@ -27,9 +28,11 @@ use tokio::{sync::watch, task::JoinSet, time};
 /// Retry interval for a new member's queries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time a member waits for hellos before forming a cluster alone. Other members send one each
-/// second.
-const HELLO_WAIT: Duration = Duration::from_millis(2500);
+evergate_catalog::limits! {
+    /// Time that a sole founding member waits for hellos from an existing cluster. Other members
+    /// send one each second.
+    const HELLO_WAIT: Duration = Duration::from_millis(2500);
+}
 
 /// This member's node ID and start mode.
 pub(super) struct StartPlan {
@@ -189,7 +192,12 @@ async fn discover(
             (Some((node, status)), None) => {
                 let why = Some((&node.name, status.message().to_owned()));
                 if why != last_logged {
-                    tracing::info!(member = node.name, %status, "waiting for all members");
+                    log!(
+                        BootstrapWaiting,
+                        member = node.name,
+                        "a new cluster needs all its members, and {} does not answer yet: {status}",
+                        node.name
+                    );
                     last_logged = why;
                 }
             }
@@ -231,7 +239,7 @@ async fn request_admission(
                         return Err(JoinError::Refused(why));
                     }
                     if why != last_logged {
-                        tracing::info!(event = "join-waits", "not admitted yet: {why}");
+                        log!(JoinWaiting, "not admitted yet: {why}");
                         last_logged = why;
                     }
                 }
@@ -280,11 +288,7 @@ async fn join(
                         .is_some_and(|l| l == status.message()) => {}
                 Err(status) => {
                     let why = status.message().to_owned();
-                    tracing::info!(
-                        event = "join-waits",
-                        "not admitted yet: {}: {why}",
-                        node.name
-                    );
+                    log!(JoinWaiting, "not admitted yet: {}: {why}", node.name);
                     last_logged.insert(node.name, why);
                 }
             }

@@ -17,6 +17,7 @@ use super::{
     transport::MemberClients,
     types::{NodeId, RaftNode, Vote},
 };
+use evergate_catalog::log;
 use evergate_ownership::{
     ElectionBackoff, PLEDGES_PER_PROMISE, Pledge, Promise, Promises, Rivals, paths::split,
 };
@@ -38,12 +39,16 @@ use tokio::{
 };
 use tonic::Status;
 
-/// Time without a quorum in Raft itself, or without a commit while entries wait, after which a
-/// leader sends no pulses: they must not keep a leader in office that can commit nothing.
-const STALLED: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Time without a Raft quorum, or without a commit while entries wait, after which a leader
+    /// stops its lease heartbeats. Heartbeats must not preserve a leader that can commit nothing;
+    /// the time is at least ten times `election_max`.
+    const STALLED: Duration = Duration::from_secs(5);
 
-/// Time for an answer, after which the stream is opened anew; at least `election_max`.
-const ANSWER: Duration = Duration::from_millis(500);
+    /// Timeout for the answer to a lease heartbeat. After that the stream is opened again; the
+    /// timeout is at least `election_max`.
+    const ANSWER: Duration = Duration::from_millis(500);
+}
 
 /// A leader's message to one voter.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -389,9 +394,9 @@ impl<'a> Term<'a> {
             let has_successor = !self.voters.is_empty();
             let is_stalled = has_successor && silence.max(since.elapsed()) > limit + slowness;
             if !self.stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
-                tracing::warn!(
-                    event = "leader-stalled",
-                    "this leader commits nothing, and lets the other voters elect another one"
+                log!(
+                    LeaderStalled,
+                    "this leader cannot commit, so it lets the other voters elect a new leader"
                 );
             }
         }

@@ -12,6 +12,7 @@ use super::{
     types::{NodeId, RaftNode},
 };
 use crate::replica::ReplicaContext;
+use evergate_catalog::log;
 use evergate_ownership::election::MAX_VOTERS;
 use evergate_state::{Command, Enrolment, EnrolmentStage, State};
 use openraft::ChangeMembers;
@@ -21,14 +22,14 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::{self, MissedTickBehavior};
-use tracing::{info, warn};
 
 /// Reconciliation interval.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// Maximum lag, in entries, of a learner that counts as caught up: a few round trips' worth under
-/// load.
-const MAX_LAG: u64 = 256;
+evergate_catalog::limits! {
+    /// Entries by which a learner may lag when promoted. A few round trips' worth under load.
+    const MAX_LAG: u64 = 256;
+}
 
 /// Minimum time as a learner. A leader that was alone grants itself unlimited leases, and must
 /// first notice that it no longer is.
@@ -264,13 +265,9 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
             view.next()
         });
         if let Some(step) = step
-            && let Err(why) = take(&cluster, &shared, step.clone()).await
+            && let Err(why) = take(&cluster, &shared, step).await
         {
-            warn!(
-                event = "membership-failed",
-                ?step,
-                "membership change not applied yet: {why}"
-            );
+            log!(MembershipFailed, "membership change not applied yet: {why}");
             time::sleep(PERIOD * 5).await;
         }
     }
@@ -279,8 +276,8 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
 /// Completes a voter change whose leader died between its two entries. Until the second is logged,
 /// the joint configuration needs two majorities and blocks other changes.
 async fn finish(cluster: &Cluster, shared: &ReplicaContext) {
-    info!(
-        event = "members-change",
+    log!(
+        MembershipChanging,
         "completing a membership change started by a former leader"
     );
     // An empty change only leaves the joint configuration.
@@ -299,10 +296,7 @@ async fn finish(cluster: &Cluster, shared: &ReplicaContext) {
         }
     };
     if let Err(why) = finished.await {
-        warn!(
-            event = "membership-failed",
-            "membership change not applied yet: {why}"
-        );
+        log!(MembershipFailed, "membership change not applied yet: {why}");
         time::sleep(PERIOD * 5).await;
     }
 }
@@ -315,8 +309,8 @@ async fn take(
 ) -> Result<(), ClusterError> {
     match step {
         MembershipStep::Learn(id, node) => {
-            info!(
-                event = "member-learns",
+            log!(
+                LearnerAdded,
                 member = node.name,
                 node = id,
                 address = node.address,
@@ -344,19 +338,23 @@ async fn take(
             propose(shared, Command::Dismiss { member, node }).await
         }
         MembershipStep::Settle(member, node) => {
-            info!(
-                event = "member-joined",
-                member, node, "{member:?} is part of the cluster"
+            log!(
+                MemberJoined,
+                member,
+                node,
+                "{member:?} is part of the cluster"
             );
             let node = Some(node);
             propose(shared, Command::EndEnrolment { member, node }).await
         }
         MembershipStep::Change { voters, gone } => {
             let named = voters.values().map(|n| n.name.as_str());
-            info!(
-                event = "members-change",
+            let members = cluster.members();
+            let leaving = members.iter().filter(|m| gone.contains_key(&m.id));
+            log!(
+                MembershipChanging,
                 votes = named.collect::<Vec<_>>().join(" "),
-                ?gone,
+                gone = leaving.map(|m| &*m.name).collect::<Vec<_>>().join(" "),
                 "adding voters or removing members"
             );
             let of = |votes: bool| -> BTreeSet<NodeId> {

@@ -26,6 +26,7 @@ use crate::{
     sockets::steering::{RxShard, fanout_program},
     sys::{self, Fanout, RecvBatch, RxRing},
 };
+use evergate_catalog::log;
 use evergate_esp::protocol::WESP;
 use evergate_host::hop::EthernetDevice;
 use netlink_packet_core::Emitable;
@@ -45,12 +46,14 @@ use std::{
 
 /// A payload size that always fits, since Linux never accepts a path MTU below 552.
 const ALWAYS_FITS: usize = 500;
-/// Receive and send buffers, in bytes: some milliseconds of traffic at full speed.
-const BUFFER: usize = 4 << 20;
-/// Maximum time that a full send buffer may block the sending thread.
-const SEND_TIMEOUT: Duration = Duration::from_millis(100);
-/// Maximum number of sockets for path MTU queries: more than a member has outer addresses.
-const MAX_MTU_SOCKETS: usize = 256;
+evergate_catalog::limits! {
+    /// Buffers of outer sockets, in bytes. Some milliseconds at full speed.
+    const BUFFER: usize = 4 << 20;
+    /// Send timeout on a full buffer. Then the packet is dropped.
+    const SEND_TIMEOUT: Duration = Duration::from_millis(100);
+    /// Sockets for path MTU queries. One per local outer address; beyond that they are recreated.
+    const MAX_MTU_SOCKETS: usize = 256;
+}
 /// Constants from `linux/udp.h`, `linux/in.h` and `linux/in6.h` that libc lacks.
 const UDP_ENCAP: i32 = 100;
 const UDP_ENCAP_ESPINUDP: i32 = 2;
@@ -280,7 +283,7 @@ impl OuterSocket {
         self.gso
             .store(option(libc::UDP_SEGMENT, 0).is_ok(), Ordering::Relaxed);
         if let Err(error) = option(libc::UDP_GRO, 1) {
-            tracing::info!(%error, "UDP receive offload (GRO) is unavailable");
+            log!(OffloadUnavailable, %error, "UDP receive offload (GRO) is unavailable");
         }
     }
 
@@ -310,7 +313,7 @@ impl OuterSocket {
         // The device that the route leads to has no checksum offload.
         if error.raw_os_error() == Some(libc::EIO) {
             self.gso.store(false, Ordering::Relaxed);
-            tracing::info!(%error, "UDP segmentation offload (GSO) is unavailable");
+            log!(OffloadUnavailable, %error, "UDP segmentation offload (GSO) is unavailable");
         }
     }
 
@@ -418,7 +421,7 @@ impl SocketSet {
                 match OuterSocket::open(role, esp, ipv4, shard, devices, config) {
                     Ok(socket) => all.push(socket),
                     Err(e) if !ipv4 && e.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
-                        tracing::warn!("no IPv6 on this host");
+                        log!(Ipv6Unavailable, "no IPv6 on this host");
                     }
                     Err(source) => {
                         let family = if ipv4 { "IPv4" } else { "IPv6" };

@@ -9,6 +9,7 @@ use super::{
     states::{StateId, StateReport},
 };
 use crate::{DropReason, PlaneEvent, counters::EventRateLimit};
+use evergate_catalog::log;
 use evergate_esp::packet::PacketSelectors;
 use evergate_host::{boot_time, rtnl};
 use evergate_model::{InterfaceId, Transport};
@@ -25,8 +26,10 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-/// Event buffer size in bytes, enough for many SAs that receive at once.
-const BUFFER: i32 = 4 << 20;
+evergate_catalog::limits! {
+    /// Kernel event buffer, in bytes. Lost events are recovered by querying.
+    const BUFFER: i32 = 4 << 20;
+}
 /// Maximum number of events read before doing other work.
 const AT_ONCE: usize = 1024;
 /// Interval between timer sweeps.
@@ -95,7 +98,7 @@ impl Monitor {
         match children.arm(number) {
             Ok(()) => self.armed = (number, false),
             Err(error) => {
-                tracing::warn!(%error, "cannot rearm acquires: packets without a Child SA are not reported")
+                log!(XfrmUpdateFailed, %error, "cannot rearm acquires: packets without a Child SA are not reported")
             }
         }
     }
@@ -108,7 +111,7 @@ impl Monitor {
                 Ok(_) => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => {
-                    tracing::warn!(%error, "XFRM events were lost; polling the kernel");
+                    log!(XfrmEventsLost, %error, "XFRM events were lost; polling the kernel");
                     return self.resync();
                 }
             }
@@ -220,7 +223,7 @@ impl Monitor {
         let all = match children.kernel.states() {
             Ok(all) => all,
             Err(error) => {
-                tracing::error!(%error, "cannot ask the kernel for states");
+                log!(XfrmFailed, %error, "cannot ask the kernel for XFRM states");
                 return;
             }
         };
@@ -259,7 +262,7 @@ fn received(children: &mut Children, id: StateId, report: &StateReport) {
         return;
     }
     if let Err(error) = children.promote(spi_in) {
-        tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
+        log!(XfrmUpdateFailed, spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
     }
 }
 
@@ -306,7 +309,7 @@ fn expired(children: &mut Children, id: StateId, report: &StateReport, hard: boo
 
 fn exhausted(children: &mut Children, spi_in: u32, report: &StateReport) {
     if let Err(error) = children.exhausted(spi_in, report) {
-        tracing::warn!(spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
+        log!(XfrmUpdateFailed, spi_in = format_args!("{spi_in:08x}"), %error, "cannot switch the outbound Child SA");
     }
 }
 

@@ -11,12 +11,12 @@ pub mod record;
 pub mod supervision;
 
 use crate::{children::counters::traffic_of, service::GatewayService};
+use evergate_catalog::log;
 use evergate_dataplane::ChildStats;
 use evergate_model::SaId;
 use evergate_state::{EndCause, SessionStage};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 /// Serves the sessions until the service stops.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
@@ -50,6 +50,6 @@ pub(crate) fn log_ending(service: &GatewayService, sa: SaId) {
             EndCause::SessionTimeout => "its Session-Timeout is over",
             _ => "a Disconnect-Request asks for it",
         };
-        info!(event = "session-ending", %sa, %session, "ending a session: {why}");
+        log!(SessionEnding, %sa, %session, "ending a session: {why}");
     }
 }

@@ -14,6 +14,7 @@ use crate::admission::{
     redirects::RedirectCounters,
 };
 use arc_swap::ArcSwap;
+use evergate_catalog::log;
 use evergate_ike::sa::CookieSecrets;
 use ipnet::IpNet;
 use std::{
@@ -22,13 +23,15 @@ use std::{
     sync::{Arc, atomic::AtomicUsize},
     time::Instant,
 };
-use tracing::{Level, debug, enabled};
+use tracing::{Level, enabled};
 
-/// Maximum responses per second to requests of another major version.
-const VERSION_ANSWERS: u32 = 5;
+evergate_catalog::limits! {
+    /// Responses per second to other IKE versions. Prevents reflection attacks.
+    const VERSION_ANSWERS: u32 = 5;
 
-/// Maximum log lines per second that unauthenticated peers can cause.
-const UNAUTH_LOG_RATE: u32 = 5;
+    /// Log lines per second caused by unauthenticated peers. Protects the log's disk.
+    const UNAUTH_LOG_RATE: u32 = 5;
+}
 
 /// Admission control for unauthenticated peers, with rate limits on responses and log lines.
 pub struct AdmissionControl {
@@ -84,7 +87,7 @@ impl AdmissionControl {
         if enabled!(Level::DEBUG)
             && let Some(suppressed) = self.unauth_log_limit.pass(Instant::now())
         {
-            debug!(event = "ike-dropped", reason = reason.label(), %local, peer = %remote, suppressed, "dropped a message: {why}");
+            log!(IkeDropped, reason = reason.label(), %local, peer = %remote, suppressed, "dropped a message: {why}");
         }
     }
 }

@@ -1,21 +1,26 @@
 //! Extends the sequence number reservations of Child SAs: before they run out, and to skip numbers.
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_dataplane::PlaneError;
 use evergate_ike::sa::SaCommand;
 use evergate_state::{Command, MAX_EXTENSION, Outcome};
 use std::sync::{Arc, atomic::Ordering};
-use tracing::{info, warn};
 
-/// Minimum extension of a reservation.
-const LEAST_EXTENSION: u64 = 1 << 20;
+evergate_catalog::limits! {
+    /// Minimum reservation extension, in sequence numbers. One commit for many packets.
+    const LEAST_EXTENSION: u64 = 1 << 20;
+}
 
 /// An extension covers this many seconds at the observed peak rate. The data plane asks again
 /// until it has enough for a time without a majority.
 const EXTENSION_SECONDS: u64 = 150;
 
-/// An SA is rekeyed when fewer sequence numbers than this remain.
-const SPACE_LEFT: u64 = 1 << 30;
+evergate_catalog::limits! {
+    /// Remaining 32-bit sequence numbers that trigger a Child SA rekey. Early enough at any packet
+    /// rate.
+    const SPACE_LEFT: u64 = 1 << 30;
+}
 
 /// The most that is skipped for a peer: the largest delta that RFC 6311 §5.2 suggests, and well
 /// below the 2^32 that an ESN receiver can bridge.
@@ -66,10 +71,14 @@ async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
             }
         }
         Ok(Outcome::Refused(refusal)) if refusal.is_loss() => service.go_passive(&refusal),
-        Ok(other) => warn!(
-            event = "extend-refused",
+        Ok(Outcome::Refused(refusal)) => log!(
+            ReservationRefused,
             spi_in = format_args!("{spi_in:08x}"),
-            "no sequence numbers were reserved: {other:?}"
+            "no sequence numbers were reserved: {refusal}"
+        ),
+        Ok(_) => log!(
+            ReservationRefused,
+            "a reservation had an unexpected outcome"
         ),
         Err(failed) => service.go_passive(&failed),
     }
@@ -77,8 +86,8 @@ async fn reserve(service: &GatewayService, spi_in: u32, count: u64) {
 
 fn log_refusal(spi_in: u32, done: Result<(), PlaneError>) {
     if let Err(e) = done {
-        warn!(
-            event = "extend-refused",
+        log!(
+            ReservationRefused,
             spi_in = format_args!("{spi_in:08x}"),
             "the data plane refused a sequence number reservation: {e}"
         );
@@ -95,7 +104,7 @@ fn rekey_if_short(service: &GatewayService, spi_in: u32) {
 
 fn rekey(service: &GatewayService, spi_in: u32) {
     if let Some(sa) = service.parts.log.read(|state| state.spi_owner(spi_in)) {
-        info!(event = "sequence-space-short", %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
+        log!(SequenceNumbersLow, %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
         // The caller may be the worker, which must not wait for its own queue.
         tokio::spawn(
             service

@@ -4,6 +4,7 @@
 pub mod query;
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_ike::{identity::Identity, policy::DhcpLease};
 use evergate_model::UnixMillis;
 use evergate_state::{Command, SaKey, State};
@@ -17,7 +18,6 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
 
 /// The least time between two looks at the leases, in which the changes of a busy log add up.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -28,8 +28,10 @@ const MARGIN: Duration = Duration::from_secs(2);
 /// The least time between two attempts to extend a lease.
 const LEAST_RETRY: Duration = Duration::from_secs(1);
 
-/// Maximum number of leases that a gateway extends at a time.
-const MAX_RENEWALS: usize = 64;
+evergate_catalog::limits! {
+    /// DHCP leases that a gateway renews at once. The rest wait.
+    const MAX_RENEWALS: usize = 64;
+}
 
 /// Gets a lease for one slot of an identity. Logs why if there is none.
 pub(crate) async fn acquire(
@@ -41,17 +43,15 @@ pub(crate) async fn acquire(
     let lease = ask(service, (pool, slot), peer, None)
         .await
         .inspect_err(|error| {
-            warn!(
-                event = "dhcp-failed",
-                pool, "{peer} gets no address by DHCP: {error}"
-            );
+            log!(DhcpFailed, pool, "{peer} gets no address by DHCP: {error}");
         });
     let (lease, policy) = (lease.ok()?, service.parts.policy.load());
     if let Some(other) = policy.pool_of(lease.address.into()) {
         let (address, other) = (lease.address, &other.name);
-        warn!(
-            event = "dhcp-failed",
-            pool, "{peer} does not get {address} from DHCP: pool {other:?} has that address"
+        log!(
+            DhcpFailed,
+            pool,
+            "{peer} does not get {address} from DHCP: pool {other:?} has that address"
         );
         return None;
     }
@@ -184,7 +184,7 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
     let answer = timeout(left().max(LEAST_RETRY), asked).await;
     let lease = match answer.unwrap_or(Err(DhcpError::Silent)) {
         Ok(lease) => {
-            debug!(event = "dhcp-renewed", pool, %address, "extended the DHCP lease of {peer}");
+            log!(DhcpRenewed, pool, %address, "extended the DHCP lease of {peer}");
             lease
         }
         Err(error) => {
@@ -193,10 +193,10 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
             let retry = service.parts.local.clock.now() + left() / 2;
             match is_lost {
                 true => {
-                    warn!(event = "dhcp-lost", pool, %address, "ending the tunnel of {peer}, whose DHCP lease is over: {error}")
+                    log!(DhcpLost, pool, %address, "ending the tunnel of {peer}, whose DHCP lease has ended: {error}")
                 }
                 false => {
-                    warn!(event = "dhcp-failed", pool, %address, "cannot extend the DHCP lease of {peer}, which has {} s left: {error}", left().as_secs())
+                    log!(DhcpFailed, pool, %address, "cannot extend the DHCP lease of {peer}, which has {} s left: {error}", left().as_secs())
                 }
             }
             DhcpLease {

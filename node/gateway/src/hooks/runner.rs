@@ -2,6 +2,7 @@
 //! sequence.
 
 use crate::admission::rate::PerSecondLimit;
+use evergate_catalog::log;
 use evergate_confinement::HookLauncher;
 use nix::{
     sys::signal::{Signal, killpg},
@@ -19,22 +20,28 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use tracing::{info, warn};
 
-/// Maximum number of concurrent programs.
-const LANES: usize = 4;
-/// Maximum number of queued jobs per lane.
-const QUEUE: usize = 4096;
-/// Timeout after which a program and its process group are killed.
-const RUN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum bytes logged from each of a program's stdout and stderr.
-const MAX_OUTPUT: usize = 4096;
+evergate_catalog::limits! {
+    /// Concurrent `updown` programs. They share the machine with the member.
+    const LANES: usize = 4;
+    /// `updown` programs queued behind each running one. This bounds their memory; a takeover
+    /// queues many.
+    const QUEUE: usize = 4096;
+    /// Timeout after which an `updown` program and its process group are killed. Other programs are
+    /// waiting.
+    const RUN_TIMEOUT: Duration = Duration::from_secs(30);
+    /// Bytes logged of each of the stdout and stderr of an `updown` program. The output is read by
+    /// people.
+    const MAX_OUTPUT: usize = 4096;
+}
 /// Time to keep reading output after a program exits, since its children may hold the pipes open.
 const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 /// Maximum log lines per second about dropped jobs.
 const LINES: u32 = 20;
-/// Time that shutdown waits for pending jobs.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Time that shutdown waits for `updown` programs. Shutdown must finish.
+    const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+}
 /// Search path passed to the programs.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -80,8 +87,8 @@ impl HookRunner {
             && let LaneMessage::Run(job) = refused.into_inner()
             && let Some(suppressed) = self.lines.pass(Instant::now())
         {
-            warn!(
-                event = "updown-dropped",
+            log!(
+                UpdownDropped,
                 suppressed,
                 program = job.program,
                 subject = job.subject,
@@ -104,10 +111,7 @@ impl HookRunner {
             }
         };
         if timeout(SHUTDOWN_TIMEOUT, all).await.is_err() {
-            warn!(
-                event = "stop-incomplete",
-                "updown programs did not finish in time"
-            );
+            log!(UpdownUnfinished, "updown programs did not finish in time");
         }
     }
 }
@@ -139,9 +143,12 @@ fn verb(job: &Job) -> &str {
 async fn run(launcher: &HookLauncher, job: Job, longest: Duration) {
     let (program, subject, verb) = (job.program.as_str(), job.subject.as_str(), verb(&job));
     let failed = |why: &dyn std::fmt::Display| {
-        warn!(
-            event = "updown-failed",
-            program, subject, verb, "{program} for {subject}, {verb}: {why}"
+        log!(
+            UpdownFailed,
+            program,
+            subject,
+            verb,
+            "{program} for {subject}, {verb}: {why}"
         );
     };
     let words = shlex::split(program).unwrap_or_default();
@@ -176,10 +183,7 @@ async fn run(launcher: &HookLauncher, job: Job, longest: Duration) {
         };
         for line in text.lines().filter(|l| !l.trim().is_empty()) {
             let line = line.escape_debug();
-            info!(
-                event = "updown-output",
-                program, subject, verb, "{program}: {line}"
-            );
+            log!(UpdownOutput, program, subject, verb, "{program}: {line}");
         }
     }
     match ended {

@@ -23,6 +23,7 @@ use crate::{
     operations::is_usable,
     service::{GatewayService, mailbox::WorkerMessage},
 };
+use evergate_catalog::log;
 use evergate_ike::{
     env::Entropy,
     policy::Policy,
@@ -42,13 +43,14 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
 
 /// Interval between checks, in addition to those triggered by events. There are none while the
 /// policy has no child that this gateway initiates.
 const PERIOD: Duration = Duration::from_millis(500);
-/// Maximum number of attempts started at once. The rest wait for the next check.
-const AT_ONCE: usize = 64;
+evergate_catalog::limits! {
+    /// IKE SAs and Child SAs that a gateway initiates at once. The rest follow at the next check.
+    const AT_ONCE: usize = 64;
+}
 
 /// Child SA events since the last check.
 #[derive(Debug, Default)]
@@ -220,9 +222,11 @@ impl ChildInitiator {
             };
             if intent.exhausted() && intent.next.is_some_and(|(at, _)| at <= now) {
                 let (connection, child) = target;
-                warn!(
-                    event = "gave-up",
-                    connection, child, "giving up: keyingtries are used up"
+                log!(
+                    KeyingtriesExhausted,
+                    connection,
+                    child,
+                    "no longer initiating this Child SA: keyingtries is exhausted"
                 );
                 intent.give_up();
             }

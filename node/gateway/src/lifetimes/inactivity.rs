@@ -4,6 +4,7 @@
 //! the successor cannot know when its predecessor last saw a packet.
 
 use crate::{children::counters::ChildCounters, service::GatewayService};
+use evergate_catalog::log;
 use evergate_ike::{
     policy::{ChildConfig, Connection},
     record::{ChildState, Record},
@@ -15,7 +16,6 @@ use std::{
     hash::{BuildHasher, RandomState},
     time::{Duration, Instant, SystemTime},
 };
-use tracing::info;
 
 /// Identifies a tunnel across rekeys of its Child SA and its IKE SA: a hash of its names, peer and
 /// selectors.
@@ -136,12 +136,12 @@ fn is_over(
 
 async fn delete(service: &GatewayService, tunnel: &Tunnel) {
     for &(sa, spi_in) in &tunnel.children {
-        info!(
-            event = "child-inactive",
+        log!(
+            ChildInactive,
             %sa,
             spi_in = %format_args!("{spi_in:08x}"),
-            "deleting a Child SA that has carried nothing for {:?}",
-            tunnel.limit
+            "deleting a Child SA that has carried no traffic for {} s",
+            tunnel.limit.as_secs()
         );
         let command = SaCommand::DeleteChild(spi_in);
         service.workers.command(sa, command).await;

@@ -3,6 +3,7 @@
 //! judged when it changes, since a login may end after the change that would have refused it.
 
 use crate::service::{GatewayService, authenticator::FetchedCrls, mailbox::WorkerMessage};
+use evergate_catalog::log;
 use evergate_ike::{
     certificate::KnownCrls,
     record::{AnyPhase, CloseReason, Deadline, Record},
@@ -18,7 +19,6 @@ use tokio::{
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::info;
 
 /// Records judged at a time. The runtime is that of the IKE workers.
 const PIECE: usize = 64;
@@ -26,8 +26,11 @@ const PIECE: usize = 64;
 /// Least time between two looks, in which the changes of a busy log add up.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Maximum number of CRLs that are kept current for established SAs.
-const MAX_FOLLOWED_CRLS: usize = 48;
+evergate_catalog::limits! {
+    /// CRLs that a gateway keeps current for its established SAs. Fewer than a member caches;
+    /// others are fetched at logins.
+    const MAX_FOLLOWED_CRLS: usize = 48;
+}
 
 /// Runs until the service stops.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
@@ -152,10 +155,13 @@ impl<'a> Reauthorizer<'a> {
         let exists = |(sa, _): &(SaId, Option<u32>)| log.read(|state| state.sa(*sa).is_some());
         self.told.retain(exists);
         if sas > 0 {
-            let (gateway, micros) = (self.service.gateway.0, began.elapsed().as_micros());
-            info!(
-                event = "sas-judged",
-                gateway, sas, micros, "judged {sas} IKE SAs again"
+            let (gateway, micros) = (self.service.name(), began.elapsed().as_micros());
+            log!(
+                SasRechecked,
+                gateway,
+                sas,
+                micros,
+                "checked {sas} IKE SAs against the policy"
             );
         }
     }
@@ -234,7 +240,7 @@ async fn end(service: &GatewayService, record: &Record, Loss { child, reason }: 
             format!("Child SA {spi:#010x}")
         });
         let connection = &record.connection;
-        info!(event = "access-withdrawn", %sa, connection, "ending {what} of {peer}: {reason}");
+        log!(AccessWithdrawn, %sa, connection, "ending {what} of {peer}: {reason}");
     }
     is_known
 }

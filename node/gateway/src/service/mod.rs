@@ -29,6 +29,7 @@ use crate::{
     takeover::replay_state::ReplayState,
 };
 use arc_swap::ArcSwap;
+use evergate_catalog::log;
 use evergate_dataplane::{DataPlane, Gate, InboundActivity, PlaneError};
 use evergate_host::boot_time;
 use evergate_ike::{
@@ -48,7 +49,6 @@ use std::{
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, warn};
 
 /// A gateway service's interface to the process that hosts it.
 pub trait Process: Send + Sync {
@@ -177,6 +177,15 @@ impl GatewayService {
         })
     }
 
+    /// The name of the gateway, for logs and errors.
+    pub fn name(&self) -> String {
+        self.parts
+            .policy
+            .load()
+            .gateway_name(self.gateway)
+            .to_owned()
+    }
+
     /// Changes whenever the log has applied an entry.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
         self.parts.process.applied()
@@ -187,7 +196,10 @@ impl GatewayService {
     pub(crate) async fn report(&self, command: Command) -> bool {
         match self.parts.log.propose(command).await {
             Ok(Outcome::Refused(refusal)) => {
-                tracing::debug!(event = "refused", "a report was refused: {refusal}");
+                log!(
+                    ReportRefused,
+                    "the replicated state refused a report: {refusal}"
+                );
                 true
             }
             Ok(_) => true,
@@ -262,10 +274,10 @@ impl GatewayService {
             address.is_unspecified() || address.is_loopback() || address.is_multicast();
         let may = !(is_broadcast || is_special || self.is_of_cluster(policy, address));
         if !may {
-            warn!(
-                event = "address-unusable",
+            log!(
+                AddressUnusable,
                 %address,
-                "{peer} does not get the address {address} that is assigned to it: it is no host's, or a member's or gateway's"
+                "{peer} does not get the address {address} that is assigned to it: the address is no host address, or belongs to a member or a gateway"
             );
         }
         may
@@ -436,11 +448,11 @@ impl GatewayService {
     /// Permanently stops serving the gateway, as another process may own it.
     pub(crate) fn go_passive(&self, why: &dyn std::fmt::Display) {
         if !self.passive.is_cancelled() {
-            error!(
-                event = "passive",
-                gateway = self.gateway.0,
+            log!(
+                GatewayHalted,
+                gateway = self.name(),
                 epoch = self.epoch,
-                "no longer serving: {why}"
+                "no longer serving this gateway: {why}"
             );
             self.stop_sending();
         }

@@ -1,6 +1,7 @@
 //! Outer addresses: source address selection and name resolution.
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_ike::{
     policy::{Connection, Policy},
     wire::GatewayIdentity,
@@ -8,16 +9,17 @@ use evergate_ike::{
 use ipnet::IpNet;
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
-use tracing::warn;
 
-/// Timeout for resolving a name.
-const RESOLVE: Duration = Duration::from_secs(5);
+evergate_catalog::limits! {
+    /// Name lookup timeout. Then the attempt continues without it.
+    const RESOLVE: Duration = Duration::from_secs(5);
 
-/// Maximum number of concurrent lookups. Each occupies a thread.
-const RESOLVERS: usize = 8;
+    /// Concurrent name lookups. Each occupies a thread.
+    const RESOLVERS: usize = 8;
 
-/// Maximum number of addresses used per name.
-const MAX_RESOLVED: usize = 8;
+    /// Addresses of one name. They are tried in turn.
+    const MAX_RESOLVED: usize = 8;
+}
 
 /// Maximum number of our addresses from which one address of a peer is tried.
 const MAX_SOURCES: usize = 4;
@@ -125,9 +127,9 @@ async fn resolve(
     };
     let failures = &service.parts.events.failures.connections;
     if failures.is_news(connection, "resolve-failed", &why) {
-        warn!(
-            event = "resolve-failed",
-            gateway = service.gateway.0,
+        log!(
+            ResolveFailed,
+            gateway = service.name(),
             connection,
             name,
             "{why}"

@@ -4,6 +4,7 @@
 //! are accepted (§8.2).
 
 use crate::service::GatewayService;
+use evergate_catalog::log;
 use evergate_dataplane::{ChildStats, DropReason, PlaneError};
 use evergate_ike::{
     record::{AnyPhase, Record, ReplayEdge},
@@ -13,7 +14,6 @@ use evergate_model::SaId;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, info, warn};
 
 /// Time for packets in flight to arrive, before sequence numbers jump and before a window closes.
 pub(crate) const SETTLE: Duration = Duration::from_secs(1);
@@ -27,9 +27,13 @@ const PACE: Duration = Duration::from_millis(1);
 /// Interval between looks at a window that was closed ahead of the peer's packets.
 const WATCH: Duration = Duration::from_secs(2);
 
-/// Least time between looks at any two windows of a gateway. Every idle Child SA is watched until
-/// its rekey, and a look at kernel states takes two system calls under the data plane's lock.
-pub(crate) const LOOK: Duration = Duration::from_millis(5);
+evergate_catalog::limits! {
+    /// Interval between checks of the replay windows that a gateway closed after a takeover. Every
+    /// idle Child SA is checked until its rekey, and a check of a kernel state takes two system
+    /// calls under the data plane's lock; with 10,000 of them, `replay-window-ahead` can take a
+    /// minute.
+    pub(crate) const LOOK: Duration = Duration::from_millis(5);
+}
 
 /// Asks the peers to skip sequence numbers, if the gateway was taken over.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
@@ -93,12 +97,12 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
             .raise_replay_edge(edge.spi_in, edge.number)
         {
             Ok(()) => {
-                info!(event = "replay-window-closed", %spi_in, edge = edge.number, "packets from before the takeover are refused now");
+                log!(ReplayWindowClosed, %spi_in, edge = edge.number, "packets from before the takeover are refused now");
                 watch(&service, edge, before).await;
             }
             Err(PlaneError::NoSuchChild(_)) => {}
             Err(e) => {
-                error!(event = "plane-refused", %spi_in, "the data plane refused a replay edge: {e}");
+                log!(PlaneRefused, %spi_in, "the data plane refused a replay edge: {e}");
                 // It may have removed the inbound state, and failed to make the new one.
                 rekey(&service, edge.spi_in).await;
             }
@@ -129,7 +133,7 @@ async fn watch(service: &GatewayService, edge: ReplayEdge, refused_before: u64) 
         }
     }
     if let Some(sa) = rekey(service, spi_in).await {
-        warn!(event = "replay-window-ahead", %sa, spi_in = format_args!("{spi_in:08x}"), "only old sequence numbers arrive since the peer agreed to skip them; rekeying");
+        log!(ReplayWindowAhead, %sa, spi_in = format_args!("{spi_in:08x}"), "only old sequence numbers arrive since the peer agreed to skip them; rekeying");
     }
 }
 

@@ -11,6 +11,7 @@ use crate::{
     log::LogFailed,
     service::mailbox::WorkerMessage,
 };
+use evergate_catalog::log;
 use evergate_ike::{
     certificate::CertificateError,
     policy::Policy,
@@ -21,7 +22,6 @@ use evergate_model::SaId;
 use evergate_state::{Command, Counters, Outcome, Refusal, SaKey};
 use futures::FutureExt;
 use std::{net::IpAddr, sync::Arc, time::Duration};
-use tracing::warn;
 
 /// Delay before an SA's timers run again after a change was refused.
 const REST: Duration = Duration::from_secs(1);
@@ -247,7 +247,7 @@ impl Worker {
             }
             WorkerCompletion::Removed { outcome } => {
                 if let Some(Err(refusal)) = self.decided(outcome) {
-                    warn!(event = "refused", "records could not be removed: {refusal}");
+                    log!(ChangeRefused, "records could not be removed: {refusal}");
                 }
             }
             WorkerCompletion::Answered { sa, answer } => {
@@ -379,7 +379,7 @@ impl Worker {
             return self.resume_inputs(id);
         }
         let record = slot.sa.record();
-        warn!(event = "refused", sa = %id, connection = record.connection, peer = %record.path.remote, "a change was refused: {refusal}");
+        log!(ChangeRefused, sa = %id, connection = record.connection, peer = %record.path.remote, "the replicated state refused a change: {refusal}");
         slot.not_before = rest_until;
         // A new SA that was never committed or announced is dropped with its first record.
         if self.service.parts.log.read(|state| state.sa(id).is_none()) {

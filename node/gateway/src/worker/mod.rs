@@ -31,6 +31,7 @@ use crate::{
 };
 use commit::WorkerCompletion;
 use early::EarlyMessages;
+use evergate_catalog::log;
 use evergate_ike::{
     record::{Phase, Record},
     sa::{Env, IkeSa, Input, RecordChange, Timer},
@@ -60,8 +61,10 @@ const TICK: Duration = Duration::from_millis(20);
 /// Maximum number of timers fired before other work gets a turn.
 const TIMERS_AT_ONCE: usize = 64;
 
-/// Time a stopping worker waits for its pending proposals.
-const DRAIN: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Wait for commits at shutdown. Shutdown must finish.
+    const DRAIN: Duration = Duration::from_secs(3);
+}
 
 /// One worker.
 pub(crate) struct Worker {
@@ -147,10 +150,10 @@ impl Worker {
             }
         };
         if timeout(DRAIN, all).await.is_err() {
-            tracing::warn!(
-                event = "drain-incomplete",
+            log!(
+                CommitsUnfinished,
                 worker = self.index,
-                "the log did not answer in time"
+                "a worker stopped before its last changes were committed"
             );
         }
     }

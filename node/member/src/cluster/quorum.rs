@@ -1,18 +1,21 @@
 //! Tracks loss of quorum, for the log and for operators.
 
 use super::{Coordinator, now};
+use evergate_catalog::log;
 use evergate_cluster::lease::BootTime;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
-use tracing::{error, info};
 
-/// Minimum duration of a reported outage. An election takes less.
-const LONGER: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Delay before majority loss is reported. An election takes less.
+    const LONGER: Duration = Duration::from_secs(1);
 
-/// Silence after which the leader, which is polled constantly, is presumed gone.
-const HEARD: Duration = Duration::from_millis(500);
+    /// Silence after which the leader is presumed gone. The leader answers lease requests
+    /// continuously.
+    const HEARD: Duration = Duration::from_millis(500);
+}
 
 /// Advice for operators when quorum is lost.
 pub const ADVICE: &str = "start the other members, or repair the network between them; if most of them are gone for good, see `evergate recover`";
@@ -81,16 +84,16 @@ impl Quorum {
             }
             if since > LONGER && !lost.said {
                 lost.said = true;
-                error!(
-                    event = "majority-lost",
+                log!(
+                    MajorityLost,
                     "no quorum: no new tunnel, rekey or takeover is possible, and only gateways in holdover forward; {ADVICE}"
                 );
             }
             return;
         }
         if lost.said {
-            info!(
-                event = "majority-back",
+            log!(
+                MajorityRestored,
                 lost_ms = u64::try_from(lost.since.map_or(0, |s| s.elapsed().as_millis()))
                     .unwrap_or(u64::MAX),
                 "quorum restored"

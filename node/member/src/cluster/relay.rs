@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{gateways::Gateways, handovers::RelayOutcome, health::Health};
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_dataplane::{DataPlane, DatagramKind, HeldPacket, Hold, OuterDatagram};
 use evergate_model::{GatewayId, Lane, TcpEnd};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
@@ -20,23 +21,25 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
 
-/// Timeout for the successor's reply, after which the handover proceeds without a relay.
-const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
+evergate_catalog::limits! {
+    /// Timeout for a successor's answer before a handover. Then the gateway is handed over without
+    /// relaying.
+    const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Approximate number of packet bytes per message.
-const PORTION: usize = 256 << 10;
+    /// Approximate size of a relay message, in bytes. No other message waits long behind it.
+    const PORTION: usize = 256 << 10;
 
-/// Number of messages queued for sending. Further packets stay in the bounded hold queue.
-const PORTIONS: usize = 4;
+    /// Queued relay messages. Further packets stay in the bounded hold queue.
+    const PORTIONS: usize = 4;
 
-/// Time packets wait for the receiver to learn that it owns the gateway. It may apply the log
-/// slightly later than others, or never.
-const ASSIGNMENT_WAIT: Duration = Duration::from_secs(2);
+    /// Time that relayed packets wait for the receiver to learn of its gateway. The receiver may
+    /// apply the log slightly later than others, or never get the gateway.
+    const ASSIGNMENT_WAIT: Duration = Duration::from_secs(2);
 
-/// Time the successor has at the end to accept the packets in flight.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+    /// Timeout for the last relayed packets. Shutdown must finish.
+    const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+}
 
 /// Identifies the gateway and epoch of relayed packets.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -175,8 +178,10 @@ impl Relay {
     }
 
     /// Sends held packets until cancelled, then flushes the rest. Undelivered packets are counted.
+    /// `name` is the name of the gateway.
     pub(super) async fn run(
         mut self,
+        name: String,
         plane: Arc<dyn DataPlane>,
         hold: Arc<Hold>,
         stop: CancellationToken,
@@ -199,24 +204,22 @@ impl Relay {
             goes_on = self.send(&*plane, &packets, &mut relayed).await;
         }
         hold.close();
-        let RelayHeader { gateway, epoch } = self.head;
+        let epoch = self.head.epoch;
         drop(self.packets);
         if !goes_on || timeout(FLUSH_TIMEOUT, self.end).await.is_err() {
-            warn!(
-                event = "relay-failed",
-                gateway = gateway.0,
+            log!(
+                RelayFailed,
+                gateway = name,
                 epoch,
-                "the successor of gateway {} did not accept all relayed packets",
-                gateway.0
+                "the successor of gateway {name} did not accept all relayed packets"
             );
         }
-        info!(
-            event = "relayed",
-            gateway = gateway.0,
+        log!(
+            PacketsRelayed,
+            gateway = name,
             epoch,
             packets = relayed,
-            "relayed {relayed} packets of gateway {} to its successor",
-            gateway.0
+            "relayed {relayed} packets of gateway {name} to its successor"
         );
     }
 
@@ -262,21 +265,31 @@ fn take(
 ) -> Result<BoxFuture<'static, ()>, CoordinationError> {
     let head: RelayHeader = decode(head)?;
     let RelayHeader { gateway, epoch } = head;
-    {
+    let name = {
         let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
+        let name = gateways
+            .parts
+            .policy
+            .load()
+            .gateway_name(gateway)
+            .to_owned();
         if gateways.handovers.is_past(gateway, epoch) || health.has_failed() {
-            return Err(CoordinationError::EpochOver { gateway, epoch });
+            return Err(CoordinationError::EpochOver {
+                gateway: name,
+                epoch,
+            });
         }
-    }
+        name
+    };
     let from = from.to_owned();
     let taken = async move {
         while let Some(bytes) = packets.next().await {
             let packets = match read(&bytes) {
                 Ok(packets) => packets,
                 Err(e) => {
-                    return warn!(
-                        event = "relay-failed",
-                        gateway = gateway.0,
+                    return log!(
+                        RelayFailed,
+                        gateway = name,
                         epoch,
                         "cannot decode packets relayed by {from:?}: {e}"
                     );

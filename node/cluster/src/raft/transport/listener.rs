@@ -5,6 +5,7 @@ use super::{
     server::RpcHandler,
     services::Services,
 };
+use evergate_catalog::log;
 use evergate_links::{
     BoxStream as Link, Links, Preamble, UntilRevoked,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
@@ -27,8 +28,10 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tonic::transport::server::Connected;
 
-/// TLS handshake timeout, since unauthenticated clients can start handshakes.
-const HANDSHAKE: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Timeout for a handshake with a member. Anyone can start one.
+    const HANDSHAKE: Duration = Duration::from_secs(3);
+}
 
 /// The other end's certificate.
 #[derive(Clone)]
@@ -51,7 +54,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Usually too many open files, which may be transient.
-                    tracing::warn!(%error, "member connections cannot be accepted");
+                    log!(ClusterAcceptFailed, %error, "cannot accept a connection on the cluster port");
                     time::sleep(Duration::from_millis(100)).await;
                     continue;
                 }

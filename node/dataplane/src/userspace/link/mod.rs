@@ -18,6 +18,7 @@ mod watch;
 use crate::{PlaneConfig, PlaneError, contract::refused, userspace::path::PeerPath};
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bypass::Bypass;
+use evergate_catalog::log;
 use evergate_host::hop::{EthernetDevice, Hop, HopResolver};
 pub(crate) use header::{OuterIpHeader, V4, V6, parse};
 use std::{
@@ -31,10 +32,14 @@ use std::{
 };
 pub(crate) use watch::NextHopWatch;
 
-/// Lifetime of a cached next hop in milliseconds, even if the kernel reports no change.
-const LIFETIME: u64 = 5_000;
-/// Minimum interval between lookups in milliseconds, however much changes.
-const AT_MOST_EVERY: u64 = 100;
+evergate_catalog::limits! {
+    /// Next-hop cache lifetime for packet sockets, in milliseconds. The kernel reports changes;
+    /// this keeps its neighbour entries fresh.
+    const LIFETIME: u64 = 5_000;
+    /// Minimum interval between next-hop lookups, in milliseconds. Neighbours change all the time
+    /// where there are many.
+    const AT_MOST_EVERY: u64 = 100;
+}
 
 /// The interfaces that use packet sockets for plain ESP, and their next-hop state.
 pub(crate) struct LinkDevices {
@@ -90,7 +95,11 @@ impl LinkDevices {
         };
         links.changed();
         let names = &config.link_devices;
-        tracing::info!(?names, "plain ESP uses packet sockets on these interfaces");
+        log!(
+            PacketSocketsUsed,
+            interfaces = names.join(" "),
+            "plain ESP uses packet sockets on these interfaces"
+        );
         Ok(Some(links))
     }
 
@@ -104,7 +113,7 @@ impl LinkDevices {
         match self.resolver().locals() {
             Ok(locals) => self.locals.store(Arc::new(locals)),
             Err(error) => {
-                tracing::warn!(%error, "cannot refresh the local addresses; keeping the old list")
+                log!(LocalAddressesStale, %error, "cannot refresh the local addresses; keeping the old list")
             }
         }
         self.round.fetch_add(1, Ordering::Release);

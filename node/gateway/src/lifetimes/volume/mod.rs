@@ -14,9 +14,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Retry interval for an action that has not taken effect. Also the time allowed for replacing an
-/// SA past its limit before it is deleted.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+evergate_catalog::limits! {
+    /// Retry interval for an SA replacement due by volume, and minimum time before deletion. Also
+    /// the time allowed for replacing an SA past its limit before it is deleted.
+    const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+}
 
 /// Number of reports over an SA's lifetime: one whenever usage grows by that fraction of the limit.
 const REPORTS: u64 = 64;

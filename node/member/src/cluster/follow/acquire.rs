@@ -2,6 +2,7 @@
 
 use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
 use crate::cluster::{TakeoverPhase, handover_relay::HandoverQueue};
+use evergate_catalog::log;
 use evergate_gateway::{
     serve::{PreparedGateway, prepare},
     service::GatewayService,
@@ -11,7 +12,6 @@ use evergate_model::GatewayId;
 use std::{future::pending, panic::resume_unwind, sync::Arc, time::Instant};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::info;
 
 impl GatewaySupervisor {
     /// Keeps the Child SAs of those gateways preinstalled that have none installed here.
@@ -49,13 +49,13 @@ impl GatewaySupervisor {
             .parts
             .events
             .prepared(gateway, epoch, started.elapsed());
-        info!(
-            event = "gateway-prepared",
-            gateway = gateway.0,
+        let name = service.name();
+        log!(
+            GatewayPrepared,
+            gateway = name,
             epoch,
             took_us = micros(started),
-            "acquired gateway {} in epoch {epoch}",
-            gateway.0
+            "acquired gateway {name} in epoch {epoch}"
         );
         let installed = Instant::now();
         let timeline = &self.coordinator.timeline;
@@ -162,13 +162,13 @@ impl GatewaySupervisor {
             let (timeline, of) = (&self.coordinator.timeline, (*gateway, epoch));
             timeline.phase(of, TakeoverPhase::Announce, started..Instant::now());
             timeline.phase(of, TakeoverPhase::Lease, assignment.installed..started);
-            info!(
-                event = "gateway-taken",
-                gateway = gateway.0,
+            let name = policy.gateway_name(*gateway);
+            log!(
+                GatewayTaken,
+                gateway = name,
                 epoch,
                 took_us = micros(started),
-                "serving gateway {} in epoch {epoch}",
-                gateway.0
+                "serving gateway {name} in epoch {epoch}"
             );
         }
     }

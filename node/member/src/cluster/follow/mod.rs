@@ -15,6 +15,7 @@ use super::{
     handover_relay::{HandoverQueue, HandoverRelay},
 };
 use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
+use evergate_catalog::log;
 use evergate_cluster::{Replica, leadership::HandOver};
 use evergate_gateway::{
     serve::PreparedGateway, service::GatewayService, takeover::standby::WarmStandby,
@@ -32,7 +33,6 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tracing::{info, warn};
 
 /// Interval between checks, in addition to those triggered by changes.
 const PERIOD: Duration = Duration::from_millis(50);
@@ -262,12 +262,12 @@ impl GatewaySupervisor {
             .collect();
         for gateway in lost {
             if let Some(assignment) = self.assigned.get(&gateway) {
-                info!(
-                    event = "gateway-lost",
-                    gateway = gateway.0,
+                let name = assignment.service.name();
+                log!(
+                    GatewayLost,
+                    gateway = name,
                     epoch = assignment.service.epoch,
-                    "no longer serving gateway {} in epoch {}",
-                    gateway.0,
+                    "no longer serving gateway {name} in epoch {}",
                     assignment.service.epoch
                 );
             }
@@ -302,6 +302,11 @@ impl GatewaySupervisor {
         });
     }
 
+    fn name_of(&self, gateway: GatewayId) -> String {
+        let policy = self.gateways.parts.policy.load();
+        policy.gateway_name(gateway).to_owned()
+    }
+
     /// Forgets gateways that have fully stopped.
     fn clear(&mut self) {
         self.assigned.retain(|_, assignment| {
@@ -317,13 +322,13 @@ impl GatewaySupervisor {
         }
         let release = Command::ReleaseGateway { gateway, epoch };
         let done = self.gateways.parts.log.propose(release);
+        let name = self.name_of(gateway);
         tokio::spawn(async move {
             if let Err(e) = done.await {
-                warn!(
-                    event = "handover-failed",
-                    gateway = gateway.0,
-                    "gateway {} was not released: {e}",
-                    gateway.0
+                log!(
+                    HandoverFailed,
+                    gateway = name,
+                    "gateway {name} was not released: {e}"
                 );
             }
         });

@@ -7,6 +7,7 @@ use crate::cluster::{
     message::LeaderRequest,
     relay::Relay,
 };
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_cluster::leadership::HandOver;
 use evergate_gateway::{
@@ -24,16 +25,18 @@ use tokio::{
     task::JoinHandle,
     time::{sleep_until, timeout},
 };
-use tracing::{info, warn};
 
-/// Timeout for gracefully releasing a gateway.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Handover timeout for workers and the commit. Then others wait for the lease to expire.
+    const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Time without a lease after which waiting for a majority is pointless.
-const NO_LEASE_TIMEOUT: Duration = Duration::from_millis(200);
+    /// Handover timeout once the lease has expired. There is no majority to wait for.
+    const NO_LEASE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Time a stopping process waits for others to take its gateways.
-const LEAVING: Duration = Duration::from_secs(1);
+    /// Time that a stopping member waits for others to take its gateways. After that the gateways
+    /// are released.
+    const LEAVING: Duration = Duration::from_secs(1);
+}
 
 /// Polling interval during that wait.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
@@ -55,14 +58,14 @@ impl GatewaySupervisor {
             assignment.service.epoch == epoch && matches!(assignment.stage, GatewayStage::Served)
         });
         if serves {
+            let name = self.name_of(gateway);
             let relay = Relay::open(&self.coordinator, &to.member, gateway, epoch + 1).await;
             let relay = relay.inspect_err(|e| {
-                warn!(
-                    event = "relay-failed",
-                    gateway = gateway.0,
+                log!(
+                    RelayFailed,
+                    gateway = name,
                     epoch,
-                    "packets for gateway {} are lost during the handover: {e}",
-                    gateway.0
+                    "packets for gateway {name} are lost during the handover: {e}"
                 );
             });
             let command = Command::AssignGateway {
@@ -71,13 +74,12 @@ impl GatewaySupervisor {
                 incarnation: to.incarnation,
                 expected_epoch: epoch,
             };
-            info!(
-                event = "handing-over",
-                gateway = gateway.0,
+            log!(
+                HandingOver,
+                gateway = name,
                 epoch,
                 to = to.member,
-                "handing gateway {} over to {}",
-                gateway.0,
+                "handing gateway {name} over to {}",
                 to.member
             );
             self.leave(gateway, command, relay.ok()).await;
@@ -93,6 +95,7 @@ impl GatewaySupervisor {
             return;
         };
         let drained = Instant::now();
+        let name = service.name();
         held.packets(&service);
         service.stop_sending();
         self.publish();
@@ -115,20 +118,19 @@ impl GatewaySupervisor {
             timeline.phase(of, TakeoverPhase::Drain, began..drained);
             timeline.phase(of, TakeoverPhase::Release, drained..Instant::now());
             let from = Some(self.coordinator.me.member.as_str());
-            timeline.root(of, "handover", (from, &to), began);
+            timeline.root(of, &name, "handover", (from, &to), began);
         }
         let Some(relay) = relay.filter(|_| is_committed) else {
             held.give_up(&service);
             self.remove_addresses(gateway);
             return (records.iter()).for_each(|record| uninstall(&service, record));
         };
-        info!(
-            event = "handed-over",
-            gateway = gateway.0,
+        log!(
+            HandedOver,
+            gateway = name,
             epoch = service.epoch,
             took_us = micros(drained),
-            "gateway {} belongs to another member",
-            gateway.0
+            "gateway {name} was handed over to another member"
         );
         let handover = HandoverRelay::start(service, held, records, relay);
         self.relays.insert(gateway, handover);
@@ -150,10 +152,10 @@ impl GatewaySupervisor {
             }
         };
         if self.while_leased(&service, ended).await.is_none() {
-            warn!(
-                event = "drain-incomplete",
-                gateway = gateway.0,
-                "the workers did not end in time"
+            log!(
+                DrainIncomplete,
+                gateway = service.name(),
+                "the workers did not finish in time for the handover"
             );
         }
         Some((service, held))
@@ -166,11 +168,11 @@ impl GatewaySupervisor {
         let ended = commit_end(&replica, service, last);
         let done = self.while_leased(service, ended).await;
         if done.is_none() {
-            warn!(
-                event = "handover-failed",
-                gateway = gateway.0,
-                "the release of gateway {} was not committed in time: no quorum",
-                gateway.0
+            let name = service.name();
+            log!(
+                HandoverFailed,
+                gateway = name,
+                "the release of gateway {name} was not committed in time: no quorum"
             );
         }
         self.coordinator.leases.drop_gateway(gateway);
@@ -298,11 +300,11 @@ async fn commit_end(replica: &Replica, service: &GatewayService, last: Command) 
     let commands = commands.into_iter().flatten().collect();
     let done = timeout(RELEASE_TIMEOUT, replica.propose(commands)).await;
     let failed = |why: &dyn std::fmt::Display| {
-        warn!(
-            event = "handover-failed",
-            gateway = gateway.0,
-            "the release of gateway {} was not committed: {why}",
-            gateway.0
+        let name = service.name();
+        log!(
+            HandoverFailed,
+            gateway = name,
+            "the release of gateway {name} was not committed: {why}"
         );
         false
     };

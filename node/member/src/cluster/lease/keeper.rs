@@ -12,6 +12,7 @@ use crate::cluster::{
 };
 use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
+use evergate_catalog::log;
 use evergate_cluster::{
     Promise,
     leadership::Renewal,
@@ -36,10 +37,11 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep_until},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
-use tracing::{debug, info, warn};
 
-/// Maximum number of requests in flight: one lease duration's worth, plus a few extra ones.
-const OUTSTANDING: usize = 12;
+evergate_catalog::limits! {
+    /// Lease requests in flight. Covers a whole lease period.
+    const OUTSTANDING: usize = 12;
+}
 
 /// Initial retry delay after a refusal, doubled each time. A new leader grants nothing until it has
 /// applied all earlier commits.
@@ -48,9 +50,11 @@ const ASK_AGAIN: Duration = Duration::from_millis(5);
 /// Retry delay just after a death certificate, when a takeover waits for this request.
 const HURRY: Duration = Duration::from_millis(1);
 
-/// Time after which a clustered member stops serving if its dead-man switch cannot be set: either
-/// its addresses are silent, or nothing would silence them.
-const SWITCHLESS: Duration = Duration::from_secs(3);
+evergate_catalog::limits! {
+    /// Time after which a cluster member stops serving if its dead-man switch cannot be set. Either
+    /// its addresses are silent or nothing would silence them, and other members can serve.
+    const SWITCHLESS: Duration = Duration::from_secs(3);
+}
 
 /// Duration of a write from which the disk of the only voter counts as hung. No lease shows that.
 const HUNG_DISK: Duration = Duration::from_secs(3);
@@ -305,7 +309,7 @@ impl LeaseKeeper {
                     self.coordinator.supervisor.send(wanted);
                 }
             }
-            Err(e) => debug!(event = "lease-denied", "no lease: {e}"),
+            Err(e) => log!(LeaseDenied, "the leader granted no lease: {e}"),
         }
     }
 
@@ -421,20 +425,20 @@ impl LeaseKeeper {
             );
             if was && !is && !service.passive.is_cancelled() {
                 self.silent.insert(gateway);
-                warn!(
-                    event = "lease-over",
-                    gateway = gateway.0,
+                let name = service.name();
+                log!(
+                    LeaseExpired,
+                    gateway = name,
                     epoch,
-                    "the lease for gateway {} expired: nothing is sent for it until it is renewed",
-                    gateway.0
+                    "the lease for gateway {name} expired: nothing is sent for the gateway until the lease is renewed"
                 );
             } else if is && self.silent.remove(&gateway) {
-                info!(
-                    event = "lease-back",
-                    gateway = gateway.0,
+                let name = service.name();
+                log!(
+                    LeaseRestored,
+                    gateway = name,
                     epoch,
-                    "there is a lease for gateway {} again",
-                    gateway.0
+                    "gateway {name} has a lease again"
                 );
             }
         }
@@ -464,7 +468,7 @@ impl LeaseKeeper {
             }
             Err(e) => {
                 if !self.upkeep.is_broken(UpkeepPart::Switch) {
-                    warn!(event = "switch-failed", "the dead-man switch: {e}");
+                    log!(SwitchFailed, "cannot refresh the dead-man switch: {e}");
                 }
                 self.upkeep.note(UpkeepPart::Switch, &[], &[e]);
                 let since = *self.switchless.get_or_insert_with(Instant::now);

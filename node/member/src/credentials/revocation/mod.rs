@@ -13,6 +13,7 @@ mod tests;
 pub(super) use ocsp::OcspCache;
 
 use aws_lc_rs::digest;
+use evergate_catalog::log;
 use evergate_gateway::service::authenticator::FetchedCrls;
 use evergate_ike::certificate::Crl;
 use evergate_model::UnixMillis;
@@ -28,18 +29,21 @@ use tokio::{
     task,
     time::timeout,
 };
-use tracing::{info, warn};
 
-/// Maximum number of cached CRLs.
-const MAX_CACHED: usize = 64;
+evergate_catalog::limits! {
+    /// Cached CRLs. One per CA.
+    const MAX_CACHED: usize = 64;
+}
 /// Maximum number of complaints about CRLs that are remembered, so as not to repeat them.
 const MAX_COMPLAINTS: usize = 256;
-/// Refresh interval for CRLs fetched over HTTP, even if their next update is later.
-const REFRESH: Duration = Duration::from_secs(3600);
-/// Refresh interval for CRL files.
-const REREAD: Duration = Duration::from_secs(10);
-/// Delay before retrying a CRL after a failure.
-const BACK_OFF: Duration = Duration::from_secs(30);
+evergate_catalog::limits! {
+    /// Maximum cache time of a CRL fetched over HTTP. New revocations should take effect soon.
+    const REFRESH: Duration = Duration::from_secs(3600);
+    /// Cache time of a CRL file. Avoids a file read per handshake.
+    const REREAD: Duration = Duration::from_secs(10);
+    /// Retry delay after a failed CRL fetch. Rejected peers retry immediately.
+    const BACK_OFF: Duration = Duration::from_secs(30);
+}
 /// Least time between two looks at the CRLs of established SAs.
 const LEAST_WAIT: Duration = Duration::from_secs(1);
 
@@ -102,7 +106,7 @@ impl CrlCache {
             said.clear();
         }
         if !said.contains(&text) {
-            warn!(event = "crl-useless", "{text}");
+            log!(CrlUnusable, "{text}");
             said.insert(text);
         }
     }
@@ -172,7 +176,7 @@ impl CrlCache {
                     .next_update()
                     .map_or(until, |next| until.min(next.max(now + BACK_OFF)));
                 if entry.hash != hash {
-                    info!(event = "crl-loaded", uri, "loaded a CRL");
+                    log!(CrlLoaded, uri, "loaded a CRL");
                     let (earlier, new) = (entry.lists(), Arc::clone(&crl));
                     let proven = move || earlier.into_iter().rfind(|old| old.outlasts(&new));
                     entry.proven = task::spawn_blocking(proven).await.ok().flatten();
@@ -190,7 +194,7 @@ impl CrlCache {
             // Keep the previous CRL: expiry is checked where it is used.
             Err(e) => {
                 entry.again = now + BACK_OFF;
-                warn!(event = "crl-failed", uri, "cannot fetch a CRL: {e}");
+                log!(CrlFailed, uri, "cannot fetch a CRL: {e}");
                 entry.failure = Some(e.to_string());
             }
         }
