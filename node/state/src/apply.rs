@@ -117,11 +117,9 @@ impl State {
                 children,
             } => self.extend(*gateway, *epoch, children),
             Command::LeaseAddresses { .. } => self.lease(command),
-            Command::SetPolicy {
-                expected,
-                policy,
-                author,
-            } => self.set_policy(*expected, policy, author),
+            Command::SetPolicy { .. } | Command::TryPolicy { .. } => self.new_policy(command),
+            Command::ConfirmPolicy(version) => self.confirm_policy(*version),
+            Command::RevertPolicy(version) => self.revert_policy(*version),
             Command::UpdateSessions {
                 gateway,
                 epoch,

@@ -406,6 +406,22 @@ pub enum Command {
         /// The lease as it is now.
         lease: Box<evergate_ike::policy::DhcpLease>,
     },
+    /// Like [`Command::SetPolicy`], but the new version must be confirmed in time.
+    TryPolicy {
+        /// The version that it replaces.
+        expected: u64,
+        /// The document.
+        #[serde(with = "document")]
+        policy: Arc<Policy>,
+        /// The caller that applies it.
+        author: String,
+        /// The time for the confirmation.
+        within: std::time::Duration,
+    },
+    /// Keeps this version of the policy, which awaits its confirmation.
+    ConfirmPolicy(u64),
+    /// Replaces this version of the policy by the last confirmed one, unless it was confirmed.
+    RevertPolicy(u64),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -508,6 +524,9 @@ pub enum Refusal {
         /// The current version.
         current: u64,
     },
+    /// The version is not the current one, or it is confirmed already.
+    #[error("version {0} of the policy does not await a confirmation")]
+    NoPolicyTrial(u64),
     /// No address is left (or none is configured) in the pools.
     #[error("no address is left in pools {0:?}")]
     NoAddress(Vec<String>),

@@ -58,7 +58,7 @@ pub use load::MemberLoad;
 pub use logins::{LoginAttempt, LoginScope};
 pub use member_addresses::MemberPorts;
 pub use reservation::Reservation;
-pub use revisions::Revision;
+pub use revisions::{PolicyTrial, Revision};
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};
 pub use sessions::{
     AcceptedLogin, AccountingSession, EndCause, ORDER_WINDOW, SessionKey, SessionOrder,

@@ -1,7 +1,7 @@
 //! The policy and its latest versions.
 
 use crate::{
-    command::{Outcome, Refusal},
+    command::{Command, Outcome, Refusal},
     document,
     events::{Event, EventKind},
     limits::MAX_REVISIONS,
@@ -10,7 +10,7 @@ use crate::{
 use evergate_ike::policy::Policy;
 use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 /// One version of the policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,12 +26,23 @@ pub struct Revision {
     pub policy: Arc<Policy>,
 }
 
+/// The state of a policy that is rolled back unless it is confirmed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolicyTrial {
+    /// The cluster's time from which any member may roll the policy back.
+    pub deadline: UnixMillis,
+    /// The last version that was confirmed, or needed no confirmation.
+    pub fallback: Revision,
+}
+
 /// The current version and those before it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Revisions {
     pub(crate) current: Revision,
     /// Newest first.
     former: VecDeque<Revision>,
+    /// Set while the current version awaits its confirmation.
+    trial: Option<PolicyTrial>,
 }
 
 impl Revisions {
@@ -40,6 +51,7 @@ impl Revisions {
         Self {
             current: self.current.clone(),
             former: VecDeque::new(),
+            trial: None,
         }
     }
 }
@@ -57,11 +69,77 @@ impl State {
 
     /// The kept versions of the policy, from the current one backwards. Version 0 is empty.
     pub fn revisions(&self) -> impl Iterator<Item = &Revision> {
-        let Revisions { current, former } = &self.body.revisions;
+        let Revisions {
+            current, former, ..
+        } = &self.body.revisions;
         std::iter::once(current).chain(former)
     }
 
-    pub(crate) fn set_policy(
+    /// The trial of the current version, if that awaits its confirmation.
+    pub fn policy_trial(&self) -> Option<&PolicyTrial> {
+        self.body.revisions.trial.as_ref()
+    }
+
+    /// Applies [`Command::SetPolicy`] or [`Command::TryPolicy`].
+    pub(crate) fn new_policy(&mut self, command: &Command) -> Result<Outcome, Refusal> {
+        match command {
+            Command::SetPolicy {
+                expected,
+                policy,
+                author,
+            } => self.set_policy(*expected, policy, author),
+            Command::TryPolicy {
+                expected,
+                policy,
+                author,
+                within,
+            } => self.try_policy(*expected, policy, author, *within),
+            _ => Ok(Outcome::Applied),
+        }
+    }
+
+    /// Sets a policy on trial. A trial that follows another falls back to the same version.
+    fn try_policy(
+        &mut self,
+        expected: u64,
+        policy: &Arc<Policy>,
+        author: &str,
+        within: Duration,
+    ) -> Result<Outcome, Refusal> {
+        let Revisions { current, trial, .. } = &self.body.revisions;
+        let fallback = trial
+            .as_ref()
+            .map_or(current, |trial| &trial.fallback)
+            .clone();
+        self.set_policy(expected, policy, author)?;
+        let millis = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+        let deadline = UnixMillis(self.clock().0.saturating_add(millis));
+        self.body.revisions.trial = Some(PolicyTrial { deadline, fallback });
+        Ok(Outcome::Applied)
+    }
+
+    /// Ends the trial of this version. Of a confirmation and a rollback, only the first succeeds.
+    pub(crate) fn confirm_policy(&mut self, version: u64) -> Result<Outcome, Refusal> {
+        let Revisions { current, trial, .. } = &mut self.body.revisions;
+        let ended = trial.take_if(|_| current.version == version);
+        ended
+            .map(|_| Outcome::Applied)
+            .ok_or(Refusal::NoPolicyTrial(version))
+    }
+
+    /// Applies the fallback of a trial as a new version. Revocations stay (invariant 11).
+    pub(crate) fn revert_policy(&mut self, version: u64) -> Result<Outcome, Refusal> {
+        let trial = self
+            .policy_trial()
+            .filter(|_| version == self.policy_version());
+        let fallback = &trial.ok_or(Refusal::NoPolicyTrial(version))?.fallback;
+        let mut policy = Policy::clone(&fallback.policy);
+        policy.keep_revocations(self.policy());
+        let author = format!("the rollback of unconfirmed version {version}");
+        self.set_policy(version, &Arc::new(policy), &author)
+    }
+
+    fn set_policy(
         &mut self,
         expected: u64,
         policy: &Arc<Policy>,
@@ -83,7 +161,13 @@ impl State {
             author: author.to_owned(),
             policy: Arc::clone(policy),
         };
-        let Revisions { current, former } = &mut self.body.revisions;
+        let Revisions {
+            current,
+            former,
+            trial,
+        } = &mut self.body.revisions;
+        // A rollback must not undo a later change, which may have taken access away.
+        *trial = None;
         self.body.leases.change_policy(&current.policy, policy);
         former.push_front(std::mem::replace(current, new));
         former.truncate(MAX_REVISIONS - 1);

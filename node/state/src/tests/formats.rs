@@ -277,6 +277,30 @@ fn administration() -> Vec<Command> {
     ]
 }
 
+/// Versions on trial, of which the last still awaits its confirmation.
+fn trials() -> Vec<Command> {
+    let policy = Arc::clone(
+        after(&[Entry {
+            at: UnixMillis(1),
+            commands: begin(),
+        }])
+        .policy(),
+    );
+    let try_after = |expected| Command::TryPolicy {
+        expected,
+        policy: Arc::clone(&policy),
+        author: "root".into(),
+        within: std::time::Duration::from_secs(60),
+    };
+    vec![
+        try_after(1),
+        Command::ConfirmPolicy(2),
+        try_after(2),
+        Command::RevertPolicy(3),
+        try_after(4),
+    ]
+}
+
 /// A history that covers every kind of data.
 fn history() -> Vec<Entry> {
     let entries = [
@@ -286,6 +310,7 @@ fn history() -> Vec<Entry> {
         keys(),
         members(),
         administration(),
+        trials(),
     ];
     let entries = entries.into_iter().zip(1u64..);
     let entry = |(commands, n)| Entry {
@@ -383,6 +408,9 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         Command::AcceptLogin(_) => 46,
         Command::AnnounceNas { .. } => 47,
         Command::UpdateDhcpLease { .. } => 48,
+        Command::TryPolicy { .. } => 49,
+        Command::ConfirmPolicy(_) => 50,
+        Command::RevertPolicy(_) => 51,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -391,5 +419,5 @@ fn each_command_of_the_latest_level_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..49).collect::<Vec<_>>());
+    assert_eq!(seen, (0..52).collect::<Vec<_>>());
 }

@@ -537,6 +537,58 @@ fn what_was_carried_together_goes_on_with_the_ike_sa_that_is_rekeyed() {
 }
 
 #[test]
+fn a_policy_on_trial_is_either_confirmed_or_rolled_back() {
+    let named = |name: &str| {
+        Arc::new(Policy {
+            pools: vec![pool(name, "10.0.0.1", "10.0.0.2")],
+            ..Policy::default()
+        })
+    };
+    let set = |expected, name| Command::SetPolicy {
+        author: String::new(),
+        expected,
+        policy: named(name),
+    };
+    let attempt = |expected, name| Command::TryPolicy {
+        author: String::new(),
+        expected,
+        policy: named(name),
+        within: std::time::Duration::from_secs(60),
+    };
+    let (confirm, revert) = (Command::ConfirmPolicy, Command::RevertPolicy);
+    for (commands, expected) in [
+        (vec![attempt(1, "b"), revert(2)], "a"),
+        (vec![attempt(1, "b"), confirm(2), revert(2)], "b"),
+        (vec![attempt(1, "b"), revert(2), confirm(2)], "a"),
+        (
+            vec![
+                attempt(1, "b"),
+                attempt(2, "c"),
+                revert(2),
+                confirm(2),
+                revert(3),
+            ],
+            "a",
+        ),
+        (
+            vec![attempt(1, "b"), set(2, "c"), revert(2), revert(3)],
+            "c",
+        ),
+        (vec![attempt(7, "b"), revert(1)], "a"),
+    ] {
+        let mut state = State::new();
+        for command in [set(0, "a")].into_iter().chain(commands) {
+            apply(&mut state, command);
+            state = State::from_snapshot(&state.to_snapshot()).unwrap();
+        }
+        assert_eq!(
+            (state.policy(), state.policy_trial()),
+            (&named(expected), None)
+        );
+    }
+}
+
+#[test]
 fn the_policy_is_replaced_by_version() {
     let mut state = State::new();
     let policy = Arc::new(Policy {
