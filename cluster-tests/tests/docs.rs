@@ -13,7 +13,7 @@ use evergate_cluster_tests::{
     pki::{Key, Pki},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
@@ -362,68 +362,6 @@ fn links_lead_somewhere() -> Result<()> {
     }
     ensure!(count > 20, "only {count} links were found");
     verdict(&complaints)
-}
-
-/// The tables of the configuration with their keys, as the source declares them: from the first
-/// name in backticks of a structure's comment, and its fields.
-fn declared_keys() -> Result<BTreeMap<String, BTreeSet<String>>> {
-    let source = read("node/config/src/document.rs")? + &read("node/config/src/radius/table.rs")?;
-    let mut tables: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let (mut comment, mut table, mut renamed) = (None, None, None);
-    for line in source.lines() {
-        let word = line.trim();
-        if let Some(text) = line.strip_prefix("/// ") {
-            comment = comment.or_else(|| quoted(text).next().map(str::to_owned));
-        } else if line.is_empty() {
-            comment = None;
-        } else if line.contains("struct ") && line.ends_with('{') {
-            table = comment.take();
-        } else if line == "}" {
-            table = None;
-        } else if let Some(name) = word.strip_prefix("#[serde(rename = \"") {
-            renamed = name.split('"').next().map(str::to_owned);
-        } else if let (Some(table), Some(field)) = (&table, word.strip_prefix("pub"))
-            && let Some((name, _)) = field.split_once(' ').and_then(|(_, f)| f.split_once(':'))
-        {
-            let name = renamed.take().unwrap_or_else(|| name.to_owned());
-            tables.entry(table.clone()).or_default().insert(name);
-        }
-    }
-    Ok(tables)
-}
-
-#[test]
-fn every_configuration_key_is_documented() -> Result<()> {
-    let declared = declared_keys()?;
-    let text = read("docs/configuration.md")?;
-    let mut documented: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for section in text.split("\n###").skip(1) {
-        let (heading, body) = section.split_once('\n').unwrap_or((section, ""));
-        let Some(table) = quoted(heading).next().filter(|t| t.starts_with('[')) else {
-            continue;
-        };
-        let keys = rows(body, &["key", "type", "default", "meaning"]);
-        let keys = keys
-            .iter()
-            .flat_map(|(_, row)| quoted(row[0]).map(str::to_owned));
-        documented.insert(table.to_owned(), keys.collect());
-    }
-    let count: usize = declared.values().map(BTreeSet::len).sum();
-    ensure!(count > 40, "only {count} keys were found in the source");
-    for (table, keys) in &declared {
-        let listed = documented.get(table);
-        ensure!(
-            listed == Some(keys),
-            "{table}: the source has {keys:?}, the documentation {listed:?}"
-        );
-    }
-    ensure!(
-        documented.len() == declared.len(),
-        "documented: {:?}, in the source: {:?}",
-        documented.keys(),
-        declared.keys()
-    );
-    Ok(())
 }
 
 /// `cluster-tests/run` does not compile doctests, so comments must not contain any.

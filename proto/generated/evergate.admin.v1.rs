@@ -979,6 +979,10 @@ pub struct ApplyConfigRequest {
     /// caller, so one that is not here is an error of the document.
     #[prost(message, repeated, tag = "7")]
     pub files: ::prost::alloc::vec::Vec<NamedFile>,
+    /// If not zero, the cluster rolls the change back unless ConfirmConfig is called within this time,
+    /// at most a day. A later change without this field counts as the confirmation.
+    #[prost(uint32, tag = "8")]
+    pub confirm_within_seconds: u32,
 }
 /// A file that a document names.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1013,7 +1017,7 @@ pub struct ApplyConfigResponse {
     /// Whether anything changed, or would change.
     #[prost(bool, tag = "3")]
     pub changed: bool,
-    /// The changes, sorted by table and then by name.
+    /// The changes, table by table.
     #[prost(message, repeated, tag = "4")]
     pub changes: ::prost::alloc::vec::Vec<PolicyChange>,
     /// The first 1,000 SAs that lose their access by the change, or would. The members that serve
@@ -1023,6 +1027,10 @@ pub struct ApplyConfigResponse {
     /// The number of all such SAs.
     #[prost(uint64, tag = "6")]
     pub loss_count: u64,
+    /// Set if the policy is rolled back unless it is confirmed by this time: milliseconds since the
+    /// Unix epoch.
+    #[prost(uint64, optional, tag = "7")]
+    pub confirm_by_ms: ::core::option::Option<u64>,
 }
 /// An SA that a policy does not admit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1070,10 +1078,10 @@ pub struct SettingChange {
     /// Its name within the item, such as "children.net.local_ts".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its former value; empty if it had none.
+    /// Its former value in TOML; empty if it had none, and "(hidden)" for a secret that has changed.
     #[prost(string, tag = "2")]
     pub before: ::prost::alloc::string::String,
-    /// Its new value; empty if it has none.
+    /// Its new value, in the same form.
     #[prost(string, tag = "3")]
     pub after: ::prost::alloc::string::String,
 }
@@ -1688,6 +1696,9 @@ pub struct ListRevisionsResponse {
     /// Newest first.
     #[prost(message, repeated, tag = "1")]
     pub revisions: ::prost::alloc::vec::Vec<Revision>,
+    /// As in ApplyConfigResponse.
+    #[prost(uint64, optional, tag = "2")]
+    pub confirm_by_ms: ::core::option::Option<u64>,
 }
 /// A version of the policy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1705,27 +1716,162 @@ pub struct Revision {
     #[prost(string, tag = "4")]
     pub summary: ::prost::alloc::string::String,
 }
+/// The form in which resources are returned.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListPolicyItemsRequest {
-    /// The version; the one in force if left out.
+pub struct ResourceView {
+    /// The version of the policy; the one in force if left out.
+    #[prost(uint64, optional, tag = "1")]
+    pub version: ::core::option::Option<u64>,
+    /// Include the keys that have their default values.
+    #[prost(bool, tag = "2")]
+    pub defaults: bool,
+    /// Return the settings in JSON instead of TOML.
+    #[prost(bool, tag = "3")]
+    pub json: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListResourcesRequest {
+    /// The table, as in Resource; all tables if empty.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The version and the form.
+    #[prost(message, optional, tag = "2")]
+    pub view: ::core::option::Option<ResourceView>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetResourceRequest {
+    /// The table, as in Resource.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The name of the resource.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The version and the form.
+    #[prost(message, optional, tag = "3")]
+    pub view: ::core::option::Option<ResourceView>,
+}
+/// An entry of a table of the policy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Resource {
+    /// The table: connections, secrets, pools, gateways, radius, users, ppks, authorities, interfaces
+    /// or retransmit. Requests may also use the singular.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The name of the entry; empty for retransmit, which has no entries.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The keys of the entry.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<Settings>,
+    /// The version of the policy that this was read from, for `expected_version`.
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
+}
+/// The keys of a resource, without the header of its table. The order of children is kept.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Settings {
+    #[prost(oneof = "settings::Text", tags = "1, 2")]
+    pub text: ::core::option::Option<settings::Text>,
+}
+/// Nested message and enum types in `Settings`.
+pub mod settings {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Text {
+        /// As in the configuration file.
+        #[prost(string, tag = "1")]
+        Toml(::prost::alloc::string::String),
+        /// The same as a JSON object.
+        #[prost(string, tag = "2")]
+        Json(::prost::alloc::string::String),
+    }
+}
+/// The conditions under which a resource is changed.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeOptions {
+    /// Change the resource only if it is still as it was in this version of the policy. Changes of
+    /// other resources do not count, as long as that version is kept.
+    #[prost(uint64, optional, tag = "1")]
+    pub expected_version: ::core::option::Option<u64>,
+    /// Report the changes without applying them.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+    /// Apply even if this removes a virtual gateway that has IKE SAs.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
+    /// As in ApplyConfigRequest.
+    #[prost(uint32, tag = "4")]
+    pub confirm_within_seconds: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateResourceRequest {
+    /// The table, as in Resource.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The name of the new resource.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Its keys.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<Settings>,
+    /// The files that the settings name, by the paths that stand there.
+    #[prost(message, repeated, tag = "4")]
+    pub files: ::prost::alloc::vec::Vec<NamedFile>,
+    /// The resource that the new one is to stand before; it comes last if this is empty. Connections
+    /// are tried in order.
+    #[prost(string, tag = "5")]
+    pub before: ::prost::alloc::string::String,
+    /// The conditions.
+    #[prost(message, optional, tag = "6")]
+    pub options: ::core::option::Option<ChangeOptions>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateResourceRequest {
+    /// The table, as in Resource.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The name of the resource.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The new values. If this is absent and there are no `keys`, the settings stay as they are.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<Settings>,
+    /// The files that the settings name, by the paths that stand there.
+    #[prost(message, repeated, tag = "4")]
+    pub files: ::prost::alloc::vec::Vec<NamedFile>,
+    /// The resource that this one is to stand before; it stays in its place if this is empty.
+    #[prost(string, tag = "5")]
+    pub before: ::prost::alloc::string::String,
+    /// The conditions.
+    #[prost(message, optional, tag = "6")]
+    pub options: ::core::option::Option<ChangeOptions>,
+    /// The dotted keys to change, such as "children.net.local_ts". Those that `settings` lacks return
+    /// to their defaults. Without any, `settings` replaces all keys.
+    #[prost(string, repeated, tag = "7")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteResourceRequest {
+    /// The table, as in Resource.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The name of the resource.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The conditions.
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<ChangeOptions>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmConfigRequest {
+    /// The version to confirm; the one in force if left out.
     #[prost(uint64, optional, tag = "1")]
     pub version: ::core::option::Option<u64>,
 }
-/// A named table of the policy.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct PolicyItem {
-    /// Its kind, as in PolicyChange.
-    #[prost(string, tag = "1")]
-    pub table: ::prost::alloc::string::String,
-    /// Its name; empty for settings that the policy has once.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// Its settings by name, as text for people.
-    #[prost(map = "string, string", tag = "3")]
-    pub settings: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmConfigResponse {
+    /// The version that was confirmed.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTrafficRequest {}
@@ -1780,6 +1926,9 @@ pub struct RollBackConfigRequest {
     /// Apply even if it removes virtual gateways that have IKE SAs.
     #[prost(bool, tag = "4")]
     pub force: bool,
+    /// As in ApplyConfigRequest.
+    #[prost(uint32, tag = "5")]
+    pub confirm_within_seconds: u32,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3360,13 +3509,12 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListRevisions"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the items of the policy with their settings, but without keys. NOT_FOUND if the version
-        /// is not kept.
-        pub async fn list_policy_items(
+        /// Lists resources in the order of the policy. NOT_FOUND if the version is not kept.
+        pub async fn list_resources(
             &mut self,
-            request: impl tonic::IntoRequest<super::ListPolicyItemsRequest>,
+            request: impl tonic::IntoRequest<super::ListResourcesRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::PolicyItem>>,
+            tonic::Response<tonic::codec::Streaming<super::Resource>>,
             tonic::Status,
         > {
             self.inner
@@ -3379,12 +3527,135 @@ pub mod admin_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/evergate.admin.v1.Admin/ListPolicyItems",
+                "/evergate.admin.v1.Admin/ListResources",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListPolicyItems"));
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListResources"));
             self.inner.server_streaming(req, path, codec).await
+        }
+        /// Returns one resource. NOT_FOUND if there is none of this name, or the version is not kept.
+        pub async fn get_resource(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetResourceRequest>,
+        ) -> std::result::Result<tonic::Response<super::Resource>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetResource",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetResource"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds a resource. ALREADY_EXISTS if the name is taken.
+        pub async fn create_resource(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateResourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/CreateResource",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "CreateResource"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes some keys of a resource, or replaces all. NOT_FOUND if there is no such resource.
+        pub async fn update_resource(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateResourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/UpdateResource",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "UpdateResource"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a resource. NOT_FOUND if there is no such resource.
+        pub async fn delete_resource(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteResourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/DeleteResource",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "DeleteResource"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Keeps a version of the policy that was applied with `confirm_within_seconds`.
+        /// FAILED_PRECONDITION if no version awaits a confirmation, as after the rollback.
+        pub async fn confirm_config(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ConfirmConfig",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ConfirmConfig"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists the data plane counters of every member that answers within a second.
         pub async fn list_traffic(
@@ -3891,19 +4162,56 @@ pub mod admin_server {
             tonic::Response<super::ListRevisionsResponse>,
             tonic::Status,
         >;
-        /// Server streaming response type for the ListPolicyItems method.
-        type ListPolicyItemsStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::PolicyItem, tonic::Status>,
+        /// Server streaming response type for the ListResources method.
+        type ListResourcesStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Resource, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// Lists the items of the policy with their settings, but without keys. NOT_FOUND if the version
-        /// is not kept.
-        async fn list_policy_items(
+        /// Lists resources in the order of the policy. NOT_FOUND if the version is not kept.
+        async fn list_resources(
             &self,
-            request: tonic::Request<super::ListPolicyItemsRequest>,
+            request: tonic::Request<super::ListResourcesRequest>,
         ) -> std::result::Result<
-            tonic::Response<Self::ListPolicyItemsStream>,
+            tonic::Response<Self::ListResourcesStream>,
+            tonic::Status,
+        >;
+        /// Returns one resource. NOT_FOUND if there is none of this name, or the version is not kept.
+        async fn get_resource(
+            &self,
+            request: tonic::Request<super::GetResourceRequest>,
+        ) -> std::result::Result<tonic::Response<super::Resource>, tonic::Status>;
+        /// Adds a resource. ALREADY_EXISTS if the name is taken.
+        async fn create_resource(
+            &self,
+            request: tonic::Request<super::CreateResourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        >;
+        /// Changes some keys of a resource, or replaces all. NOT_FOUND if there is no such resource.
+        async fn update_resource(
+            &self,
+            request: tonic::Request<super::UpdateResourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        >;
+        /// Removes a resource. NOT_FOUND if there is no such resource.
+        async fn delete_resource(
+            &self,
+            request: tonic::Request<super::DeleteResourceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        >;
+        /// Keeps a version of the policy that was applied with `confirm_within_seconds`.
+        /// FAILED_PRECONDITION if no version awaits a confirmation, as after the rollback.
+        async fn confirm_config(
+            &self,
+            request: tonic::Request<super::ConfirmConfigRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmConfigResponse>,
             tonic::Status,
         >;
         /// Lists the data plane counters of every member that answers within a second.
@@ -5914,27 +6222,26 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
-                "/evergate.admin.v1.Admin/ListPolicyItems" => {
+                "/evergate.admin.v1.Admin/ListResources" => {
                     #[allow(non_camel_case_types)]
-                    struct ListPolicyItemsSvc<T: Admin>(pub Arc<T>);
+                    struct ListResourcesSvc<T: Admin>(pub Arc<T>);
                     impl<
                         T: Admin,
-                    > tonic::server::ServerStreamingService<
-                        super::ListPolicyItemsRequest,
-                    > for ListPolicyItemsSvc<T> {
-                        type Response = super::PolicyItem;
-                        type ResponseStream = T::ListPolicyItemsStream;
+                    > tonic::server::ServerStreamingService<super::ListResourcesRequest>
+                    for ListResourcesSvc<T> {
+                        type Response = super::Resource;
+                        type ResponseStream = T::ListResourcesStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::ListPolicyItemsRequest>,
+                            request: tonic::Request<super::ListResourcesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Admin>::list_policy_items(&inner, request).await
+                                <T as Admin>::list_resources(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -5945,7 +6252,7 @@ pub mod admin_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = ListPolicyItemsSvc(inner);
+                        let method = ListResourcesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -5957,6 +6264,229 @@ pub mod admin_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/GetResource" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetResourceSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::GetResourceRequest>
+                    for GetResourceSvc<T> {
+                        type Response = super::Resource;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetResourceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_resource(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetResourceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/CreateResource" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateResourceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::CreateResourceRequest>
+                    for CreateResourceSvc<T> {
+                        type Response = super::ApplyConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateResourceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::create_resource(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateResourceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/UpdateResource" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateResourceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::UpdateResourceRequest>
+                    for UpdateResourceSvc<T> {
+                        type Response = super::ApplyConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateResourceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::update_resource(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateResourceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/DeleteResource" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteResourceSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::DeleteResourceRequest>
+                    for DeleteResourceSvc<T> {
+                        type Response = super::ApplyConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteResourceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::delete_resource(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteResourceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/ConfirmConfig" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmConfigSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ConfirmConfigRequest>
+                    for ConfirmConfigSvc<T> {
+                        type Response = super::ConfirmConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfirmConfigRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::confirm_config(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmConfigSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -86,7 +86,7 @@ fn changes_the_policy(administrator: &Operator, file: &str) -> Result<()> {
     write("10.10.2.54")?;
     let diff = administrator.ctl(&["config", "diff", file])?;
     ensure!(
-        diff.ends_with("changed pool p\n  - dns = 10.10.2.53\n  + dns = 10.10.2.54\n"),
+        diff.ends_with("changed pool p\n  - dns = [\"10.10.2.53\"]\n  + dns = [\"10.10.2.54\"]\n"),
         "{diff}"
     );
     administrator.is_told(

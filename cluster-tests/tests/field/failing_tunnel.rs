@@ -65,9 +65,9 @@ fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() 
     }
     let policy = other.ctl(&["config", "show"])?;
     let has_all = [
-        "connection c1\n",
-        "  children.c1.start_action = start\n",
-        "secret c1\n",
+        "[connections.c1]\n",
+        "start_action = \"start\"\n",
+        "[secrets.c1]\n",
     ];
     ensure!(
         has_all.iter().all(|t| policy.contains(t)) && !policy.contains(SECRET),
@@ -75,8 +75,8 @@ fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() 
     );
     ensure!(
         other
-            .ctl(&["config", "show", "1"])?
-            .contains("start_action = none\n")
+            .ctl(&["config", "show", "1", "--defaults"])?
+            .contains("start_action = \"none\"\n")
     );
 
     trio.peer.load(&[right])?;

@@ -2,11 +2,13 @@
 
 use evergate_proto::admin::{
     AddMemberRequest, AddUserRequest, ApplyConfigRequest, BackupRequest, CaptureRequest,
-    CreateTokenRequest, DrainGatewaysRequest, DrainMemberRequest, InitiateRequest,
+    ChangeOptions, ConfirmConfigRequest, CreateResourceRequest, CreateTokenRequest,
+    DeleteResourceRequest, DrainGatewaysRequest, DrainMemberRequest, InitiateRequest,
     MoveGatewayRequest, PromoteMemberRequest, RedirectRequest, RekeyRequest,
     ReloadCredentialsRequest, RemoveMemberRequest, RemoveUserRequest, Replacement,
     RevokeTokenRequest, RollBackConfigRequest, SetLogFilterRequest, TerminateRequest,
-    UnblockRequest, UpdateUserRequest, capture_request, rekey_request, terminate_request,
+    UnblockRequest, UpdateResourceRequest, UpdateUserRequest, capture_request, rekey_request,
+    terminate_request,
 };
 
 /// A request that is audited.
@@ -85,10 +87,14 @@ macro_rules! arguments {
 
 arguments! {
     AddMemberRequest: name, address, learner, valid_for, replaces;
-    ApplyConfigRequest: expected_version, force;
+    ApplyConfigRequest: expected_version, force, confirm_within_seconds;
     AddUserRequest: name, groups, addresses;
     BackupRequest: ;
     CaptureRequest: target, keys, packets, seconds;
+    ChangeOptions: expected_version, force, confirm_within_seconds;
+    ConfirmConfigRequest: version;
+    CreateResourceRequest: kind, name, before, options;
+    DeleteResourceRequest: kind, name, options;
     DrainGatewaysRequest: gateways, member, to, undo;
     DrainMemberRequest: member, undo, until_restart;
     InitiateRequest: connection, child;
@@ -100,10 +106,11 @@ arguments! {
     RemoveMemberRequest: name, force;
     RemoveUserRequest: name, forget;
     RevokeTokenRequest: name;
-    RollBackConfigRequest: version, expected_version, force;
+    RollBackConfigRequest: version, expected_version, force, confirm_within_seconds;
     SetLogFilterRequest: filter;
     TerminateRequest: target;
     UnblockRequest: address, user;
+    UpdateResourceRequest: kind, name, keys, before, options;
 }
 
 impl Arguments for CreateTokenRequest {
@@ -115,6 +122,12 @@ impl Arguments for CreateTokenRequest {
             ("role", &role),
             ("valid_for", &self.valid_for),
         ])
+    }
+}
+
+impl Value for ChangeOptions {
+    fn shown(&self) -> Option<String> {
+        self.arguments().shown().map(|all| format!("({all})"))
     }
 }
 

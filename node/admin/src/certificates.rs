@@ -51,18 +51,6 @@ pub(crate) fn name(der: &[u8]) -> String {
     clipped(&parts.join(", "))
 }
 
-/// The subject and serial number of a certificate.
-pub(crate) fn label(der: &[u8]) -> String {
-    let label = |c: Certificate| {
-        let title = match c.title() {
-            Some(Identity::Dn(der)) => name(&der),
-            other => other.map(|id| id.to_string()).unwrap_or_default(),
-        };
-        format!("{title} (serial {})", encode_string(&c.serial))
-    };
-    Certificate::parse(der).map_or_else(|error| error.to_string(), label)
-}
-
 /// Every certificate of a policy once, the one that expires first at the top.
 pub(crate) fn list(policy: &Policy) -> Vec<admin::Certificate> {
     let mut users: BTreeMap<&[u8], Vec<String>> = BTreeMap::new();

@@ -1,6 +1,7 @@
 //! The configured connections and children, with their state in the cluster.
 
-use crate::{AdminError, events, listing, settings, troubles::ClusterTroubles, walk};
+use crate::{AdminError, events, listing, troubles::ClusterTroubles, walk};
+use evergate_config::{changes::flatten, export_connection, schema::Defaults};
 use evergate_ike::{policy, record::ChildState};
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{
@@ -58,7 +59,7 @@ pub(crate) async fn list(
     let described = (0..policy.connections.len()).filter_map(move |at| {
         let connection = &policy.connections[at];
         let activity = all.remove(&connection.name)?;
-        Some(describe(&node, connection, &activity, &troubles))
+        Some(describe(&node, &policy, connection, &activity, &troubles))
     });
     Ok(stream::iter(described).boxed())
 }
@@ -105,10 +106,13 @@ async fn count(node: &RunningMember, all: &mut HashMap<String, Activity>) {
 
 fn describe(
     node: &RunningMember,
+    policy: &policy::Policy,
     connection: &policy::Connection,
     activity: &Activity,
     troubles: &ClusterTroubles,
 ) -> Connection {
+    let mut settings = export_connection(policy, connection, Defaults::Included);
+    let of_children = settings.remove("children");
     let silent = troubles.unresponsive.get(&connection.name);
     let child = |child: &policy::ChildConfig| {
         let silent = silent.and_then(|sas| sas.child_sas.get(&child.name));
@@ -116,6 +120,9 @@ fn describe(
         let target = (connection.name.clone(), child.name.clone());
         let attempts = troubles.missing.get(&target).filter(|_| child_sas == 0);
         let starts = child.start_action == policy::StartAction::Start;
+        let own = of_children
+            .as_ref()
+            .and_then(|all| all.get(&child.name)?.as_table());
         ConnectionChild {
             wanted: attempts.is_some() || (starts && (child_sas > 0 || troubles.is_incomplete)),
             attempts: attempts.cloned(),
@@ -124,7 +131,7 @@ fn describe(
                 .state(child_sas, silent.copied().unwrap_or(0))
                 .into(),
             child_sas,
-            settings: settings::of_child(child).into_iter().collect(),
+            settings: own.map(in_words).unwrap_or_default(),
         }
     };
     let failure = activity.last_failure.as_ref();
@@ -134,9 +141,22 @@ fn describe(
             .state(activity.established, silent.map_or(0, |sas| sas.ike_sas))
             .into(),
         ike_sas: activity.established,
-        settings: settings::of_connection(connection).into_iter().collect(),
+        settings: in_words(&settings),
         children: connection.children.iter().map(child).collect(),
         explanation: troubles.failures.get(&connection.name).cloned(),
         last_failure: failure.map(|(number, event)| events::to_proto(node, *number, event)),
     }
+}
+
+/// Settings by their dotted keys, as text without quotes and brackets.
+fn in_words(settings: &toml::Table) -> HashMap<String, String> {
+    fn text(value: &toml::Value) -> String {
+        match value {
+            toml::Value::String(text) => text.clone(),
+            toml::Value::Array(items) => Vec::from_iter(items.iter().map(text)).join(", "),
+            other => other.to_string(),
+        }
+    }
+    let all = flatten(settings).into_iter();
+    all.map(|(key, value)| (key, text(&value))).collect()
 }

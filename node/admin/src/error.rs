@@ -53,6 +53,9 @@ pub enum AdminError {
     /// The request names something that does not exist.
     #[error("{0}")]
     NotFound(String),
+    /// The request would create something under a name that is taken.
+    #[error("{0}")]
+    AlreadyExists(String),
     /// The present state does not allow the request.
     #[error("{0}")]
     Refused(String),
@@ -91,6 +94,7 @@ impl AdminError {
             Self::Unauthenticated(_) => "NO_VALID_CREDENTIALS",
             Self::Denied(_) => "ROLE_TOO_LOW",
             Self::NotFound(_) => "NOT_FOUND",
+            Self::AlreadyExists(_) => "ALREADY_EXISTS",
             Self::Refused(_) => "REFUSED",
             Self::Exhausted(_) => "LIMIT_REACHED",
             Self::Superseded(_) => "SUPERSEDED",
@@ -109,6 +113,7 @@ impl AdminError {
             Self::Unauthenticated(_) => Code::Unauthenticated,
             Self::Denied(_) => Code::PermissionDenied,
             Self::NotFound(_) => Code::NotFound,
+            Self::AlreadyExists(_) => Code::AlreadyExists,
             Self::Refused(_) => Code::FailedPrecondition,
             Self::Exhausted(_) => Code::ResourceExhausted,
             Self::Superseded(_) => Code::Aborted,

@@ -33,7 +33,6 @@ mod sas;
 mod served;
 mod server;
 mod service;
-mod settings;
 mod subject;
 mod terminate;
 mod troubles;

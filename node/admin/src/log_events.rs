@@ -54,4 +54,11 @@ evergate_catalog::events! {
     /// The socket of the administration API could not be removed at shutdown.
     /// Remedy: Check the permissions of its directory.
     WARN ApiSocketKept = "api-socket-kept",
+    /// A change of the policy that was made with `--confirm-within` was not confirmed in time. The
+    /// last confirmed version is in force again.
+    /// Remedy: If the change was right, apply it again and run `ctl config confirm`.
+    WARN PolicyRolledBack = "policy-rolled-back",
+    /// A change of the policy was not confirmed in time, but the state refused its rollback.
+    /// Remedy: Remove the cause that the message names, and run `ctl config rollback`.
+    ERROR PolicyRollbackFailed = "policy-rollback-failed",
 }

@@ -62,6 +62,8 @@ pub async fn serve(
     tasks.spawn(events::report::start(Arc::clone(&node)));
     let alerts = events::alerts::keep(Arc::clone(&node));
     tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
+    let trials = crate::config::trial::enforce_deadlines(Arc::clone(&node));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(trials));
     let tls = tcp.map(ApiTls::new).transpose();
     let tls = tls
         .context("the TLS files of [admin] are unusable")?
@@ -86,6 +88,7 @@ pub async fn serve(
         node: Arc::clone(&node),
         doctor,
         reloader,
+        edits: Default::default(),
     };
     let guarded = Guarded {
         routes: routes(service)?,

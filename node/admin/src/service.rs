@@ -5,7 +5,12 @@ use crate::{
     access::{self, Call, tokens},
     arguments::Arguments,
     audit::{self, Audited},
-    backup, blocked, blocking, capture, certificates, cluster, config, connections,
+    backup, blocked, blocking, capture, certificates, cluster,
+    config::{
+        self, PolicyCall,
+        resources::{self, ResourceChange},
+    },
+    connections,
     doctor::{self, Doctor},
     events, forward, listing, log_filter, members, pools, redirect,
     reload::{self, Reloader},
@@ -34,6 +39,8 @@ pub(crate) struct AdminService {
     pub(crate) node: Arc<RunningMember>,
     pub(crate) doctor: Arc<Doctor>,
     pub(crate) reloader: Arc<Reloader>,
+    /// Makes the edits of resources at this member take turns, so that none has to be repeated.
+    pub(crate) edits: tokio::sync::Mutex<()>,
 }
 
 impl AdminService {
@@ -60,16 +67,38 @@ impl AdminService {
         Ok(Response::new(result?))
     }
 
+    /// Begins a call that may change the policy.
+    fn policy_call<R: Arguments>(&self, request: &Request<R>) -> Result<PolicyCall<'_>, Status> {
+        Ok(PolicyCall {
+            node: self.active()?,
+            here: self.doctor.environment.as_ref(),
+            call: Call::of(request)?,
+            arguments: request.get_ref().arguments(),
+        })
+    }
+
     /// Answers a call that may have changed the policy.
     async fn conclude_change(
         &self,
         done: ApplyConfigResponse,
-        is_trial: bool,
+        is_dry_run: bool,
     ) -> Reply<ApplyConfigResponse> {
-        if done.changed && !is_trial {
+        if done.changed && !is_dry_run {
             reload::outdate_file(&self.node, self.doctor.environment.as_ref()).await;
         }
         Ok(Response::new(done))
+    }
+
+    async fn edit<R: Arguments + Into<ResourceChange> + Send + 'static>(
+        &self,
+        request: Request<R>,
+    ) -> Reply<ApplyConfigResponse> {
+        let call = self.policy_call(&request)?;
+        let change: ResourceChange = blocking(move || request.into_inner().into()).await?;
+        let is_dry_run = change.is_dry_run();
+        let _turn = self.edits.lock().await;
+        self.conclude_change(call.edit(change).await?, is_dry_run)
+            .await
     }
 
     async fn reload(&self) -> Result<ReloadCredentialsResponse, AdminError> {
@@ -212,20 +241,19 @@ impl Admin for AdminService {
         &self,
         request: Request<ApplyConfigRequest>,
     ) -> Reply<ApplyConfigResponse> {
-        let (call, here) = (Call::of(&request)?, self.doctor.environment.as_ref());
-        let is_trial = request.get_ref().dry_run;
-        let applied = config::apply(self.active()?, here, &call, request.into_inner());
-        self.conclude_change(applied.await?, is_trial).await
+        let (call, request) = (self.policy_call(&request)?, request.into_inner());
+        let is_dry_run = request.dry_run;
+        self.conclude_change(call.apply(request).await?, is_dry_run)
+            .await
     }
 
     async fn roll_back_config(
         &self,
         request: Request<RollBackConfigRequest>,
     ) -> Reply<ApplyConfigResponse> {
-        let call = Call::of(&request)?;
-        let is_trial = request.get_ref().dry_run;
-        let applied = config::roll_back(self.active()?, &call, request.into_inner());
-        self.conclude_change(applied.await?, is_trial).await
+        let (call, request) = (self.policy_call(&request)?, request.into_inner());
+        self.conclude_change(call.roll_back(request).await?, request.dry_run)
+            .await
     }
 
     async fn list_revisions(
@@ -238,14 +266,49 @@ impl Admin for AdminService {
         ))
     }
 
-    type ListPolicyItemsStream = Items<PolicyItem>;
-
-    async fn list_policy_items(
+    async fn confirm_config(
         &self,
-        request: Request<ListPolicyItemsRequest>,
-    ) -> Reply<Self::ListPolicyItemsStream> {
-        let all = config::items(&self.node, request.get_ref().version).await?;
+        request: Request<ConfirmConfigRequest>,
+    ) -> Reply<ConfirmConfigResponse> {
+        self.audited(request, |node, r| config::trial::confirm(node, r))
+            .await
+    }
+
+    type ListResourcesStream = Items<Resource>;
+
+    async fn list_resources(
+        &self,
+        request: Request<ListResourcesRequest>,
+    ) -> Reply<Self::ListResourcesStream> {
+        let all = resources::list(&self.node, request.into_inner()).await?;
         Ok(items(stream::iter(all)))
+    }
+
+    async fn get_resource(&self, request: Request<GetResourceRequest>) -> Reply<Resource> {
+        Ok(Response::new(
+            resources::get(&self.node, request.into_inner()).await?,
+        ))
+    }
+
+    async fn create_resource(
+        &self,
+        request: Request<CreateResourceRequest>,
+    ) -> Reply<ApplyConfigResponse> {
+        self.edit(request).await
+    }
+
+    async fn update_resource(
+        &self,
+        request: Request<UpdateResourceRequest>,
+    ) -> Reply<ApplyConfigResponse> {
+        self.edit(request).await
+    }
+
+    async fn delete_resource(
+        &self,
+        request: Request<DeleteResourceRequest>,
+    ) -> Reply<ApplyConfigResponse> {
+        self.edit(request).await
     }
 
     async fn list_traffic(&self, _: Request<ListTrafficRequest>) -> Reply<ListTrafficResponse> {

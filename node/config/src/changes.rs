@@ -1,11 +1,19 @@
-//! Differences between two policies, by name, reported to the operator who applies a document.
+//! Differences between two policies, by entry and by key.
 
+use crate::{
+    PolicyTable, exporter::Exporter, policy_tables::Entry, schema::Defaults, stored::is_reference,
+    tree,
+};
 use evergate_ike::{
     policy::Policy,
     record::{Phase, Record},
 };
 use evergate_model::GatewayId;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
+use toml::{Table, Value};
 
 /// Maximum number of names listed per kind of change.
 const NAMES: usize = 12;
@@ -34,90 +42,140 @@ pub enum ChangeKind {
     Removed,
 }
 
-/// Lists the parts added, changed and removed between two policies.
+/// A key whose value differs between two policies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The key within its entry, as a file spells it: `children.net.local_ts`.
+    pub key: String,
+    /// The former value in TOML; empty if there was none.
+    pub before: String,
+    /// The new value in TOML; empty if there is none.
+    pub after: String,
+}
+
+/// Lists the entries that are added, changed and removed between two policies.
 pub fn between(before: &Policy, after: &Policy) -> Vec<TableChange> {
     let mut all = Vec::new();
-    let (b, a) = (before, after);
-    compare("gateway", (&b.gateways, &a.gateways), |g| &g.name, &mut all);
-    compare(
-        "connection",
-        (&b.connections, &a.connections),
-        |c| &c.name,
-        &mut all,
-    );
-    compare(
-        "RADIUS group",
-        (&b.radius, &a.radius),
-        |g| &g.name,
-        &mut all,
-    );
-    compare("secret", (&b.secrets, &a.secrets), |s| &s.name, &mut all);
-    compare(
-        "private key",
-        (&b.private_keys, &a.private_keys),
-        |k| &k.name,
-        &mut all,
-    );
-    compare(
-        "post-quantum key",
-        (&b.ppks, &a.ppks),
-        |p| &p.name,
-        &mut all,
-    );
-    compare(
-        "authority",
-        (&b.authorities, &a.authorities),
-        |x| &x.name,
-        &mut all,
-    );
-    compare("pool", (&b.pools, &a.pools), |p| &p.name, &mut all);
-    let users = (Vec::from_iter(&b.users), Vec::from_iter(&a.users));
-    compare("user", (&users.0, &users.1), |u| u.0, &mut all);
-    let interfaces = (&b.interfaces[..], &a.interfaces[..]);
-    compare("interface", interfaces, |i| &i.name, &mut all);
-    if b.retransmit != a.retransmit {
-        all.push(change(ChangeKind::Changed, "retransmission", ""));
-    }
-    if all.is_empty() && before != after {
-        // Order matters, because tables are tried in order.
-        all.push(change(ChangeKind::Changed, "order of its tables", ""));
+    let mut add = |kind, table: &str, name: &str| {
+        all.push(TableChange {
+            kind,
+            table: table.to_owned(),
+            name: name.to_owned(),
+            ike_sas: 0,
+        });
+    };
+    // Connections come first, because they matter most and a summary may be cut.
+    for &table in PolicyTable::ALL.iter().rev() {
+        let (old, new) = (table.entries(before), table.entries(after));
+        let old_by_name: HashMap<&str, Entry<'_>> = old.iter().copied().collect();
+        let new_names: HashSet<&str> = new.iter().map(|(name, _)| *name).collect();
+        for (name, entry) in &new {
+            match old_by_name.get(name) {
+                None => add(ChangeKind::Added, table.noun(), name),
+                Some(former) if former != entry => add(ChangeKind::Changed, table.noun(), name),
+                Some(_) => {}
+            }
+        }
+        let (kept, removed): (Vec<&str>, Vec<&str>) = old
+            .iter()
+            .map(|(name, _)| *name)
+            .partition(|name| new_names.contains(name));
+        for name in removed {
+            add(ChangeKind::Removed, table.noun(), name);
+        }
+        // The order matters, because entries are tried in order.
+        let names = new.iter().map(|(name, _)| *name);
+        if names.filter(|name| old_by_name.contains_key(name)).ne(kept) {
+            add(
+                ChangeKind::Changed,
+                &format!("order of [{}]", table.key()),
+                "",
+            );
+        }
     }
     all
 }
 
-fn change(kind: ChangeKind, table: &str, name: &str) -> TableChange {
-    TableChange {
-        kind,
-        table: table.to_owned(),
-        name: name.to_owned(),
-        ike_sas: 0,
-    }
+/// For each of the `changes` between two policies, the keys that differ. They are listed for the
+/// first `limit` entries that both policies have. No secret is shown.
+pub fn keys(
+    before: &Policy,
+    after: &Policy,
+    changes: &[TableChange],
+    limit: usize,
+) -> Vec<Vec<KeyChange>> {
+    let mut detailed = 0..limit;
+    let mut keys_of = |change: &TableChange| {
+        let table: PolicyTable = change.table.parse().ok()?;
+        detailed.next()?;
+        let side = |policy| Some((policy, table.entry(policy, &change.name)?));
+        Some(differing_keys([side(before)?, side(after)?]))
+    };
+    let all = changes.iter().map(|change| match change.kind {
+        ChangeKind::Changed => keys_of(change).unwrap_or_default(),
+        ChangeKind::Added | ChangeKind::Removed => Vec::new(),
+    });
+    all.collect()
 }
 
-/// Compares tables. One name may cover several items, as a file may hold several CAs.
-fn compare<T: PartialEq>(
-    table: &str,
-    (before, after): (&[T], &[T]),
-    name: fn(&T) -> &str,
-    all: &mut Vec<TableChange>,
-) {
-    fn by_name<T>(things: &[T], name: fn(&T) -> &str) -> BTreeMap<&str, Vec<&T>> {
-        let mut named: BTreeMap<&str, Vec<&T>> = BTreeMap::new();
-        for thing in things {
-            named.entry(name(thing)).or_default().push(thing);
+/// The keys in which two versions of an entry differ, defaults included.
+fn differing_keys(sides: [(&Policy, Entry<'_>); 2]) -> Vec<KeyChange> {
+    let [(old, old_stored), (new, new_stored)] = sides.map(|(policy, entry)| {
+        let mut exporter = Exporter::new(policy, Defaults::Included);
+        let settings = exporter.entry(entry);
+        (flatten(&settings), exporter.stored)
+    });
+    let value_in = |side: &[(String, Value)], key: &str| {
+        side.iter()
+            .find(|(own, _)| own == key)
+            .map(|(_, value)| value.clone())
+    };
+    let gone = old.iter().filter(|(key, _)| value_in(&new, key).is_none());
+    let changes = new.iter().chain(gone).filter_map(|(key, _)| {
+        let (before, after) = (value_in(&old, key), value_in(&new, key));
+        let text = |value: Option<Value>| value.map(|v| v.to_string()).unwrap_or_default();
+        let reference = after
+            .as_ref()
+            .and_then(Value::as_str)
+            .filter(|text| is_reference(text));
+        let has_new_secret =
+            reference.is_some_and(|name| old_stored.get(name) != new_stored.get(name));
+        let (before, after) = match before == after {
+            true if has_new_secret => ("(hidden)".to_owned(), "(hidden)".to_owned()),
+            true => return None,
+            false => (text(before), text(after)),
+        };
+        // The policy does not know whether a secret stood in the document or in a file.
+        let key = key.strip_suffix("_file").unwrap_or(key).to_owned();
+        Some(KeyChange { key, before, after })
+    });
+    changes.collect()
+}
+
+/// The values in a table, by their dotted keys. The tables of an array are numbered
+/// from 1, as in `remote[2].id`. An empty table is a value.
+pub fn flatten(table: &Table) -> Vec<(String, Value)> {
+    let mut all = Vec::new();
+    for (name, value) in table {
+        let mut add = |key: String, value: &Value| match value {
+            Value::Table(inner) if !inner.is_empty() => {
+                let below = flatten(inner).into_iter();
+                all.extend(below.map(|(inner, value)| (format!("{key}.{inner}"), value)));
+            }
+            _ => all.push((key, value.clone())),
+        };
+        let key = tree::dotted(&[name]);
+        match value
+            .as_array()
+            .filter(|items| items.iter().any(Value::is_table))
+        {
+            Some(items) => (1..)
+                .zip(items)
+                .for_each(|(n, item)| add(format!("{key}[{n}]"), item)),
+            None => add(key, value),
         }
-        named
     }
-    let (before, after) = (by_name(before, name), by_name(after, name));
-    for (name, things) in &after {
-        match before.get(name) {
-            None => all.push(change(ChangeKind::Added, table, name)),
-            Some(old) if old != things => all.push(change(ChangeKind::Changed, table, name)),
-            Some(_) => {}
-        }
-    }
-    let gone = before.keys().filter(|name| !after.contains_key(*name));
-    all.extend(gone.map(|name| change(ChangeKind::Removed, table, name)));
+    all
 }
 
 /// Counts the IKE SAs of removed parts. `before` is the policy that still has them.
@@ -244,13 +302,13 @@ mod tests {
             );
         assert_eq!(
             said(&other),
-            "adds gateway \"south\", connection \"c\"; changes secret \"s\", the retransmission; removes gateway \"west\", connection \"b\""
+            "adds connection \"c\", gateway \"south\"; changes secret \"s\", the retransmit table; removes connection \"b\", gateway \"west\""
         );
         let order = BEFORE
             .replace(".a.", ".z.")
             .replace(".b.", ".a.")
             .replace(".z.", ".b.");
-        assert!(said(&order).starts_with("changes the order of its tables"));
+        assert!(said(&order).starts_with("changes the order of [connections]"));
         let many: String = (0..20)
             .map(|n| format!("[connections.n{n:02}]\n"))
             .collect();

@@ -3,7 +3,8 @@
 use crate::{
     Severity,
     private_key::{is_pkcs12, read_bundle},
-    validate::Validator,
+    stored::StoredValue,
+    validator::Validator,
 };
 use evergate_ike::certificate::Certificate;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
@@ -78,7 +79,10 @@ fn read(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
 
 impl Validator<'_> {
     /// Reads a file of certificates, keys or a secret.
-    pub(super) fn file(&mut self, file: &Spanned<PathBuf>) -> Option<Vec<u8>> {
+    pub(crate) fn file(&mut self, file: &Spanned<PathBuf>) -> Option<Vec<u8>> {
+        if let Some(stored) = self.stored(file, StoredValue::file) {
+            return stored.map(|bytes| bytes.to_vec());
+        }
         let path = self.map.path(file);
         let problem = match self.files.contents(&path) {
             Ok(bytes) if bytes.len() as u64 <= MAX_FILE => return Some(bytes.to_vec()),
@@ -90,13 +94,13 @@ impl Validator<'_> {
     }
 
     /// Reads a file with a secret or a private key.
-    pub(super) fn private_file(&mut self, file: &Spanned<PathBuf>) -> Option<Zeroizing<Vec<u8>>> {
+    pub(crate) fn private_file(&mut self, file: &Spanned<PathBuf>) -> Option<Zeroizing<Vec<u8>>> {
         self.private_path(file);
         self.file(file).map(Zeroizing::new)
     }
 
     /// Resolves the path of a file with a secret, and warns if everybody may read it.
-    pub(super) fn private_path(&mut self, file: &Spanned<PathBuf>) -> PathBuf {
+    pub(crate) fn private_path(&mut self, file: &Spanned<PathBuf>) -> PathBuf {
         let path = self.map.path(file);
         if matches!(self.files, FileSource::Local(_))
             && let Ok(found) = fs::metadata(&path)
@@ -115,15 +119,17 @@ impl Validator<'_> {
     }
 
     /// Whether a file is PKCS #12, and `[secrets]` has not opened it.
-    pub(super) fn is_closed_bundle(&mut self, file: &Spanned<PathBuf>) -> bool {
+    pub(crate) fn is_closed_bundle(&mut self, file: &Spanned<PathBuf>) -> bool {
         !self.bundles.contains_key(&self.map.path(file))
             && self.file(file).is_some_and(|bytes| is_pkcs12(&bytes))
     }
 
     /// All certificates of a file in PEM or PKCS #12, or the one in DER.
-    pub(super) fn certificates(&mut self, file: &Spanned<PathBuf>) -> Vec<Certificate> {
+    pub(crate) fn certificates(&mut self, file: &Spanned<PathBuf>) -> Vec<Certificate> {
         let path = self.map.path(file);
-        let ders = match self.bundles.get(&path).cloned() {
+        let stored = self.stored(file, StoredValue::certificates);
+        let known = stored.map(Option::unwrap_or_default);
+        let ders = match known.or_else(|| self.bundles.get(&path).cloned()) {
             Some(opened) => Ok(opened),
             None => match self.file(file) {
                 Some(bytes) => certificates_in(&Zeroizing::new(bytes)),
@@ -205,9 +211,15 @@ mod tests {
         };
         let (config, files) = parse_local(&sources, dir.path()).unwrap();
         fs::write(dir.path().join("a.psk"), "the member's").unwrap();
-        let sent = parse_sent(&sources, dir.path(), &files).unwrap();
+        let sent = parse_sent(&sources, dir.path(), &files, &Default::default()).unwrap();
         assert_eq!(sent.policy, config.policy);
-        let problems = parse_sent(&sources, dir.path(), &NamedFiles::new()).unwrap_err();
+        let problems = parse_sent(
+            &sources,
+            dir.path(),
+            &NamedFiles::new(),
+            &Default::default(),
+        )
+        .unwrap_err();
         assert!(problems.len() == 1 && problems[0].message.contains("was not sent"));
     }
 }

@@ -4,111 +4,81 @@
 //! `evergate check` and the administration API. The only I/O is reading the files a document names,
 //! and the time is an argument.
 //!
-//! A file has a local part (`[member]`, `[dataplane]`, `[limits]`), used only by the process that
-//! reads it, and the policy (`[connections]`, `[secrets]`, `[authorities]`, `[pools]`), which is
-//! replicated as one versioned document. Each value is checked as it is parsed, then the document
-//! as a whole. Every problem has a source location.
+//! A file has a local part (`[member]`, `[cluster]`, `[dataplane]` and others), used only by the
+//! process that reads it, and the policy (the [`PolicyTable`]s), which is replicated as one
+//! versioned document. Each value is checked as it is read, then the document as a whole. Every
+//! problem has a source location.
+//!
+//! # Adding a key
+//!
+//! Each table has a module in `tables`. Declare the key in its `table!`, and give the policy's
+//! structure a field. The compiler then asks for the two conversions in the same module.
+//! `EVERGATE_REWRITE=1 cargo test -p evergate-config -p evergate-kubernetes` updates the manual,
+//! the JSON Schema, the Helm schema and the custom resources.
+//!
+//! ```
+//! use evergate_config::{PolicyTable, parse, schema::Defaults};
+//!
+//! let config = parse("[connections.branch]\ndpd_delay = 30", ".".as_ref()).unwrap();
+//! let entries = PolicyTable::Connections.export(&config.policy, None, Defaults::Omitted);
+//! assert_eq!(entries[0].1.to_string(), "dpd_delay = \"30s\"\n");
+//! ```
 
-mod admin;
 mod advice;
 pub mod changes;
-mod child;
-mod cluster;
-mod connection;
-mod credentials;
 mod document;
-mod eap;
+pub mod edit;
 mod empty_lists;
+mod exporter;
 mod files;
-mod forwarded;
-mod groups;
-mod headers;
-mod interfaces;
-mod ipseckey;
-mod iptfs;
-mod local;
-mod marks;
-mod pools;
-mod present_tables;
+mod policy_tables;
 mod private_key;
 mod problem;
-mod radius;
 pub mod renewal;
 pub mod review;
-mod revocation_list;
+pub mod schema;
 mod secret_file;
-mod secrets;
 mod sources;
-mod telemetry;
+mod stored;
+mod suggestion;
+mod tables;
 mod templates;
 #[cfg(test)]
 mod tests;
-mod times;
 mod tree;
-mod validate;
+mod validator;
 mod values;
-mod volumes;
-mod wesp;
 
-pub use admin::AdminConfig;
-pub use cluster::{ClusterConfig, RealtimeSetting, is_member_address};
-pub use document::{
-    DataplaneTable, HookMode, LimitsTable, MemberTable, PlaneKind, ResolverKind, TelemetryTable,
-    UplinkCheck,
-};
+pub use document::{Config, file_schema, json_schema};
 pub use files::NamedFiles;
-pub use groups::unknown_group;
-pub use ipseckey::own_ipseckey_records;
-pub use local::MAX_PLANE_WORKERS;
-pub use marks::FirewallMark;
-pub use present_tables::PresentTables;
+pub use policy_tables::{PolicyTable, PresentTables, UnknownTable, export_connection};
 pub use private_key::{PrivateKeyError, bundled_certificates, read_private_key};
 pub use problem::{Problem, Severity, TableLocations, TableRef, locate, render};
 pub use secret_file::secret_file_contents;
 pub use sources::{IncludedFile, Sources};
-pub use telemetry::OtlpEndpoint;
-pub use values::Text;
+pub use stored::is_reference;
+pub use tables::{
+    admin::AdminConfig,
+    authentication::own_ipseckey_records,
+    cluster::{ClusterConfig, RealtimeSetting, is_member_address},
+    dataplane::{DataplaneTable, MAX_PLANE_WORKERS, PlaneKind},
+    limits::LimitsTable,
+    member::{HookMode, MemberTable, ResolverKind, UplinkCheck},
+    telemetry::{OtlpEndpoint, TelemetryTable},
+    user::unknown_group,
+};
+pub use templates::TEMPLATES;
 
 use document::ConfigFile;
 use evergate_ike::policy::Policy;
+use exporter::Exporter;
 use files::FileSource;
-use serde::Deserialize;
+use schema::{Defaults, Reader, Textual, Value, unplaced};
 use sources::SourceMap;
-use std::{
-    io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
-use toml::{Spanned, de::Deserializer};
-
-/// A configuration that is free of errors.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The file that it was read from, if any.
-    pub file: Option<PathBuf>,
-    /// The files that it includes, and those with secrets or private keys that it names.
-    pub private_files: Vec<PathBuf>,
-    /// This member's settings; absent in a policy-only file.
-    pub member: Option<MemberTable>,
-    /// The other members; absent where there are none.
-    pub cluster: Option<ClusterConfig>,
-    /// The administration API over TCP; absent if there is only the socket.
-    pub admin: Option<AdminConfig>,
-    /// The data plane's settings.
-    pub dataplane: DataplaneTable,
-    /// Limits on load from unauthenticated peers.
-    pub limits: LimitsTable,
-    /// Metrics and traces.
-    pub telemetry: TelemetryTable,
-    /// The replicated policy.
-    pub policy: Policy,
-    /// The policy tables present in the file.
-    pub present_tables: PresentTables,
-    /// Settings that are valid but probably unintended, judging by the document alone.
-    pub warnings: Vec<Problem>,
-    /// Source locations of its tables.
-    pub locations: TableLocations,
-}
+use std::{collections::BTreeMap, io, path::Path, time::Duration};
+use stored::References;
+use toml::de::DeValue;
+use validator::Validator;
 
 /// An error loading a configuration.
 #[derive(Debug, thiserror::Error)]
@@ -136,8 +106,8 @@ pub enum ConfigLoadError {
 /// # Errors
 /// If it cannot be read or has errors.
 pub fn load(path: &Path) -> Result<Config, ConfigLoadError> {
-    let config = parse_local(&Sources::read(path)?, sources::directory_of(path));
-    let (config, _) = config.map_err(|problems| ConfigLoadError::Invalid {
+    let (sources, directory) = (Sources::read(path)?, sources::directory_of(path));
+    let config = parse_own(&sources, directory).map_err(|problems| ConfigLoadError::Invalid {
         path: path.display().to_string(),
         problems,
     })?;
@@ -157,7 +127,7 @@ pub struct InvalidDuration(String);
 /// # Errors
 /// If the text is not a duration.
 pub fn duration(text: &str) -> Result<Duration, InvalidDuration> {
-    <Duration as values::Textual>::read(text).map_err(InvalidDuration)
+    Duration::parse(text).map_err(InvalidDuration)
 }
 
 /// Parses a configuration that includes nothing. Relative paths start from `directory`.
@@ -165,15 +135,26 @@ pub fn duration(text: &str) -> Result<Duration, InvalidDuration> {
 /// # Errors
 /// All problems found, including at least one [`Severity::Error`].
 pub fn parse(text: &str, directory: &Path) -> Result<Config, Vec<Problem>> {
-    let sources = Sources {
-        main: text.to_owned(),
-        included: Vec::new(),
-    };
-    parse_local(&sources, directory).map(|(config, _)| config)
+    parse_own(&text.to_owned().into(), directory)
 }
 
-/// Parses the texts of a configuration whose main file is in `directory`. Also returns the files
-/// that it names, as read on this machine.
+/// Parses a configuration that must be complete in itself, and so has no `stored:` references.
+fn parse_own(sources: &Sources, directory: &Path) -> Result<Config, Vec<Problem>> {
+    let mut files = NamedFiles::new();
+    parse_from(
+        sources,
+        directory,
+        FileSource::Local(&mut files),
+        References::Refused,
+        None,
+    )
+}
+
+/// Checks a document that may be sent to a member, and whose main file is in `directory`. Also
+/// returns the files that it names, as read on this machine.
+///
+/// `stored:` references are not checked. If there are any ([`Config::reference_count`]), the
+/// resulting policy lacks their values, and must not be used.
 ///
 /// # Errors
 /// All problems found, including at least one [`Severity::Error`].
@@ -182,11 +163,13 @@ pub fn parse_local(
     directory: &Path,
 ) -> Result<(Config, NamedFiles), Vec<Problem>> {
     let mut files = NamedFiles::new();
-    let config = parse_from(sources, directory, FileSource::Local(&mut files))?;
+    let source = FileSource::Local(&mut files);
+    let config = parse_from(sources, directory, source, References::Unchecked, None)?;
     Ok((config, files))
 }
 
-/// Parses a configuration that a caller has sent with its files. Nothing on this machine is read.
+/// Parses a document that a caller has sent with its files, to change the `present` policy.
+/// `stored:` references lead to that policy. Nothing on this machine is read.
 ///
 /// # Errors
 /// All problems found, including at least one [`Severity::Error`].
@@ -194,36 +177,65 @@ pub fn parse_sent(
     sources: &Sources,
     directory: &Path,
     files: &NamedFiles,
+    present: &Policy,
 ) -> Result<Config, Vec<Problem>> {
-    parse_from(sources, directory, FileSource::Sent(files))
+    let mut exporter = Exporter::new(present, Defaults::Omitted);
+    let mut texts = sources
+        .included
+        .iter()
+        .map(|file| &file.text)
+        .chain([&sources.main]);
+    if texts.any(|text| text.contains(stored::PREFIX)) {
+        exporter.document();
+    }
+    let references = References::Resolved(exporter.stored);
+    parse_from(
+        sources,
+        directory,
+        FileSource::Sent(files),
+        references,
+        Some(present),
+    )
 }
 
+/// Merges the files, resolves inheritance, reads the tables by their schema, and validates them.
 fn parse_from(
     sources: &Sources,
     directory: &Path,
     files: FileSource<'_>,
+    references: References,
+    present: Option<&Policy>,
 ) -> Result<Config, Vec<Problem>> {
     let map = SourceMap::new(sources, directory);
-    let (document, warnings) = read_document(&map).map_err(|problem| vec![problem])?;
-    validate::validate(document, &map, files, warnings)
-}
-
-/// Merges the files, resolves inheritance, and applies the schema.
-fn read_document(map: &SourceMap<'_>) -> Result<(ConfigFile, Vec<Problem>), Problem> {
-    let resolved = || {
-        let mut table = map.merged()?;
-        let warnings = templates::resolve(&mut table, map)?;
-        empty_lists::check(&table, map)?;
-        Ok::<_, Problem>((table, warnings))
+    let mut table = map.merged().map_err(|problem| vec![problem])?;
+    let mut problems = templates::resolve(&mut table, &map).map_err(|problem| vec![problem])?;
+    empty_lists::check(&table, &map).map_err(|problem| vec![problem])?;
+    let present_tables = PresentTables::matching(|key| table.contains_key(key));
+    let mut reader = Reader::default();
+    let file = ConfigFile::read(&unplaced(DeValue::Table(table)), &mut reader);
+    let faults = reader.faults.iter();
+    problems.extend(faults.map(|fault| map.error(fault.span.clone(), advice::for_fault(fault))));
+    let Some(file) = file else {
+        problem::in_order(&mut problems);
+        return Err(problems);
     };
-    let (table, warnings) = resolved()?;
-    match ConfigFile::deserialize(Deserializer::from(Spanned::new(0..0, table))) {
-        Ok(document) => Ok((document, warnings)),
-        Err(error) => {
-            // The schema has consumed the table, and only a wrong document needs it again.
-            let (span, (table, _)) = (error.span().unwrap_or_default(), resolved()?);
-            let message = advice::for_schema(error.message(), &table, &span);
-            Err(map.error(span, message))
-        }
-    }
+    // A file with only a policy applies to members with any data plane.
+    let plane = file.dataplane.clone().map(toml::Spanned::into_inner);
+    let validator = Validator {
+        map: &map,
+        files,
+        present,
+        references,
+        reference_count: 0,
+        bundles: BTreeMap::new(),
+        private_files: map.included_paths(),
+        has_unusable_key: false,
+        plane: plane.or_else(|| file.member.as_ref().map(|_| DataplaneTable::default())),
+        clustered: file.cluster.is_some(),
+        is_of_member: file.member.is_some(),
+        has_pools: present_tables.contains(PolicyTable::Pools),
+        problems,
+        names: Vec::new(),
+    };
+    validator.document(file, present_tables)
 }

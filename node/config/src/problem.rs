@@ -1,6 +1,5 @@
 //! Configuration problems and their locations.
 
-use crate::sources::directory_of;
 use std::{collections::BTreeMap, fmt, path::Path};
 
 /// The severity of a problem.
@@ -23,6 +22,8 @@ pub struct Problem {
     pub line: usize,
     /// Column.
     pub column: usize,
+    /// The position in bytes, in all files of the document laid end to end.
+    pub offset: usize,
     /// A description of the problem and of what is expected.
     pub message: String,
 }
@@ -40,6 +41,7 @@ pub(crate) struct Place {
     pub(crate) file: Option<String>,
     pub(crate) line: usize,
     pub(crate) column: usize,
+    pub(crate) offset: usize,
 }
 
 impl Place {
@@ -49,6 +51,7 @@ impl Place {
             file: self.file,
             line: self.line,
             column: self.column,
+            offset: self.offset,
             message: message.into(),
         }
     }
@@ -90,7 +93,7 @@ pub fn locate(path: &str, problem: &str) -> String {
     if first.parse::<usize>().is_ok() {
         return format!("{path}:{problem}");
     }
-    let included = directory_of(Path::new(path)).join(problem);
+    let included = Path::new(path).with_file_name("").join(problem);
     included.display().to_string()
 }
 

@@ -4,7 +4,7 @@
 //! value copied from swanctl.conf brings its quotes or its encoding along. Anything else is the key
 //! itself, since random bytes may end in any of these.
 
-use crate::values::Textual;
+use crate::values::parse_secret;
 use evergate_model::Secret;
 
 /// The secret in a file, and a remark if its author may have meant another. The secret may be
@@ -25,7 +25,7 @@ pub(crate) fn decode(bytes: &[u8]) -> (Secret, Option<&'static str>) {
         }
         None => None,
     };
-    match Secret::read(text) {
+    match parse_secret(text) {
         Ok(secret) => (secret, remark),
         Err(_) => {
             let remark =

@@ -19,7 +19,7 @@ use toml::{
 };
 
 /// The key that names further files.
-const INCLUDE: &str = "include";
+pub(crate) const INCLUDE: &str = "include";
 evergate_catalog::limits! {
     /// Nesting of includes. The same as in swanctl.conf.
     const MAX_DEPTH: usize = 10;
@@ -52,6 +52,19 @@ impl Sources {
     /// # Errors
     /// If a file cannot be read, is not TOML, or has a wrong `include`.
     pub fn read(path: &Path) -> Result<Self, ConfigLoadError> {
+        let file = fs::File::open(path).map_err(|error| ConfigLoadError::Unreadable {
+            path: path.display().to_string(),
+            error,
+        })?;
+        Self::read_from(file, path)
+    }
+
+    /// Like [`Self::read`], but the main text comes from `input`. `path` names it in errors, and
+    /// relative paths start beside it.
+    ///
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn read_from(input: impl Read, path: &Path) -> Result<Self, ConfigLoadError> {
         let shown = path.display().to_string();
         let mut reader = SourceReader {
             directory: directory_of(path),
@@ -59,7 +72,7 @@ impl Sources {
             bytes: 0,
             included: Vec::new(),
         };
-        let main = reader.text(path).map_err(|error| {
+        let main = reader.text(input).map_err(|error| {
             let path = shown.clone();
             ConfigLoadError::Unreadable { path, error }
         })?;
@@ -69,6 +82,16 @@ impl Sources {
         })?;
         let included = reader.included;
         Ok(Self { main, included })
+    }
+}
+
+impl From<String> for Sources {
+    /// A document that includes nothing.
+    fn from(main: String) -> Self {
+        Self {
+            main,
+            included: Vec::new(),
+        }
     }
 }
 
@@ -88,11 +111,9 @@ struct SourceReader<'a> {
 }
 
 impl SourceReader<'_> {
-    fn text(&mut self, path: &Path) -> io::Result<String> {
+    fn text(&mut self, input: impl Read) -> io::Result<String> {
         let (mut text, room) = (String::new(), MAX_BYTES.saturating_sub(self.bytes));
-        self.bytes += fs::File::open(path)?
-            .take(room as u64 + 1)
-            .read_to_string(&mut text)?;
+        self.bytes += input.take(room as u64 + 1).read_to_string(&mut text)?;
         if self.bytes > MAX_BYTES {
             let what = format!("the configuration is longer than {MAX_BYTES} bytes");
             return Err(io::Error::other(what));
@@ -142,7 +163,8 @@ impl SourceReader<'_> {
             return Ok(None);
         }
         self.seen.push(canonical);
-        self.text(&path).map(Some).map_err(unreadable)
+        let text = fs::File::open(&path).and_then(|file| self.text(file));
+        text.map(Some).map_err(unreadable)
     }
 
     /// The files that a pattern matches, sorted. Its fixed part must exist: a misspelt directory
@@ -204,6 +226,7 @@ impl<'a> Source<'a> {
             file: self.name.map(str::to_owned),
             line,
             column: before.chars().count() + 1,
+            offset: self.start + at,
         }
     }
 

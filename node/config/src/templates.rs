@@ -4,8 +4,9 @@
 //! error in one points to the template.
 
 use crate::{
-    Problem, Severity, advice,
+    Problem, Severity,
     sources::SourceMap,
+    suggestion::nearest,
     tree::{self, Node},
 };
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use toml::{
 };
 
 /// The table of templates.
-const TEMPLATES: &str = "templates";
+pub const TEMPLATES: &str = "templates";
 /// The key that names templates.
 pub(crate) const INHERIT: &str = "inherit";
 /// Longest chain of templates that inherit from each other.
@@ -100,7 +101,7 @@ impl<'a> Resolver<'_, 'a> {
         let wrong = |what: String| Err(map.error(name.span(), what));
         let Some(node) = self.templates.get(wanted.as_str()) else {
             let known = self.templates.keys().map(|key| &key.get_ref()[..]);
-            return wrong(match advice::nearest(wanted, known) {
+            return wrong(match nearest(wanted, known) {
                 Some(near) => format!("there is no template {wanted:?}: did you mean {near:?}?"),
                 None => format!("there is no template {wanted:?}, expected [templates.{wanted}]"),
             });

@@ -57,19 +57,41 @@ pub(crate) fn table_mut<'t, 'a>(
     }
 }
 
-/// Finds the key at a place, or the innermost one whose value is there, and that value.
-pub(crate) fn setting_at<'t>(
-    table: &'t DeTable<'t>,
-    span: &Range<usize>,
-) -> Option<(&'t str, &'t DeValue<'t>)> {
-    table.iter().find_map(|(key, node)| {
-        let items = node.get_ref().as_array().into_iter().flatten();
-        let mut nodes = [node].into_iter().chain(items);
-        nodes.find_map(|node| {
-            let inner = node.get_ref().as_table();
-            let is_it = key.span() == *span || node.span() == *span;
-            let own = is_it.then(|| (&key.get_ref()[..], node.get_ref()));
-            inner.and_then(|inner| setting_at(inner, span)).or(own)
-        })
-    })
+/// A whole number, if the value is one.
+pub(crate) fn integer(value: &DeValue<'_>) -> Option<i64> {
+    let number = value.as_integer()?;
+    i64::from_str_radix(number.as_str(), number.radix()).ok()
+}
+
+/// The keys that lead to the innermost key or value at an offset. All tables below the top must be
+/// inline, because only those span their contents.
+pub(crate) fn path_at<'t>(table: &'t DeTable<'t>, offset: usize) -> Vec<&'t str> {
+    let mut entries = table.iter();
+    let found = entries.find(|(key, node)| (key.span().start..node.span().end).contains(&offset));
+    let Some((key, node)) = found else {
+        return Vec::new();
+    };
+    let items = node.get_ref().as_array().into_iter().flatten();
+    let inner = items
+        .chain([node])
+        .filter_map(|node| node.get_ref().as_table());
+    let below = inner.flat_map(|inner| path_at(inner, offset));
+    [&key.get_ref()[..]].into_iter().chain(below).collect()
+}
+
+/// A path as a dotted key of TOML, with quotes where a name needs them.
+pub(crate) fn dotted(path: &[impl AsRef<str>]) -> String {
+    let is_bare = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+    let names = path.iter().map(|name| match name.as_ref() {
+        name if !name.is_empty() && name.chars().all(is_bare) => name.to_owned(),
+        name => {
+            let escaped = name.chars().map(|c| match c {
+                '"' | '\\' => format!("\\{c}"),
+                c if c.is_control() => format!("\\u{:04X}", u32::from(c)),
+                c => c.to_string(),
+            });
+            format!("\"{}\"", String::from_iter(escaped))
+        }
+    });
+    Vec::from_iter(names).join(".")
 }

@@ -2,7 +2,7 @@
 
 use crate::{ctl::counted, run::DEFAULT_CONFIG};
 use evergate_admin::check::{check_host, wrong_credentials};
-use evergate_config::{Config, ConfigLoadError, render, review};
+use evergate_config::{Config, ConfigLoadError, Sources, parse_local, render, review};
 use evergate_gateway::clock::calendar;
 use std::{io::Write, path::PathBuf, process::ExitCode};
 
@@ -21,8 +21,22 @@ pub(crate) struct CheckArgs {
 pub(crate) fn run(arguments: &CheckArgs) -> ExitCode {
     let mut out = std::io::stdout().lock();
     let path = arguments.file.display().to_string();
-    let (text, code) = match evergate_config::load(&arguments.file) {
-        Ok(config) => judge(&config, &path),
+    let file = &arguments.file;
+    let parsed = Sources::read(file).and_then(|sources| {
+        parse_local(&sources, &file.with_file_name("")).map_err(|problems| {
+            let path = path.clone();
+            ConfigLoadError::Invalid { path, problems }
+        })
+    });
+    let (text, code) = match parsed {
+        Ok((config, _)) if config.reference_count > 0 => judge_with_references(&config, &path),
+        Ok((config, _)) => judge(
+            &Config {
+                file: Some(file.clone()),
+                ..config
+            },
+            &path,
+        ),
         Err(error @ ConfigLoadError::Invalid { .. }) => (error.to_string(), ExitCode::FAILURE),
         Err(error @ ConfigLoadError::Unreadable { .. }) => {
             (format!("error: {error}"), ExitCode::FAILURE)
@@ -32,6 +46,20 @@ pub(crate) fn run(arguments: &CheckArgs) -> ExitCode {
         Ok(()) => code,
         Err(_) => ExitCode::FAILURE,
     }
+}
+
+/// Like [`judge`], for a document whose keys and certificates only a member can look up.
+fn judge_with_references(config: &Config, path: &str) -> (String, ExitCode) {
+    let references = counted(config.reference_count, "stored value");
+    if config.member.is_some() {
+        let why = "a member cannot start from these, expected the paths of files";
+        let text =
+            format!("{path}: error: the file has [member], and refers to {references}; {why}");
+        return (text, ExitCode::FAILURE);
+    }
+    let verdict = format!("{path}: good, apart from {references}, which `ctl config diff` checks");
+    let text = format!("{}\n{verdict}", render(path, &config.warnings));
+    (text.trim_start().to_owned(), ExitCode::SUCCESS)
 }
 
 /// Returns the report on a valid document, and the exit code.

@@ -42,6 +42,8 @@ enum CliCommand {
     Fencer(fencer::FencerArgs),
     /// Check a configuration file
     Check(check::CheckArgs),
+    /// Print the JSON Schema of configuration files, for editors
+    Schema,
     /// Translate the configuration of strongSwan or Libreswan
     Import(import::ImportArgs),
     /// Print our public keys as IPSECKEY records for DNS
@@ -71,6 +73,7 @@ fn main() -> ExitCode {
         CliCommand::Run(arguments) => run::run(&arguments),
         CliCommand::Fencer(arguments) => fencer::run(&arguments),
         CliCommand::Check(arguments) => check::run(&arguments),
+        CliCommand::Schema => finish(manual::print_schema()),
         CliCommand::Import(arguments) => import::run(arguments).unwrap_or_else(|e| finish(Err(e))),
         CliCommand::Ipseckey(arguments) => finish(ipseckey::run(&arguments)),
         CliCommand::Ctl(arguments) => ctl::run(&arguments),

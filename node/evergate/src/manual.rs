@@ -36,3 +36,9 @@ pub(crate) fn write_pages(arguments: &ManArgs, command: Command) -> anyhow::Resu
         .and_then(|()| clap_mangen::generate_to(command, directory))
         .with_context(|| format!("cannot write to {}", directory.display()))
 }
+
+/// Prints the JSON Schema of configuration files.
+pub(crate) fn print_schema() -> anyhow::Result<()> {
+    let schema = serde_json::to_string_pretty(&evergate_config::json_schema())?;
+    Ok(writeln!(io::stdout(), "{schema}")?)
+}

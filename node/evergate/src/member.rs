@@ -8,7 +8,7 @@ use evergate_admin::{
 };
 use evergate_catalog::log;
 use evergate_cluster::KeyRing;
-use evergate_config::{Config, Text};
+use evergate_config::Config;
 use evergate_member::{
     failure, fencer::FencerSource, privileges::Privileges, running::RunningMember, start::start,
     waiting,
@@ -179,7 +179,7 @@ async fn answer_while_starting(
     let Some(member) = &config.member else {
         return Ok(None);
     };
-    if let Some(Text(address)) = member.health_listen {
+    if let Some(address) = member.health_listen {
         let listening = checks.listen(address).await;
         listening.with_context(|| format!("health_listen: cannot listen on {address}"))?;
     }

@@ -28,8 +28,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Interval between rounds.
-const PERIOD: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Interval between two readings of the traffic counters of SAs. About 100 MB at full speed.
+    const PERIOD: Duration = Duration::from_secs(1);
+}
 
 /// Number of rounds in which DPD visits every SA once. A few seconds' delay matters little to it.
 const SHARDS: u64 = 5;

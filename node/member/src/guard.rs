@@ -2,7 +2,7 @@
 //! settings and from what the other members have reported.
 
 use evergate_cluster::Replica;
-use evergate_config::{Config, Text};
+use evergate_config::Config;
 use evergate_gateway::service::ServiceParts;
 use evergate_host::guard::{GuardRules, GuardedPort};
 use evergate_state::MemberPorts;
@@ -40,13 +40,13 @@ struct Whereabouts {
 impl GuardSettings {
     pub(crate) fn of(config: &Config) -> Self {
         let plane = &config.dataplane;
-        let networks = |all: &[Text<IpNet>]| all.iter().map(|net| net.0.trunc()).collect();
+        let networks = |all: &[IpNet]| all.iter().map(IpNet::trunc).collect();
         let cluster = config.cluster.iter().flat_map(|cluster| &cluster.listen);
         let cluster: Vec<_> = cluster.copied().map(Some).collect();
         let api = config.admin.as_ref().map(|admin| admin.listen);
-        let metrics = config.telemetry.metrics.as_ref().map(|at| at.0);
+        let metrics = config.telemetry.metrics;
         let member = config.member.as_ref();
-        let health = member.and_then(|m| m.health_listen.as_ref()).map(|at| at.0);
+        let health = member.and_then(|m| m.health_listen);
         // The connections of marked listeners bypass the tunnels, so their ports must be closed.
         let (mut closed, mut management) = (reachable(&cluster), reachable(&[health]));
         closed.extend(member.filter(|m| m.listen_tcp).map(|m| m.tcp_port));

@@ -46,7 +46,7 @@ impl<'a> LinuxMachine<'a> {
         privileges: &'a Privileges,
         has_fencer: bool,
     ) -> Self {
-        marked::set_mark(config.dataplane.mark.0.value);
+        marked::set_mark(config.dataplane.mark.value);
         marked::set_managed_through_tunnels(!config.dataplane.management_from.is_empty());
         Self {
             config,
@@ -69,7 +69,7 @@ impl<'a> LinuxMachine<'a> {
         let Some(certificate) = self.certificate.get().filter(|_| self.has_fencer) else {
             return Box::new(switch);
         };
-        let mark = self.config.dataplane.mark.0.value;
+        let mark = self.config.dataplane.mark.value;
         let trigger = switch.trigger().map_err(FencerError::from);
         match trigger.and_then(|trigger| Will::new(certificate.clone(), trigger, mark)) {
             Ok(will) => {
@@ -89,8 +89,8 @@ impl<'a> LinuxMachine<'a> {
         PlaneConfig {
             protection: ProtectionConfig {
                 tun_name: config.dataplane.tun.clone(),
-                mark: config.dataplane.mark.0.value,
-                mark_mask: config.dataplane.mark.0.mask,
+                mark: config.dataplane.mark.value,
+                mark_mask: config.dataplane.mark.mask,
                 route_table: config.dataplane.route_table,
                 rule_priority: config.dataplane.route_table,
                 ..usual.protection.clone()
@@ -102,7 +102,7 @@ impl<'a> LinuxMachine<'a> {
             tcp_port: member.listen_tcp.then_some(member.tcp_port),
             tcp_connections: config.limits.tcp_connections,
             tcp_connections_per_address: config.limits.tcp_connections_per_address,
-            shared_addresses: config.limits.shared_networks(),
+            shared_addresses: config.limits.shared_addresses.clone(),
             link_devices: config.dataplane.link_devices.clone(),
             ..usual
         }

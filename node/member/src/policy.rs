@@ -9,7 +9,7 @@ use evergate_config::{
 };
 use evergate_ike::policy::Policy;
 use evergate_state::{Command, Outcome, Refusal};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// Refuses a child without its interface, as a file with `[interfaces]` alone may leave it. Nothing
 /// would keep its traffic from leaving in the clear.
@@ -45,6 +45,8 @@ pub struct ApplyOptions {
     pub dry_run: bool,
     /// Apply even if it removes virtual gateways that have IKE SAs.
     pub force: bool,
+    /// Roll the change back unless it is confirmed within this time.
+    pub confirm_within: Option<Duration>,
 }
 
 /// The reason why a policy was not applied.
@@ -80,7 +82,7 @@ pub enum ApplyError {
 /// If the version is not the expected one, items with IKE SAs would be removed, or the log fails.
 pub async fn apply(
     gateways: &Gateways,
-    (said, given): (PresentTables, &Policy),
+    (said, given): (&PresentTables, &Policy),
     terms: ApplyOptions,
     author: &str,
 ) -> Result<Applied, ApplyError> {
@@ -106,10 +108,19 @@ pub async fn apply(
     if let Some(used) = changes::in_use(&changes).filter(|_| !terms.force) {
         return Err(ApplyError::InUse(used));
     }
-    let command = Command::SetPolicy {
-        author: author.to_owned(),
-        expected,
-        policy: Arc::new(policy),
+    let (author, policy) = (author.to_owned(), Arc::new(policy));
+    let command = match terms.confirm_within {
+        None => Command::SetPolicy {
+            expected,
+            policy,
+            author,
+        },
+        Some(within) => Command::TryPolicy {
+            expected,
+            policy,
+            author,
+            within,
+        },
     };
     match log
         .propose(command)

@@ -45,7 +45,7 @@ impl SeenFile {
         let text = zeroize::Zeroizing::new(serde_json::to_vec(&config.policy)?);
         Ok(Self {
             digest: digest::digest(&digest::SHA256, &text).as_ref().to_vec(),
-            tables: config.present_tables,
+            tables: config.present_tables.clone(),
         })
     }
 

@@ -45,7 +45,7 @@ impl RecoveryContext {
         let member = member.context("the configuration has no [member] table")?;
         // A killed member leaves protected routes behind. Without the mark, other members would
         // seem unreachable.
-        marked::set_mark(config.dataplane.mark.0.value);
+        marked::set_mark(config.dataplane.mark.value);
         Ok(Self {
             keys: KeyRing::from_file(&member.key_file)?,
             storage: Storage::Directory(member.state_dir.clone()),

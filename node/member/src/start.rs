@@ -103,7 +103,7 @@ pub async fn start(
         uplinks::watch(
             running.context(),
             member,
-            config.dataplane.mark.0.value,
+            config.dataplane.mark.value,
             stop.clone(),
         );
     }
@@ -342,8 +342,8 @@ fn limits(config: &Config) -> HalfOpenConfig {
         cookie_threshold_ip: limits.cookie_threshold_ip,
         block_threshold: limits.block_threshold,
         half_open: limits.half_open,
-        timeout: limits.half_open_timeout.0,
-        shared_addresses: limits.shared_networks(),
+        timeout: limits.half_open_timeout,
+        shared_addresses: limits.shared_addresses.clone(),
     }
 }
 

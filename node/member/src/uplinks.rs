@@ -177,7 +177,7 @@ impl Checker {
                 .collect();
             let inner = policy.gateways.iter().flat_map(|g| &g.inner);
             for address in inner.map(ipnet::IpNet::addr) {
-                let probes = self.member.inner_probes.iter().map(|probe| probe.0);
+                let probes = self.member.inner_probes.iter().copied();
                 // A gateway's address would answer for its owner alone.
                 let probes = probes.filter(|probe| {
                     probe.is_ipv4() == address.is_ipv4()
@@ -252,7 +252,7 @@ impl Checker {
         }
         match next_hop {
             NextHop::None if is_anybody => Some(UplinkFault::NoDefaultRoute(own)),
-            NextHop::None if self.member.inner_probes.iter().any(|probe| probe.0 == peer) => {
+            NextHop::None if self.member.inner_probes.contains(&peer) => {
                 Some(UplinkFault::NoInnerRoute(peer))
             }
             NextHop::None => Some(UplinkFault::NoRoute(peer)),

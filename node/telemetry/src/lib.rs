@@ -56,10 +56,9 @@ impl Telemetry {
         }
         let listener = config
             .metrics
-            .as_ref()
-            .map(|address| match TcpListener::bind(address.0) {
-                Ok(listener) => Ok((address.0, listener)),
-                Err(error) => Err(TelemetryError::Listen(address.0, error)),
+            .map(|address| match TcpListener::bind(address) {
+                Ok(listener) => Ok((address, listener)),
+                Err(error) => Err(TelemetryError::Listen(address, error)),
             });
         let listener = listener.transpose()?;
         let runtime = runtime::Builder::new_multi_thread()
@@ -70,7 +69,7 @@ impl Telemetry {
             .map_err(TelemetryError::Thread)?;
         let traces = config.otlp.as_ref().map(|collector| {
             let _entered = runtime.enter();
-            Traces::new(&collector.0, member)
+            Traces::new(collector, member)
         });
         Ok(Some(Self {
             config: config.clone(),

@@ -59,6 +59,7 @@ const VALUES: &[(&str, &str, &str)] = &[
     ("auth", "secret", "here this is \"psk\""),
     ("auth", "rsasig ecdsasig cert", "here this is \"pubkey\""),
     ("mode", "passthrough", "here this is \"pass\""),
+    ("hw_offload", "packet", "packet offload is not supported: the network card would assign sequence numbers, which the kernel must control"),
     ("unique", "yes", "here this is \"replace\""),
     ("send_cert", "yes", "here this is \"always\""),
     ("send_cert", "no", "here this is \"never\""),

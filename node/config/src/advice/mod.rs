@@ -1,41 +1,19 @@
 //! Answers a wrong line with the right one.
 //!
-//! The TOML parser and serde say what they expected in their own terms. This module says what to
-//! write instead, also where the line is from ipsec.conf or swanctl.conf. It repeats a value only
-//! if its key is known to hold no secret.
+//! The TOML parser and the schema say what they expected. This module says what to write instead,
+//! also where the line is from ipsec.conf or swanctl.conf. It repeats a value only if its key is
+//! known to hold no secret.
 
-mod algorithms;
 mod foreign;
-mod schema;
 
-pub(crate) use algorithms::for_proposal;
-
-use crate::tree;
-use evergate_ike::identity::IdentityError;
-use std::ops::Range;
-use toml::de::{DeTable, DeValue};
-
-/// The candidate that a word is most likely a misspelling of.
-pub(crate) fn nearest<'a>(
-    word: &str,
-    candidates: impl IntoIterator<Item = &'a str>,
-) -> Option<&'a str> {
-    let word = word.to_ascii_lowercase();
-    let distance = |candidate: &str| strsim::osa_distance(&word, &candidate.to_ascii_lowercase());
-    let best = candidates.into_iter().min_by_key(|c| distance(c))?;
-    (distance(best) <= (word.len() / 3).min(3)).then_some(best)
-}
-
-/// Explains why a text is not an identity.
-pub(crate) fn for_identity(text: &str, error: &IdentityError) -> String {
-    let mut types = text
-        .split([',', '/'])
-        .filter_map(|part| part.split_once('='));
-    if types.any(|(kind, _)| kind.trim().eq_ignore_ascii_case("S")) {
-        return format!("{error}: S is ambiguous (write ST for a state, SN for a surname)");
-    }
-    error.to_string()
-}
+use crate::{
+    document::file_schema,
+    schema::{Cause, Fault, Key, TableSchema},
+    sources::INCLUDE,
+    suggestion::nearest,
+    templates::INHERIT,
+};
+use toml::de::DeValue;
 
 /// Advice for a line that is not TOML.
 pub(crate) fn for_syntax(line: &str) -> Option<String> {
@@ -63,7 +41,8 @@ pub(crate) fn for_syntax(line: &str) -> Option<String> {
         return None;
     }
     let name = key.rsplit('.').next().unwrap_or(key);
-    Some(match schema::spelling(name, value) {
+    let spelt = declarations(name).find_map(|(_, key)| key.spell(value));
+    Some(match spelt {
         Some(right) => format!("the value is not TOML, write {key} = {right}"),
         None => foreign::key(name).map_or_else(
             || "the value is not TOML: a text needs quotes around it".to_owned(),
@@ -72,87 +51,56 @@ pub(crate) fn for_syntax(line: &str) -> Option<String> {
     })
 }
 
-/// Improves the message of a document that does not fit the schema.
-pub(crate) fn for_schema(message: &str, document: &DeTable<'_>, span: &Range<usize>) -> String {
-    let Some((key, value)) = tree::setting_at(document, span) else {
-        return message.to_owned();
+/// The message for a part of a document that does not fit the schema.
+pub(crate) fn for_fault(Fault { message, cause, .. }: &Fault) -> String {
+    let advice = match cause {
+        Cause::Plain => None,
+        Cause::UnknownKey(table, name) => Some(match for_unknown_key(name, table) {
+            Some(advice) => format!(": {advice}"),
+            None => {
+                let known: Vec<&str> = table.keys.iter().map(|key| key.name).collect();
+                format!(", expected one of `{}`", known.join("`, `"))
+            }
+        }),
+        Cause::WrongValue(key, value) => {
+            let foreign = foreign::value(key.name, value).map(str::to_owned);
+            let spelt = || Some(format!("write {} = {}", key.name, key.spell(value)?));
+            foreign.or_else(spelt).map(|advice| format!("; {advice}"))
+        }
     };
-    if message.starts_with("unknown field") {
-        // The message quotes the unknown key, and then the known ones.
-        let known: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
-        return match for_unknown_key(key, &known) {
-            Some(advice) => format!("unknown field `{key}`: {advice}"),
-            None => message.to_owned(),
-        };
-    }
-    let message = in_plain_words(message, value);
-    match for_value(key, value) {
-        Some(advice) => format!("{message}; {advice}"),
-        None => message,
-    }
+    format!("{message}{}", advice.unwrap_or_default())
 }
 
-fn for_unknown_key(key: &str, known: &[&str]) -> Option<String> {
-    let stem = |key: &str| {
-        key.trim_end_matches('s')
+fn for_unknown_key(name: &str, table: &TableSchema) -> Option<String> {
+    let known = || table.keys.iter().map(|key| key.name);
+    let stem = |name: &str| {
+        name.trim_end_matches('s')
             .replace(['_', '-'], "")
             .to_ascii_lowercase()
     };
-    if let Some(right) = known.iter().find(|other| stem(other) == stem(key)) {
+    let is_meant = |other: &&str| stem(other) == stem(name) || (name, *other) == ("key", "secret");
+    if let Some(right) = known().find(is_meant) {
         return Some(format!("did you mean `{right}`?"));
     }
-    let misspelt = || nearest(key, known.iter().copied());
-    let elsewhere = schema::home_of(key).map(|home| format!("it belongs {home}"));
-    let foreign = || foreign::key(key).map(str::to_owned);
-    let advice = elsewhere.or_else(foreign);
-    advice.or_else(|| Some(format!("did you mean `{}`?", misspelt()?)))
+    let elsewhere = home_of(name).map(|home| format!("it belongs {home}"));
+    let advice = elsewhere.or_else(|| foreign::key(name).map(str::to_owned));
+    advice.or_else(|| Some(format!("did you mean `{}`?", nearest(name, known())?)))
 }
 
-/// Rewrites serde's names of types. It leaves out the value, which may be a misplaced secret.
-fn in_plain_words(message: &str, value: &DeValue<'_>) -> String {
-    let is_mismatch = message.starts_with("invalid type") || message.starts_with("invalid value");
-    let Some((_, expected)) = message.rsplit_once(", expected ").filter(|_| is_mismatch) else {
-        return message.to_owned();
-    };
-    let expected = match expected {
-        "a sequence" => "a list",
-        "a boolean" => "true or false",
-        "a string" => "a text",
-        "path string" => "a path",
-        "u8" => "a whole number from 0 to 255",
-        "u16" => "a whole number from 0 to 65535",
-        "u32" => "a whole number from 0 to 4294967295",
-        "u64" | "usize" => "a whole number, 0 or more",
-        "f64" => "a number",
-        other if other.starts_with("struct ") => "a table",
-        other => other,
-    };
-    let found = match value {
-        DeValue::Integer(_) if message.starts_with("invalid value") => "a number out of range",
-        DeValue::Integer(_) | DeValue::Float(_) => "a number",
-        DeValue::String(_) => "a text",
-        DeValue::Boolean(_) => "a boolean",
-        DeValue::Datetime(_) => "a date",
-        DeValue::Array(_) => "a list",
-        DeValue::Table(_) => "a table",
-    };
-    format!("found {found}, expected {expected}")
-}
-
-/// The right spelling of a value that was refused.
-fn for_value(key: &str, value: &DeValue<'_>) -> Option<String> {
-    let plain = match value {
-        DeValue::String(text) => text.to_string(),
-        DeValue::Integer(number) => number.to_string(),
-        DeValue::Boolean(yes) => if *yes { "yes" } else { "no" }.to_owned(),
-        DeValue::Array(items) if items.len() == 1 => items[0].get_ref().as_str()?.to_owned(),
-        _ => return None,
-    };
-    if let Some(advice) = foreign::value(key, &plain) {
-        return Some(advice.to_owned());
+/// Says where a key belongs.
+fn home_of(name: &str) -> Option<String> {
+    match name {
+        INCLUDE => Some("at the top of the file, before the first table".to_owned()),
+        INHERIT => Some("in a connection or a child".to_owned()),
+        _ => {
+            let homes: Vec<String> = declarations(name).map(|(header, _)| header).collect();
+            (!homes.is_empty()).then(|| format!("in {}", homes.join(" or ")))
+        }
     }
-    let right = schema::spelling(key, &plain)?;
-    // Another table may accept what was written here.
-    let is_same = value.is_str() && right == toml::Value::from(plain).to_string();
-    (!is_same).then(|| format!("write {key} = {right}"))
+}
+
+/// The keys of this name, with the headers of their tables.
+fn declarations(name: &str) -> impl Iterator<Item = (String, &'static Key)> {
+    let tables = file_schema().tables().into_iter();
+    tables.filter_map(move |(header, table)| Some((header, table.key(name)?)))
 }

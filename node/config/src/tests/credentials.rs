@@ -218,7 +218,7 @@ fn what_does_not_fit_together_is_said() {
         ),
         (
             good.replace("'always'", "'perhaps'"),
-            "does not say when to send certificates",
+            "is not a rule for sending certificates",
         ),
         (
             good.replace("file = 'gw.key'", "file = 'gw.key'\nids = ['a']"),
@@ -291,7 +291,9 @@ secret = 'a'
     for text in [&many[..], "[connections.c]\nlocal = []\n"] {
         let problems = read(dir.path(), text).expect_err("many");
         assert!(
-            problems[0].message.contains("1 to 4 tables"),
+            ["expected 1 to 4", "at least one table"]
+                .iter()
+                .any(|end| problems[0].message.ends_with(end)),
             "{problems:?}"
         );
     }

@@ -7,43 +7,43 @@ fn unknown_keys_are_refused_where_they_stand() {
     let cases = [
         (
             "[member]\nname = 'm'\n  nmae = 'x'",
-            "3:3: error: unknown field `nmae`: did you mean `name`?",
+            "3:3: error: unknown key `nmae`: did you mean `name`?",
         ),
         (
             "[conections.a]",
-            "1:2: error: unknown field `conections`: did you mean `connections`?",
+            "1:2: error: unknown key `conections`: did you mean `connections`?",
         ),
         (
             "[connections.a]\nproposal = []",
-            "2:1: error: unknown field `proposal`: did you mean `proposals`?",
+            "2:1: error: unknown key `proposal`: did you mean `proposals`?",
         ),
         (
             "[connections.a.local]\ncert = ''",
-            "2:1: error: unknown field `cert`: did you mean `certs`?",
+            "2:1: error: unknown key `cert`: did you mean `certs`?",
         ),
         (
             "[connections.a.remote]\ncert = ''",
-            "2:1: error: unknown field `cert`: did you mean `certs`?",
+            "2:1: error: unknown key `cert`: did you mean `certs`?",
         ),
         (
             "[connections.a.children.b]\nts = 1",
-            "2:1: error: unknown field `ts`, expected one of `local_ts`",
+            "2:1: error: unknown key `ts`, expected one of `local_ts`",
         ),
         (
             "[secrets.a]\nkey = 1",
-            "2:1: error: unknown field `key`, expected one of `ids`",
+            "2:1: error: unknown key `key`: did you mean `secret`?",
         ),
         (
             "[pools.a]\naddrs='10.0.0.0/8'\nx = 1",
-            "3:1: error: unknown field `x`, expected one of `addrs`, `dhcp`",
+            "3:1: error: unknown key `x`, expected one of `addrs`, `dhcp`",
         ),
         (
             "[dataplane]\nx = 1",
-            "2:1: error: unknown field `x`, expected",
+            "2:1: error: unknown key `x`, expected",
         ),
         (
             "[limits]\nx = 1",
-            "2:1: error: unknown field `x`, expected one of `cookie_threshold`",
+            "2:1: error: unknown key `x`, expected one of `cookie_threshold`",
         ),
     ];
     for (text, expected) in cases {
@@ -113,12 +113,12 @@ fn wrong_values_are_refused_where_they_stand() {
         (
             "proposals = []",
             13,
-            "the list is empty, expected at least one proposal",
+            "proposals is empty, expected at least one IKE proposal",
         ),
         (
             "rekey_time = '1h'\nrand_time = '2h'",
             13,
-            "rand_time is longer than rekey_time, expected less",
+            "rand_time is longer than rekey_time and reauth_time, expected less",
         ),
     ];
     for (line, column, expected) in in_connection {
@@ -140,7 +140,7 @@ fn wrong_values_of_children_are_refused_where_they_stand() {
         (
             "local_ts = []",
             12,
-            "the list is empty, expected at least one traffic selector",
+            "local_ts is empty, expected at least one traffic selector",
         ),
         ("esp_proposals = ['prfsha384']", 18, "\"prfsha384\": "),
         (
@@ -166,7 +166,7 @@ fn wrong_values_of_children_are_refused_where_they_stand() {
         (
             "replay_window = 1",
             17,
-            "replay_window is out of range, expected 64 to 4096",
+            "replay_window is out of range, expected 0, or 64 to 4096",
         ),
         (
             "life_time = '30m'",
@@ -190,7 +190,7 @@ fn wrong_documents_are_refused_where_they_are_wrong() {
         ),
         (
             "[member]\nstate_dir = '/x'",
-            "1:1: error: missing field `name`",
+            "1:1: error: missing key `name`",
         ),
         (
             "[member]\nname='m'\nike_port=4500",
@@ -198,15 +198,15 @@ fn wrong_documents_are_refused_where_they_are_wrong() {
         ),
         (
             "[member]\nname='m'\nworkers=0",
-            "1:1: error: workers is out of range, expected 1 to 256",
+            "3:9: error: workers is out of range, expected 1 to 256",
         ),
         (
             "[dataplane]\nmtu = 100",
-            "1:1: error: mtu is out of range, expected 1280 to 65000",
+            "2:7: error: mtu is out of range, expected 1280 to 65000",
         ),
         (
             "[dataplane]\nworkers = 0",
-            "1:1: error: workers is out of range, expected 1 to 64",
+            "2:11: error: workers is out of range, expected 1 to 64",
         ),
         (
             "[dataplane]\ntun = 'a/b'",
@@ -222,11 +222,11 @@ fn wrong_documents_are_refused_where_they_are_wrong() {
         ),
         (
             "[limits]\nhalf_open_timeout = '0'",
-            "1:1: error: half_open_timeout is out of range, expected 1s to 600s",
+            "2:21: error: half_open_timeout is out of range, expected 1s to 10m",
         ),
         (
             "[connections.c]\nfragment_size = 575",
-            "2:17: error: fragment_size is out of range, expected 576 to 65535",
+            "2:17: error: fragment_size is out of range, expected 0, or 576 to 65535",
         ),
         (
             "[connections.c]\nunique = 'yes'",
@@ -246,7 +246,7 @@ fn wrong_documents_are_refused_where_they_are_wrong() {
         ),
         (
             "[limits]\nhalf_open = 0",
-            "1:1: error: half_open is zero, expected the maximum number",
+            "2:13: error: half_open is out of range, expected 1 or more",
         ),
     ];
     all_refused(&cases);
@@ -352,7 +352,7 @@ fn all_problems_of_a_document_come_at_once_and_in_order() {
     let text = "[connections.a]\nproposals = []\npools = ['x']\n[dataplane]\nmtu = 1\n";
     let problems = parse(text, Path::new(".")).unwrap_err();
     let lines: Vec<usize> = problems.iter().map(|p| p.line).collect();
-    assert_eq!(lines, [1, 2, 3, 4], "{problems:?}");
+    assert_eq!(lines, [1, 2, 3, 5], "{problems:?}");
 }
 
 #[test]
@@ -376,7 +376,7 @@ fn messages_never_show_secrets() {
 
 #[test]
 fn columns_count_characters() {
-    let message = refused("[connections.\"käse\"]\nvips = [\"ä\"]\nlocal.auth = 'x'");
+    let message = refused("[connections.\"käse\"]\nvips = [\"ä\"]");
     assert!(message.starts_with("2:9: "), "{message}");
     let message = refused("[connections.\"käse\"]\nlocal = { id = 'ä.test', auth = 'x' }");
     assert!(message.starts_with("2:33: "), "{message}");
@@ -384,18 +384,26 @@ fn columns_count_characters() {
 
 #[test]
 fn times_between_repetitions_stay_reasonable() {
-    for wrong in [
-        "timeout = '0s'",
-        "base = 0.5",
-        "base = nan",
-        "base = 20.0",
-        "tries = 101",
-        "timeout = '1h'",
+    for (wrong, expected) in [
+        ("timeout = '0s'", "invalid timing"),
+        ("timeout = '1h'", "invalid timing"),
+        ("base = 0.5", "base is out of range, expected 1 to 10"),
+        ("base = nan", "base is out of range"),
+        ("base = 20\ntries = 1", "base is out of range"),
+        (
+            "base = 1\ntries = 101",
+            "tries is out of range, expected 0 to 100",
+        ),
     ] {
         let message = refused(&format!("[retransmit]\n{wrong}"));
-        assert!(
-            message.starts_with("1:1: error: invalid timing, expected a timeout"),
-            "{wrong}: {message}"
-        );
+        assert!(message.contains(expected), "{wrong}: {message}");
     }
+}
+
+#[test]
+fn all_values_that_do_not_fit_the_schema_are_reported_at_once() {
+    let text = "[connections.a]\nencap = 1\nvips = ['x', 'y']\n[pools.p]\nadrs = '::1'";
+    let problems = parse(text, Path::new(".")).unwrap_err();
+    let lines: Vec<usize> = problems.iter().map(|p| p.line).collect();
+    assert_eq!(lines, [2, 3, 3, 5], "{problems:?}");
 }

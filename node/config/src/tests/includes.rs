@@ -73,7 +73,7 @@ fn errors_name_the_file_and_line_that_have_them() {
             "[connections.a]\n\n  mobike = 'no'",
             "3:12: error: found a text",
         ),
-        ("[connections.a]\nremotets = 1", "2:1: error: unknown field"),
+        ("[connections.a]\nremotets = 1", "2:1: error: unknown key"),
         (twice, "2:10: error: there is no pool"),
         (
             "[connections.first]\nremote.id = 'x'",

@@ -47,7 +47,7 @@ fn what_cannot_be_kept_is_refused_where_it_stands() {
             "userspace",
             "iptfs",
             "iptfs_packet_size = 100",
-            "expected 256 to 65535",
+            "expected 0, or 256 to 65535",
         ),
         (
             "xfrm",

@@ -1,10 +1,13 @@
 mod advice;
 mod credentials;
 mod eap;
+mod edit;
 mod errors;
+mod generated;
 mod includes;
 mod iptfs;
 mod protected_prefixes;
+mod round_trip;
 
 use super::*;
 use evergate_ike::{
@@ -93,7 +96,7 @@ rand_bytes = 30000
 rekey_packets = 1000
 start_action = "start"
 replay_window = 2048
-copy_dscp = false
+copy_dscp = "no"
 
 [connections.alpha]
 [connections.alpha.children.net]
@@ -146,10 +149,10 @@ fn redirect_names_a_gateway_or_a_host() {
     let redirect = |to| read(to).unwrap().connections.remove(0).redirect;
     assert_eq!(redirect("no"), RedirectPolicy::No);
     assert_eq!(redirect("load"), RedirectPolicy::Load);
-    for name in ["east", "w.1"] {
+    for (at, name) in ["east", "w.1"].into_iter().enumerate() {
         assert_eq!(
             redirect(name),
-            RedirectPolicy::Gateway(cluster::number(name))
+            RedirectPolicy::Gateway(read(name).unwrap().gateways[at].id)
         );
     }
     for host in ["192.0.2.9", "2001:db8::9", "vpn.example"] {
@@ -200,7 +203,7 @@ fn every_key_arrives() {
     );
     let plane = &config.dataplane;
     assert_eq!(
-        (plane.mark.0.value, plane.route_table, plane.keep_closed),
+        (plane.mark.value, plane.route_table, plane.keep_closed),
         (7, 99, false)
     );
     let retransmit = config.policy.retransmit;
@@ -216,7 +219,7 @@ fn every_key_arrives() {
         ),
         (5, 4, 2, 100)
     );
-    assert_eq!(limits.half_open_timeout.0, Duration::from_secs(45));
+    assert_eq!(limits.half_open_timeout, Duration::from_secs(45));
     let c = &config.policy.connections[0];
     assert_eq!(c.local_addrs, ["192.0.2.1/32".parse().unwrap()]);
     assert_eq!(
@@ -439,8 +442,6 @@ fn headers_are_copied_as_swanctl_says() {
         ("\"in\"", false, true),
         ("\"yes\"", true, true),
         ("\"no\"", false, false),
-        ("true", true, false),
-        ("false", false, false),
     ] {
         let copied = headers(&format!("copy_dscp = {value}"));
         assert_eq!((copied.dscp_out, copied.dscp_in), (out, inwards), "{value}");
@@ -505,7 +506,7 @@ fn marks_that_cannot_be_are_refused_where_they_stand() {
         (
             kernel,
             "mark_out = -1",
-            "4:12: error: -1 is not a 32-bit number",
+            "4:12: error: \"-1\" is not a 32-bit number",
         ),
         (
             kernel,

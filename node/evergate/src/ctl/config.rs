@@ -4,8 +4,8 @@ use super::{
     Client, CtlArgs,
     error::CtlError,
     error_message,
-    listed::{collect, listed, moment},
-    losses,
+    listed::{listed, moment},
+    losses, resources,
     tables::either,
     timed,
 };
@@ -15,29 +15,26 @@ use evergate_config::{
     locate, parse_local,
 };
 use evergate_proto::admin::{
-    ApplyConfigRequest, ApplyConfigResponse, ChangeKind, DiffRevisionsRequest, IncludedFile,
-    ListPolicyItemsRequest, ListRevisionsRequest, NamedFile, PolicyChange, Revision,
-    RollBackConfigRequest,
+    ApplyConfigRequest, ApplyConfigResponse, ChangeKind, ChangeOptions, ConfirmConfigRequest,
+    DiffRevisionsRequest, IncludedFile, ListRevisionsRequest, NamedFile, PolicyChange,
+    ResourceView, Revision, RollBackConfigRequest,
 };
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 use tonic::{Code, Status};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum ConfigCommand {
     /// Replace the policy tables present in a file; entries missing from those tables are removed
     Apply {
-        /// The file
+        /// The file, or - for standard input
         file: PathBuf,
         #[command(flatten)]
         terms: Terms,
     },
     /// Validate a file and show the settings that it would change, or compare two versions
     Diff {
-        /// The file
+        /// The file, or - for standard input
         #[arg(required_unless_present = "from", conflicts_with_all = ["from", "to"])]
         file: Option<PathBuf>,
         /// The version to start from
@@ -47,9 +44,17 @@ pub(super) enum ConfigCommand {
         #[arg(long)]
         to: Option<u64>,
     },
-    /// Show the policy that is in force, with its defaults but without keys
+    /// Print the policy in force as a document that `config apply` takes, without its secrets
     Show {
         /// An earlier version instead
+        version: Option<u64>,
+        /// Include the keys that have their default values
+        #[arg(long)]
+        defaults: bool,
+    },
+    /// Keep a change that was made with --confirm-within
+    Confirm {
+        /// The version to keep; the current one by default
         version: Option<u64>,
     },
     /// List the versions of the policy that are kept
@@ -65,15 +70,29 @@ pub(super) enum ConfigCommand {
 
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Terms {
-    /// Apply only if this is the current policy version
+    /// Refuse if what is to be changed has changed since this version of the policy
     #[arg(long)]
-    expected_version: Option<u64>,
+    pub(super) expected_version: Option<u64>,
     /// Show the changes, and who would lose access, without applying them
     #[arg(long)]
     dry_run: bool,
     /// Apply even if it removes virtual gateways that have IKE SAs
     #[arg(long)]
     force: bool,
+    /// Roll the change back unless `config confirm` follows within this time, such as 60s
+    #[arg(long, value_name = "TIME", value_parser = super::seconds)]
+    confirm_within: Option<u32>,
+}
+
+impl Terms {
+    pub(super) fn options(&self) -> ChangeOptions {
+        ChangeOptions {
+            expected_version: self.expected_version,
+            dry_run: self.dry_run,
+            force: self.force,
+            confirm_within_seconds: self.confirm_within.unwrap_or(0),
+        }
+    }
 }
 
 pub(super) async fn run(
@@ -109,7 +128,25 @@ pub(super) async fn run(
             let value = json!({ "changes": changes.iter().map(change_object).collect::<Value>() });
             Ok(either(arguments.json, &value, differences(&changes)))
         }
-        ConfigCommand::Show { version } => show(client, arguments, *version).await.map_err(failed),
+        ConfigCommand::Show { version, defaults } => {
+            let view = ResourceView {
+                version: *version,
+                defaults: *defaults,
+                json: false,
+            };
+            resources::document(client, arguments, None, view).await
+        }
+        ConfigCommand::Confirm { version } => {
+            let request = timed(arguments, ConfirmConfigRequest { version: *version });
+            let version = client
+                .confirm_config(request)
+                .await
+                .map_err(failed)?
+                .get_ref()
+                .version;
+            let text = format!("policy version {version} confirmed\n");
+            Ok(either(arguments.json, &json!({ "version": version }), text))
+        }
         ConfigCommand::History => history(client, arguments).await.map_err(failed),
         ConfigCommand::Rollback { version, terms } => {
             let request = RollBackConfigRequest {
@@ -117,6 +154,7 @@ pub(super) async fn run(
                 expected_version: terms.expected_version,
                 dry_run: terms.dry_run,
                 force: terms.force,
+                confirm_within_seconds: terms.confirm_within.unwrap_or(0),
             };
             let done = client.roll_back_config(timed(arguments, request)).await;
             let done = done.map_err(failed)?.into_inner();
@@ -150,7 +188,11 @@ async fn apply(
                 .collect::<String>(),
         )
     };
-    let sources = Sources::read(file).map_err(|error| match error {
+    let sources = match name == "-" {
+        true => Sources::read_from(std::io::stdin().lock(), file),
+        false => Sources::read(file),
+    };
+    let sources = sources.map_err(|error| match error {
         ConfigLoadError::Unreadable { error, .. } => wrong(error),
         ConfigLoadError::Invalid { problems, .. } => rejected(problems),
     })?;
@@ -172,6 +214,7 @@ async fn apply(
         directory: directory.to_string_lossy().into_owned(),
         dry_run: terms.dry_run,
         force: terms.force,
+        confirm_within_seconds: terms.confirm_within.unwrap_or(0),
     };
     match client.apply_config(timed(arguments, request)).await {
         Ok(done) => {
@@ -187,31 +230,11 @@ async fn apply(
     }
 }
 
-async fn show(
-    client: &mut Client,
-    arguments: &CtlArgs,
-    version: Option<u64>,
-) -> Result<String, Status> {
-    let request = timed(arguments, ListPolicyItemsRequest { version });
-    let (mut text, mut objects) = (String::new(), Vec::new());
-    for item in collect(client.list_policy_items(request).await?).await? {
-        let settings = BTreeMap::from_iter(item.settings);
-        text += format!("{} {}", item.table, item.name).trim_end();
-        text.push('\n');
-        text.extend(
-            settings
-                .iter()
-                .map(|(name, value)| format!("  {name} = {value}\n")),
-        );
-        objects.push(json!({ "table": item.table, "name": item.name, "settings": settings }));
-    }
-    Ok(either(arguments.json, &objects.into(), text))
-}
-
 async fn history(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
     let all = client
         .list_revisions(timed(arguments, ListRevisionsRequest {}))
         .await?;
+    let confirm_by_ms = all.get_ref().confirm_by_ms.filter(|_| !arguments.json);
     let head = ["VERSION", "APPLIED", "BY", "CHANGES"];
     let row = |r: &Revision| {
         [
@@ -221,18 +244,28 @@ async fn history(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
             r.summary.clone(),
         ]
     };
-    Ok(listed(
-        arguments,
-        &all.get_ref().revisions,
-        head,
-        row,
-        |r| {
-            json!({
-                "version": r.version, "applied_ms": r.applied_ms,
-                "author": r.author, "summary": r.summary,
-            })
-        },
-    ))
+    Ok(listed(arguments, &all.get_ref().revisions, head, row, |r| {
+        json!({
+            "version": r.version, "applied_ms": r.applied_ms,
+            "author": r.author, "summary": r.summary,
+        })
+    }) + &pending(confirm_by_ms))
+}
+
+/// The reminder of a confirmation that is due by this time, if one is.
+fn pending(confirm_by_ms: Option<u64>) -> String {
+    confirm_by_ms.map_or_else(String::new, |at| {
+        format!(
+            "the policy is rolled back at {} unless you run `ctl config confirm`\n",
+            moment(at)
+        )
+    })
+}
+
+/// The report on a change of one resource, which names the keys that differ.
+pub(super) fn edited(arguments: &CtlArgs, done: &ApplyConfigResponse, terms: &Terms) -> String {
+    let text = warnings(Path::new(""), done) + &differences(&done.changes);
+    concluded(arguments, done, terms, text)
 }
 
 fn warnings(file: &Path, done: &ApplyConfigResponse) -> String {
@@ -258,12 +291,23 @@ fn applied(
     for part in by_kind(&changes) {
         text += &format!("{part}\n");
     }
+    concluded(arguments, done, terms, text)
+}
+
+/// Appends who loses access, and the resulting version, to `text`.
+fn concluded(
+    arguments: &CtlArgs,
+    done: &ApplyConfigResponse,
+    terms: &Terms,
+    mut text: String,
+) -> String {
     text += &losses::text(done, terms.dry_run);
     text += &match (terms.dry_run, done.changed) {
         (true, true) => format!("policy version {} stays: nothing was done\n", done.version),
         (false, true) => format!("policy version {} applied\n", done.version),
         (_, false) => format!("policy version {} unchanged\n", done.version),
     };
+    text += &pending(done.confirm_by_ms);
     either(arguments.json, &applied_object(done), text)
 }
 
@@ -271,7 +315,7 @@ fn applied_object(done: &ApplyConfigResponse) -> Value {
     json!({
         "version": done.version, "changed": done.changed, "warnings": done.warnings,
         "losses": done.losses.iter().map(losses::object).collect::<Value>(),
-        "loss_count": done.loss_count,
+        "loss_count": done.loss_count, "confirm_by_ms": done.confirm_by_ms,
         "changes": done.changes.iter().map(change_object).collect::<Value>(),
     })
 }

@@ -16,6 +16,7 @@ mod log_level;
 mod losses;
 mod profile;
 mod redirect;
+mod resources;
 mod tables;
 mod top;
 mod users;
@@ -127,6 +128,8 @@ enum CtlCommand {
     /// Manage the policy document
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    #[command(flatten)]
+    Resource(resources::ResourceCommand),
     #[command(flatten)]
     Access(access::AccessCommand),
 }
@@ -272,6 +275,9 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         | CtlCommand::Keys
         | CtlCommand::Move { .. }
         | CtlCommand::Drain(_) => cluster::call(&mut client, arguments).await,
+        CtlCommand::Resource(command) => {
+            return resources::run(&mut client, arguments, command).await;
+        }
         CtlCommand::Config(command) => return config::run(&mut client, arguments, command).await,
     };
     called.map_err(|status| error_message(arguments, &status))

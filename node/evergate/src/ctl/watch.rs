@@ -53,6 +53,7 @@ fn is_listing(command: &CtlCommand) -> bool {
             | CtlCommand::Keys
             | CtlCommand::User(super::users::UserCommand::List { .. })
             | CtlCommand::Config(ConfigCommand::History | ConfigCommand::Show { .. })
+            | CtlCommand::Resource(super::resources::ResourceCommand::Get { .. })
             | CtlCommand::Access(AccessCommand::Audit { .. })
             | CtlCommand::Access(AccessCommand::Token(TokenCommand::List))
             | CtlCommand::Inventory(Connections { .. } | Leases { .. } | Pools | Alerts | Blocked)

@@ -518,8 +518,8 @@ fn half_open_limits(limits: &LimitsTable) -> half_open::HalfOpenConfig {
         cookie_threshold_ip: limits.cookie_threshold_ip,
         block_threshold: limits.block_threshold,
         half_open: limits.half_open,
-        timeout: limits.half_open_timeout.0,
-        shared_addresses: limits.shared_networks(),
+        timeout: limits.half_open_timeout,
+        shared_addresses: limits.shared_addresses.clone(),
     }
 }
 

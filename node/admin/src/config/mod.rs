@@ -1,0 +1,475 @@
+//! Changes of the policy, and its history. A call that has nothing to change leaves no trace, so a
+//! controller may apply the same document over and over.
+
+pub(crate) mod resources;
+pub(crate) mod trial;
+
+use crate::{
+    AdminError, HostEnvironment,
+    access::Call,
+    audit::{self, Audited},
+    error::{DOMAIN, clipped},
+    losses,
+};
+use evergate_config::{
+    IncludedFile, NamedFiles, PresentTables, Problem, Severity, Sources, changes, edit::FieldError,
+    review,
+};
+use evergate_gateway::clock::calendar;
+use evergate_ike::policy::Policy;
+use evergate_member::{
+    policy::{self, ApplyError, ApplyOptions},
+    reach,
+    running::RunningMember,
+};
+use evergate_proto::admin::{
+    self, ApplyConfigRequest, ApplyConfigResponse, ChangeKind, DiffRevisionsRequest,
+    DiffRevisionsResponse, ListRevisionsResponse, NamedFile, PolicyChange, RollBackConfigRequest,
+    SettingChange,
+};
+use evergate_state::{Refusal, Revision, State};
+use std::{collections::HashMap, fmt::Display, path::PathBuf, sync::Arc};
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+
+/// Changed items whose settings are compared.
+const MAX_DETAILED: usize = 100;
+
+/// Bytes of problems in a status with details. They are sent three times in its headers, of which
+/// most clients accept 8 KiB.
+const MAX_PROBLEM_BYTES: usize = 1400;
+
+/// Why a document was not applied.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DocumentError {
+    /// The document has errors. A local caller learns all problems, a remote one those that fit.
+    #[error("the document has errors")]
+    Invalid {
+        problems: Vec<Problem>,
+        is_local: bool,
+    },
+    /// The settings of a resource have errors.
+    #[error("the settings have errors")]
+    Fields(Vec<FieldError>),
+    #[error(transparent)]
+    Other(#[from] AdminError),
+}
+
+impl From<DocumentError> for Status {
+    fn from(error: DocumentError) -> Self {
+        match error {
+            DocumentError::Invalid { problems, is_local } => invalid(problems, is_local),
+            DocumentError::Fields(errors) => invalid_fields(&errors),
+            DocumentError::Other(error) => error.into(),
+        }
+    }
+}
+
+/// A call that changes the policy.
+pub(crate) struct PolicyCall<'a> {
+    pub(crate) node: &'a RunningMember,
+    /// This host, if the change is to be checked against its routes.
+    pub(crate) here: Option<&'a HostEnvironment>,
+    pub(crate) call: Call,
+    /// The arguments for the audit log.
+    pub(crate) arguments: String,
+}
+
+/// The options that all calls which change the policy have.
+fn options(
+    expected: Option<u64>,
+    dry_run: bool,
+    force: bool,
+    confirm_within_seconds: u32,
+) -> Result<ApplyOptions, AdminError> {
+    let confirm_within = trial::time_limit(confirm_within_seconds)?;
+    Ok(ApplyOptions {
+        expected,
+        dry_run,
+        force,
+        confirm_within,
+    })
+}
+
+fn named_files(files: Vec<NamedFile>) -> NamedFiles {
+    let files = files.into_iter();
+    files.map(|f| (f.path.into(), f.contents.into())).collect()
+}
+
+impl PolicyCall<'_> {
+    /// Applies a document.
+    pub(crate) async fn apply(
+        &self,
+        request: ApplyConfigRequest,
+    ) -> Result<ApplyConfigResponse, DocumentError> {
+        let mut terms = options(
+            request.expected_version,
+            request.dry_run,
+            request.force,
+            request.confirm_within_seconds,
+        )?;
+        let directory = PathBuf::from(request.directory);
+        let files = named_files(request.files);
+        let included = request.included.into_iter().map(|file| IncludedFile {
+            name: file.name,
+            text: file.toml,
+        });
+        let sources = Sources {
+            main: request.toml,
+            included: included.collect(),
+        };
+        let (version, present) = versioned(self.node);
+        let base = Arc::clone(&present);
+        let parse = move || evergate_config::parse_sent(&sources, &directory, &files, &base);
+        let mut config = crate::blocking(parse).await?.map_err(|problems| {
+            let is_local = self.call.from.is_none();
+            let error = DocumentError::Invalid { problems, is_local };
+            // The problems may quote a secret, so the error's text leaves them out.
+            self.note_refusal(terms, Code::InvalidArgument, &error);
+            error
+        })?;
+        // The values of references must not overwrite those of a version that comes in between.
+        if config.reference_count > 0 {
+            terms.expected.get_or_insert(version);
+        }
+        let kept = config.policy.keep_revocations(&present);
+        // The document may be partial, so derive warnings from the whole resulting policy.
+        let whole = config.present_tables.merge(&config.policy, &present);
+        let found = review::warnings(&config, &whole, calendar());
+        let mut warnings: Vec<String> = found.iter().map(ToString::to_string).collect();
+        warnings.extend(kept.iter().map(|name| {
+            format!(
+                "warning: the CRL of authority {name:?} is missing or older than the one in force, which stays"
+            )
+        }));
+        warnings.extend(self.review(&config.policy, &whole, terms)?);
+        let given = (&config.present_tables, &config.policy);
+        Ok(self.change(given, terms, warnings).await?)
+    }
+
+    /// Audits a call that is refused before it has begun to change anything.
+    fn note_refusal(&self, terms: ApplyOptions, code: Code, error: &dyn Display) {
+        if !terms.dry_run {
+            audit::refused(self.node, &self.call, &self.arguments, code, error);
+        }
+    }
+
+    /// Checks the `given` tables against the cluster's state and this host, and returns warnings.
+    fn review(
+        &self,
+        given: &Policy,
+        whole: &Policy,
+        terms: ApplyOptions,
+    ) -> Result<Vec<String>, AdminError> {
+        let of_users = |state: &State| crate::users::review_policy(state, whole);
+        let mut warnings = refuse_new_paths(given, &current(self.node))
+            .and_then(|()| refuse_unknown_pools(given, whole))
+            .and_then(|()| self.node.replica.read(of_users))
+            .inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
+        if let Some(here) = self.here {
+            let members = reach::known_members(&self.node.coordinator.cluster);
+            let said = here.reached_otherwise(whole, &members).into_iter();
+            warnings.extend(said.map(|text| format!("warning: {text}")));
+        }
+        Ok(warnings)
+    }
+
+    /// Applies an earlier version again, with the revocations that were made since.
+    pub(crate) async fn roll_back(
+        &self,
+        request: RollBackConfigRequest,
+    ) -> Result<ApplyConfigResponse, AdminError> {
+        let now = self.node.replica.read(State::policy_version);
+        let expected = request.expected_version.or(Some(now));
+        let terms = options(
+            expected,
+            request.dry_run,
+            request.force,
+            request.confirm_within_seconds,
+        )?;
+        let earlier = kept(self.node, request.version.unwrap_or(now.saturating_sub(1)));
+        let earlier = earlier.inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
+        // An earlier version was valid once, so only the warnings count.
+        let of_users = |state: &State| crate::users::review_policy(state, &earlier);
+        let warnings = self.node.replica.read(of_users).unwrap_or_default();
+        self.change((&PresentTables::all(), &earlier), terms, warnings)
+            .await
+    }
+
+    /// Makes a change, and audits it if there is one.
+    async fn change(
+        &self,
+        given: (&PresentTables, &Policy),
+        terms: ApplyOptions,
+        mut warnings: Vec<String>,
+    ) -> Result<ApplyConfigResponse, AdminError> {
+        let (node, author) = (self.node, &self.call.caller.name);
+        let before = current(node);
+        let dry_run = ApplyOptions {
+            dry_run: true,
+            ..terms
+        };
+        let mut applied = policy::apply(&node.gateways, given, dry_run, author)
+            .await
+            .map_err(refusal);
+        let is_unchanged = applied.as_ref().is_ok_and(|dry| dry.changes.is_empty());
+        if !is_unchanged && terms.confirm_within.is_none() && trial::deadline_ms(node).is_some() {
+            warnings.push("warning: this change also confirms the one before it".to_owned());
+        }
+        // The SAs are read first, since those that lose their access are gone soon after the change.
+        let sas = match is_unchanged || applied.is_err() {
+            true => Vec::new(),
+            false => crate::walk::all_sas(node).await,
+        };
+        if !terms.dry_run && !is_unchanged {
+            let audited = Audited::begin(node, &self.call, &self.arguments).await?;
+            applied = policy::apply(&node.gateways, given, terms, author)
+                .await
+                .map_err(refusal);
+            match &applied {
+                Ok(policy::Applied { version, changes }) => {
+                    let done = format!("version {version}: {}", changes::describe(changes));
+                    audited.end(Code::Ok, &done, false);
+                }
+                Err(error) => audited.end(error.code(), error, error.code() != Code::Unavailable),
+            }
+        }
+        let policy::Applied { version, changes } = applied?;
+        let after = Arc::new(given.0.merge(given.1, &before));
+        let (losses, loss_count) = losses::find(node, Arc::clone(&after), &sas).await;
+        Ok(ApplyConfigResponse {
+            version,
+            losses,
+            loss_count,
+            warnings,
+            changed: !changes.is_empty(),
+            changes: to_proto(changes, &before, &after),
+            confirm_by_ms: trial::deadline_ms(node),
+        })
+    }
+}
+
+/// Refuses a connection of a document whose pool is not in the resulting policy.
+fn refuse_unknown_pools(given: &Policy, whole: &Policy) -> Result<(), AdminError> {
+    for connection in &given.connections {
+        if let Some(pool) = connection.pools.iter().find(|p| whole.pool(p).is_none()) {
+            return Err(AdminError::Refused(format!(
+                "connection {:?} names pool {pool:?}, which neither the file nor the policy has; nothing was changed",
+                connection.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a CRL at a path that the policy does not have yet. Only the own file of a standalone
+/// member may name one: in a cluster it would not be replicated, and no caller makes a member read.
+fn refuse_new_paths(given: &Policy, present: &Policy) -> Result<(), AdminError> {
+    let is_known = |uri: &String| present.authorities.iter().any(|a| a.crl_uris.contains(uri));
+    let mut uris = given.authorities.iter().flat_map(|a| &a.crl_uris);
+    match uris.find(|uri| uri.starts_with("file:") && !is_known(uri)) {
+        None => Ok(()),
+        Some(uri) => Err(AdminError::Refused(format!(
+            "crl_uris has {}, a path on one member: name the file in crl, which is sent and replicated; nothing was changed",
+            clipped(uri)
+        ))),
+    }
+}
+
+fn refusal(error: ApplyError) -> AdminError {
+    match error {
+        ApplyError::Refused(Refusal::StalePolicy { .. }) => {
+            AdminError::Superseded(error.to_string())
+        }
+        ApplyError::Refused(_) | ApplyError::InUse(_) | ApplyError::NoInterface { .. } => {
+            AdminError::Refused(error.to_string())
+        }
+        ApplyError::Log(failed) => AdminError::Unavailable(failed),
+    }
+}
+
+/// The status for a document with errors: a line and a field violation for each problem. If there
+/// are too many for that, a local caller gets all lines, and any other the first errors.
+fn invalid(mut problems: Vec<Problem>, is_local: bool) -> Status {
+    let mut lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    if lines.concat().len() > MAX_PROBLEM_BYTES {
+        if is_local {
+            return Status::invalid_argument(lines.join("\n"));
+        }
+        problems.retain(|problem| problem.severity == Severity::Error);
+        let mut bytes = 0;
+        let fitting = problems.iter().map(|p| clipped(p)).take_while(|line| {
+            let is_first = bytes == 0;
+            bytes += line.len();
+            is_first || bytes <= MAX_PROBLEM_BYTES
+        });
+        lines = fitting.collect();
+    }
+    let errors = || problems.iter().filter(|p| p.severity == Severity::Error);
+    let place = errors()
+        .take(1)
+        .flat_map(|p| [("line", p.line), ("column", p.column)]);
+    let facts = place.chain([("errors", errors().count())]);
+    let file = errors().next().and_then(|p| p.file.as_ref());
+    let facts: HashMap<_, _> = facts
+        .map(|(key, n)| (key.to_owned(), n.to_string()))
+        .chain(file.map(|name| ("file".to_owned(), clipped(name))))
+        .collect();
+    let mut details = ErrorDetails::with_error_info("INVALID_DOCUMENT", DOMAIN, facts);
+    for line in &lines {
+        details.add_bad_request_violation("toml", line);
+    }
+    Status::with_error_details(Code::InvalidArgument, lines.join("\n"), details)
+}
+
+/// The status for settings with errors: a line and a field violation for each of the first keys.
+fn invalid_fields(errors: &[FieldError]) -> Status {
+    let facts = HashMap::from([("errors".to_owned(), errors.len().to_string())]);
+    let mut details = ErrorDetails::with_error_info("INVALID_SETTINGS", DOMAIN, facts);
+    let mut message = String::new();
+    for error in errors {
+        let line = clipped(error);
+        if !message.is_empty() && message.len() + line.len() > MAX_PROBLEM_BYTES {
+            break;
+        }
+        message += &format!("{line}\n");
+        details.add_bad_request_violation(clipped(&error.key), clipped(&error.message));
+    }
+    Status::with_error_details(Code::InvalidArgument, message.trim_end(), details)
+}
+
+/// The policy that is in force, with its version.
+fn versioned(node: &RunningMember) -> (u64, Arc<Policy>) {
+    (node.replica).read(|state| (state.policy_version(), Arc::clone(state.policy())))
+}
+
+/// The policy that is in force.
+pub(crate) fn current(node: &RunningMember) -> Arc<Policy> {
+    node.replica.read(|state| Arc::clone(state.policy()))
+}
+
+/// The versions that were applied and are kept, newest first.
+fn applied(node: &RunningMember) -> Vec<Revision> {
+    let all = |state: &State| {
+        state
+            .revisions()
+            .filter(|r| r.version > 0)
+            .cloned()
+            .collect()
+    };
+    node.replica.read(all)
+}
+
+fn kept(node: &RunningMember, version: u64) -> Result<Arc<Policy>, AdminError> {
+    let found = applied(node).into_iter().find(|r| r.version == version);
+    let unknown = || {
+        AdminError::NotFound(format!(
+            "version {version} of the policy is not in the history"
+        ))
+    };
+    found.map(|revision| revision.policy).ok_or_else(unknown)
+}
+
+pub(crate) fn revisions(node: &RunningMember) -> ListRevisionsResponse {
+    let all = applied(node);
+    let revisions = all.iter().enumerate().map(|(at, revision)| {
+        let changes = all
+            .get(at + 1)
+            .map(|before| changes::between(&before.policy, &revision.policy));
+        admin::Revision {
+            version: revision.version,
+            applied_ms: node.gateways.parts.local.clock.shown(revision.at),
+            author: revision.author.clone(),
+            summary: changes
+                .map(|all| changes::describe(&all))
+                .unwrap_or_default(),
+        }
+    });
+    ListRevisionsResponse {
+        revisions: revisions.collect(),
+        confirm_by_ms: trial::deadline_ms(node),
+    }
+}
+
+pub(crate) fn diff(
+    node: &RunningMember,
+    request: &DiffRevisionsRequest,
+) -> Result<DiffRevisionsResponse, AdminError> {
+    let from = kept(node, request.from)?;
+    let to = request
+        .to
+        .map_or_else(|| Ok(current(node)), |to| kept(node, to))?;
+    Ok(DiffRevisionsResponse {
+        changes: to_proto(changes::between(&from, &to), &from, &to),
+    })
+}
+
+fn to_proto(
+    changes: Vec<changes::TableChange>,
+    before: &Policy,
+    after: &Policy,
+) -> Vec<PolicyChange> {
+    let mut keys = changes::keys(before, after, &changes, MAX_DETAILED).into_iter();
+    let converted = changes.into_iter().map(|change| {
+        let kind = match change.kind {
+            changes::ChangeKind::Added => ChangeKind::Added,
+            changes::ChangeKind::Changed => ChangeKind::Changed,
+            changes::ChangeKind::Removed => ChangeKind::Removed,
+        };
+        let keys = keys.next().unwrap_or_default().into_iter();
+        let settings = keys
+            .map(|key| SettingChange {
+                name: key.key,
+                before: key.before,
+                after: key.after,
+            })
+            .collect();
+        PolicyChange {
+            kind: kind.into(),
+            table: change.table,
+            name: change.name,
+            ike_sas: change.ike_sas,
+            settings,
+        }
+    });
+    converted.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_number_of_problems_fits_the_headers_of_a_remote_client() {
+        let problem = |line| Problem {
+            severity: Severity::Error,
+            file: None,
+            line,
+            column: 3,
+            offset: 0,
+            message: "a pool with this name is not in the document".into(),
+        };
+        let problems: Vec<Problem> = (1..=200).map(problem).collect();
+        assert_eq!(
+            invalid(problems.clone(), true).message().lines().count(),
+            200
+        );
+        let status = invalid(problems, false);
+        let details = status.get_error_details();
+        let (facts, fields) = (
+            details.error_info().unwrap(),
+            details.bad_request().unwrap(),
+        );
+        assert_eq!(
+            [&facts.metadata["line"], &facts.metadata["errors"]],
+            ["1", "200"]
+        );
+        assert!(
+            fields.field_violations[1]
+                .description
+                .starts_with("2:3: error: ")
+        );
+        let headers = status.into_http::<()>().headers().clone();
+        assert!(headers.values().map(|value| value.len()).sum::<usize>() < 7500);
+    }
+}

@@ -1,0 +1,298 @@
+//! Resources: single entries of the policy, which are read and changed as a file has them.
+
+use super::{DocumentError, PolicyCall, kept, named_files, options, versioned};
+use crate::{AdminError, blocking};
+use evergate_config::{
+    PolicyTable, PresentTables,
+    edit::{Edit, EditError, Edited, EntryEdit},
+    schema::Defaults,
+};
+use evergate_gateway::clock::calendar;
+use evergate_ike::policy::{Policy, user_name};
+use evergate_member::{policy::ApplyOptions, running::RunningMember};
+use evergate_proto::admin::{
+    ApplyConfigResponse, ChangeOptions, CreateResourceRequest, DeleteResourceRequest,
+    GetResourceRequest, ListResourcesRequest, NamedFile, Resource, ResourceView, Settings,
+    UpdateResourceRequest, settings::Text,
+};
+use std::sync::Arc;
+use tonic::Code;
+
+evergate_catalog::limits! {
+    /// Attempts to change a resource while other members commit other changes of the policy. Each
+    /// attempt that fails lets another change succeed.
+    const MAX_EDIT_ATTEMPTS: usize = 8;
+}
+
+fn table_of(kind: &str) -> Result<PolicyTable, AdminError> {
+    kind.parse()
+        .map_err(|error| AdminError::field("kind", error))
+}
+
+/// The name under which a table keeps an entry. Case does not matter in the names of users.
+fn canonical(table: PolicyTable, name: String) -> String {
+    user_name(&name)
+        .filter(|_| table == PolicyTable::Users)
+        .unwrap_or(name)
+}
+
+/// The resources of some tables, or `only` the one of this name.
+async fn read(
+    node: &RunningMember,
+    tables: Vec<PolicyTable>,
+    only: Option<String>,
+    view: ResourceView,
+) -> Result<Vec<Resource>, AdminError> {
+    let (version, policy) = match view.version {
+        Some(version) => (version, kept(node, version)?),
+        None => versioned(node),
+    };
+    let defaults = if view.defaults {
+        Defaults::Included
+    } else {
+        Defaults::Omitted
+    };
+    let resources_of = move |table: PolicyTable| {
+        let entries = table.export(&policy, only.as_deref(), defaults).into_iter();
+        entries.map(move |(name, settings)| {
+            let text = match view.json {
+                true => Text::Json(serde_json::to_string(&settings).unwrap_or_default()),
+                false => Text::Toml(settings.to_string()),
+            };
+            let settings = Some(Settings { text: Some(text) });
+            Resource {
+                kind: table.key().to_owned(),
+                name,
+                settings,
+                version,
+            }
+        })
+    };
+    blocking(move || tables.into_iter().flat_map(resources_of).collect()).await
+}
+
+pub(crate) async fn list(
+    node: &RunningMember,
+    request: ListResourcesRequest,
+) -> Result<Vec<Resource>, AdminError> {
+    let tables = match &request.kind[..] {
+        "" => PolicyTable::ALL.to_vec(),
+        kind => vec![table_of(kind)?],
+    };
+    read(node, tables, None, request.view.unwrap_or_default()).await
+}
+
+pub(crate) async fn get(
+    node: &RunningMember,
+    request: GetResourceRequest,
+) -> Result<Resource, AdminError> {
+    let table = table_of(&request.kind)?;
+    let name = canonical(table, request.name);
+    let view = request.view.unwrap_or_default();
+    let found = read(node, vec![table], Some(name.clone()), view)
+        .await?
+        .pop();
+    found.ok_or_else(|| AdminError::NotFound(EditError::NotFound(table, name).to_string()))
+}
+
+/// Parses the settings of a request. The errors show no value, since any may be a secret.
+fn parse(settings: Option<Settings>) -> Result<Option<toml::Table>, AdminError> {
+    let parsed = settings.and_then(|s| s.text).map(|text| match text {
+        Text::Toml(text) => text.parse().map_err(|error: toml::de::Error| {
+            let before = error.span().and_then(|span| text.get(..span.start));
+            let line = before.unwrap_or_default().matches('\n').count() + 1;
+            AdminError::field("settings.toml", format!("line {line}: {}", error.message()))
+        }),
+        Text::Json(text) => serde_json::from_str(&text).map_err(|error| {
+            let place = format!("line {}, column {}", error.line(), error.column());
+            AdminError::field(
+                "settings.json",
+                format!("{place}: expected a JSON object without null"),
+            )
+        }),
+    });
+    parsed.transpose()
+}
+
+/// A request to change a resource.
+pub(crate) struct ResourceChange {
+    kind: String,
+    name: String,
+    edit: Result<Edit, AdminError>,
+    files: Vec<NamedFile>,
+    before: String,
+    options: Option<ChangeOptions>,
+}
+
+impl ResourceChange {
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.options.is_some_and(|options| options.dry_run)
+    }
+}
+
+impl From<CreateResourceRequest> for ResourceChange {
+    fn from(request: CreateResourceRequest) -> Self {
+        let CreateResourceRequest {
+            kind,
+            name,
+            settings,
+            files,
+            before,
+            options,
+        } = request;
+        let edit = parse(settings).map(|settings| Edit::Create(settings.unwrap_or_default()));
+        Self {
+            kind,
+            name,
+            edit,
+            files,
+            before,
+            options,
+        }
+    }
+}
+
+impl From<UpdateResourceRequest> for ResourceChange {
+    fn from(request: UpdateResourceRequest) -> Self {
+        let UpdateResourceRequest {
+            kind,
+            name,
+            settings,
+            files,
+            before,
+            options,
+            keys,
+        } = request;
+        let edit = parse(settings).map(|settings| match settings {
+            Some(settings) if keys.is_empty() => Edit::Replace(settings),
+            settings => Edit::Update {
+                keys,
+                settings: settings.unwrap_or_default(),
+            },
+        });
+        Self {
+            kind,
+            name,
+            edit,
+            files,
+            before,
+            options,
+        }
+    }
+}
+
+impl From<DeleteResourceRequest> for ResourceChange {
+    fn from(
+        DeleteResourceRequest {
+            kind,
+            name,
+            options,
+        }: DeleteResourceRequest,
+    ) -> Self {
+        let (edit, files, before) = (Ok(Edit::Delete), Vec::new(), String::new());
+        Self {
+            kind,
+            name,
+            edit,
+            files,
+            before,
+            options,
+        }
+    }
+}
+
+impl PolicyCall<'_> {
+    /// Creates, updates or deletes a resource. If another change of the policy comes in between,
+    /// the edit is made again on top of that change.
+    pub(crate) async fn edit(
+        &self,
+        request: ResourceChange,
+    ) -> Result<ApplyConfigResponse, DocumentError> {
+        let given = request.options.unwrap_or_default();
+        let terms = options(
+            None,
+            given.dry_run,
+            given.force,
+            given.confirm_within_seconds,
+        )?;
+        let table = table_of(&request.kind)?;
+        let edit = Arc::new(EntryEdit {
+            table,
+            name: canonical(table, request.name),
+            edit: request.edit?,
+            before: Some(request.before).filter(|name| !name.is_empty()),
+            files: named_files(request.files),
+        });
+        let mut retries = 1..MAX_EDIT_ATTEMPTS;
+        loop {
+            let (version, present) = versioned(self.node);
+            let edited = self
+                .edited(&edit, given.expected_version, (version, present))
+                .await;
+            let edited = edited.inspect_err(|error| match error {
+                DocumentError::Other(error) => self.note_refusal(terms, error.code(), error),
+                _ => self.note_refusal(terms, Code::InvalidArgument, error),
+            })?;
+            let Edited { policy, warnings } = edited;
+            let mut warnings: Vec<String> = warnings
+                .iter()
+                .map(|text| format!("warning: {text}"))
+                .collect();
+            warnings.extend(self.review(&policy, &policy, terms)?);
+            let terms = ApplyOptions {
+                expected: Some(version),
+                ..terms
+            };
+            match self
+                .change((&PresentTables::all(), &policy), terms, warnings)
+                .await
+            {
+                Err(AdminError::Superseded(_)) if retries.next().is_some() => {}
+                done => return Ok(done?),
+            }
+        }
+    }
+
+    /// The policy that results from an edit of the `present` version.
+    async fn edited(
+        &self,
+        edit: &Arc<EntryEdit>,
+        expected: Option<u64>,
+        (version, present): (u64, Arc<Policy>),
+    ) -> Result<Edited, DocumentError> {
+        let EntryEdit { table, name, .. } = &**edit;
+        if let Some(expected) = expected.filter(|expected| *expected != version) {
+            let why = match kept(self.node, expected) {
+                Ok(earlier) if table.is_unchanged(name, &earlier, &present) => None,
+                Ok(_) => Some(format!(
+                    "the {} {name:?} has changed since version {expected}",
+                    table.noun()
+                )),
+                Err(unknown) => Some(unknown.to_string()),
+            };
+            if let Some(why) = why {
+                return Err(AdminError::Superseded(format!(
+                    "{why}; the policy is at version {version}"
+                ))
+                .into());
+            }
+        }
+        let is_new_user = *table == PolicyTable::Users && matches!(edit.edit, Edit::Create(_));
+        if is_new_user
+            && self
+                .node
+                .replica
+                .read(|state| state.added_user(name).is_some())
+        {
+            let what = format!("the user {name:?} exists already, and was added by `ctl user add`");
+            return Err(AdminError::AlreadyExists(what).into());
+        }
+        let edit = Arc::clone(edit);
+        let edited = blocking(move || edit.apply(&present, calendar())).await?;
+        edited.map_err(|error| match error {
+            EditError::NotFound(..) => AdminError::NotFound(error.to_string()).into(),
+            EditError::Exists(..) => AdminError::AlreadyExists(error.to_string()).into(),
+            EditError::Invalid(errors) => DocumentError::Fields(errors),
+        })
+    }
+}

@@ -1,0 +1,91 @@
+//! Policies on trial: versions that the cluster rolls back unless an operator confirms them.
+//!
+//! The deadline is replicated and every member watches it, so the rollback does not depend on the
+//! member that applied the policy.
+
+use crate::{AdminError, access::tokens::commit};
+use evergate_catalog::log;
+use evergate_member::running::RunningMember;
+use evergate_proto::admin::{ConfirmConfigRequest, ConfirmConfigResponse};
+use evergate_state::{Command, Outcome, Refusal, State};
+use std::{sync::Arc, time::Duration};
+use tokio::time::timeout;
+
+evergate_catalog::limits! {
+    /// Time within which a change of the policy must be confirmed. After a longer time, a rollback
+    /// would surprise everybody.
+    const MAX_CONFIRM_WITHIN: Duration = Duration::from_secs(24 * 3600);
+}
+
+/// The time limit that a request asks for; zero seconds mean none.
+pub(super) fn time_limit(seconds: u32) -> Result<Option<Duration>, AdminError> {
+    match Duration::from_secs(seconds.into()) {
+        Duration::ZERO => Ok(None),
+        within if within <= MAX_CONFIRM_WITHIN => Ok(Some(within)),
+        _ => Err(AdminError::field(
+            "confirm_within_seconds",
+            "expected at most a day",
+        )),
+    }
+}
+
+/// The time by which the policy in force must be confirmed, by this host's calendar.
+pub(super) fn deadline_ms(node: &RunningMember) -> Option<u64> {
+    let deadline = node
+        .replica
+        .read(|state| Some(state.policy_trial()?.deadline));
+    Some(node.gateways.parts.local.clock.shown(deadline?))
+}
+
+pub(crate) async fn confirm(
+    node: &RunningMember,
+    request: ConfirmConfigRequest,
+) -> Result<ConfirmConfigResponse, AdminError> {
+    let current = node.replica.read(State::policy_version);
+    let version = request.version.unwrap_or(current);
+    commit(node, Command::ConfirmPolicy(version)).await?;
+    Ok(ConfirmConfigResponse { version })
+}
+
+/// Rolls back each version whose deadline passes. Ends with the log.
+pub(crate) async fn enforce_deadlines(node: Arc<RunningMember>) {
+    let (parts, mut applied) = (&node.gateways.parts, node.replica.applied());
+    // A rollback that the state has refused would be refused again.
+    let mut given_up = None;
+    loop {
+        let trial = |state: &State| Some((state.policy_version(), state.policy_trial()?.deadline));
+        let trial = node
+            .replica
+            .read(trial)
+            .filter(|(version, _)| given_up != Some(*version));
+        let left = trial.map(|(_, deadline)| deadline.since(parts.local.clock.now()));
+        if let (Some((version, _)), Some(Duration::ZERO)) = (trial, left) {
+            match parts.log.propose(Command::RevertPolicy(version)).await {
+                // Another member was faster, or the confirmation was.
+                Ok(Outcome::Refused(Refusal::NoPolicyTrial(_))) => {}
+                Ok(Outcome::Refused(refusal)) => {
+                    log!(
+                        PolicyRollbackFailed,
+                        version,
+                        "cannot roll back the unconfirmed version {version} of the policy: {refusal}"
+                    );
+                    given_up = Some(version);
+                }
+                Ok(_) => log!(
+                    PolicyRolledBack,
+                    version,
+                    "version {version} of the policy was not confirmed in time, and is rolled back"
+                ),
+                // The next entry shows that there is a majority again.
+                Err(_) => {}
+            }
+        }
+        let changed = match left.filter(|left| !left.is_zero()) {
+            Some(left) => timeout(left, applied.changed()).await.unwrap_or(Ok(())),
+            None => applied.changed().await,
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Changes of one entry of the policy.
+//!
+//! The policy in force is turned back into a document, the entry is changed there, and the document
+//! is validated like any other. An edit thus passes every check that a file passes, also those that
+//! span tables.
+
+use crate::{
+    NamedFiles, PolicyTable, Problem, Severity, Sources,
+    exporter::Exporter,
+    parse_sent, review,
+    schema::{Defaults, Shape},
+    tree,
+};
+use evergate_ike::policy::Policy;
+use evergate_model::UnixMillis;
+use std::{fmt, path::Path};
+use toml::{Table, Value, de::DeTable};
+
+/// A change of one entry.
+#[derive(Clone)]
+pub enum Edit {
+    /// Adds an entry with these settings.
+    Create(Table),
+    /// Replaces all settings of an entry.
+    Replace(Table),
+    /// Sets some keys of an entry. Those that `settings` lacks return to their defaults.
+    Update {
+        /// Dotted keys, such as `children.net.local_ts`.
+        keys: Vec<String>,
+        /// The new values.
+        settings: Table,
+    },
+    /// Removes an entry.
+    Delete,
+}
+
+/// An edit, and the entry that it applies to.
+pub struct EntryEdit {
+    /// The table of the entry.
+    pub table: PolicyTable,
+    /// The name of the entry.
+    pub name: String,
+    /// The change.
+    pub edit: Edit,
+    /// The entry before which this one is to stand. Otherwise it stays, or a new one comes last.
+    pub before: Option<String>,
+    /// The files that the settings name.
+    pub files: NamedFiles,
+}
+
+/// A problem with one key of the policy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FieldError {
+    /// The dotted key from the top of the policy, such as `connections.branch.dpd_delay`.
+    pub key: String,
+    /// The problem, and what is expected.
+    pub message: String,
+}
+
+impl fmt::Display for FieldError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.key, self.message.replace('\n', ", "))
+    }
+}
+
+/// The reason why an edit is refused.
+#[derive(Debug, thiserror::Error)]
+pub enum EditError {
+    /// The entry, or the one that it is to stand before, does not exist.
+    #[error("there is no {} {:?}", .0.noun(), .1)]
+    NotFound(PolicyTable, String),
+    /// An entry is to be created under a name that is taken.
+    #[error("the {} {:?} exists already", .0.noun(), .1)]
+    Exists(PolicyTable, String),
+    /// The resulting policy has these errors.
+    #[error("the settings have errors")]
+    Invalid(Vec<FieldError>),
+}
+
+/// The result of an edit.
+#[derive(Debug)]
+pub struct Edited {
+    /// The whole new policy.
+    pub policy: Policy,
+    /// The warnings about the entry, and those about other entries that the edit has caused.
+    pub warnings: Vec<String>,
+}
+
+impl EntryEdit {
+    /// Applies the edit to a copy of the policy. `now` is the time for checks of certificates.
+    ///
+    /// # Errors
+    /// See [`EditError`].
+    pub fn apply(&self, present: &Policy, now: UnixMillis) -> Result<Edited, EditError> {
+        let mut document = Exporter::new(present, Defaults::Omitted).document();
+        self.change(&mut document)?;
+        // With inline tables, a position in the text tells all keys that lead to it.
+        let sources = Sources::from(inline(&document));
+        let parsed = parse_sent(&sources, Path::new(""), &self.files, present);
+        let tree = DeTable::parse(&sources.main).map(toml::Spanned::into_inner);
+        let tree = tree.unwrap_or_default();
+        let located = |problem: Problem| FieldError {
+            key: tree::dotted(&tree::path_at(&tree, problem.offset)),
+            message: problem.message,
+        };
+        let config = parsed.map_err(|problems| {
+            let errors = problems
+                .into_iter()
+                .filter(|p| p.severity == Severity::Error);
+            EditError::Invalid(errors.map(located).collect())
+        })?;
+        let own = self.path(&[]);
+        let warnings = config.warnings.into_iter();
+        let warnings = warnings.filter(|w| tree::path_at(&tree, w.offset).starts_with(&own));
+        let mut warnings: Vec<String> = warnings.map(|w| located(w).to_string()).collect();
+        let earlier = review::policy(present, now);
+        let concerns = review::policy(&config.policy, now).into_iter();
+        warnings.extend(concerns.filter(|c| !earlier.contains(c)).map(|c| c.text));
+        Ok(Edited {
+            policy: config.policy,
+            warnings,
+        })
+    }
+
+    /// The keys from the top of the policy to these keys of the entry.
+    fn path<'p>(&'p self, keys: &'p [String]) -> Vec<&'p str> {
+        let name = self.table.has_names().then_some(&self.name[..]);
+        let own = [self.table.key()].into_iter().chain(name);
+        own.chain(keys.iter().map(String::as_str)).collect()
+    }
+
+    fn invalid(&self, keys: &[String], message: impl Into<String>) -> EditError {
+        let key = tree::dotted(&self.path(keys));
+        EditError::Invalid(vec![FieldError {
+            key,
+            message: message.into(),
+        }])
+    }
+
+    fn change(&self, document: &mut Table) -> Result<(), EditError> {
+        let missing = |name: &str| EditError::NotFound(self.table, name.to_owned());
+        let (entries, name) = match (self.table.has_names(), &self.name[..]) {
+            (true, name) => {
+                let entries = document
+                    .get_mut(self.table.key())
+                    .and_then(Value::as_table_mut);
+                (entries.ok_or_else(|| missing(name))?, name)
+            }
+            (false, "") => (document, self.table.key()),
+            (false, name) => return Err(missing(name)),
+        };
+        match (
+            &self.edit,
+            entries.get_mut(name).and_then(Value::as_table_mut),
+        ) {
+            (Edit::Create(_), Some(_)) => {
+                return Err(EditError::Exists(self.table, self.name.clone()));
+            }
+            (Edit::Create(settings), None) => {
+                drop(entries.insert(name.to_owned(), settings.clone().into()))
+            }
+            (_, None) => return Err(missing(name)),
+            (Edit::Replace(settings), Some(entry)) => entry.clone_from(settings),
+            (Edit::Update { keys, settings }, Some(entry)) => self.update(entry, keys, settings)?,
+            (Edit::Delete, Some(_)) => entries.retain(|other, _| other != name),
+        }
+        if let Some(next) = self.before.as_deref().filter(|next| *next != name) {
+            let mut all: Vec<_> = std::mem::take(entries).into_iter().collect();
+            let own: Vec<_> = all.extract_if(.., |(other, _)| other == name).collect();
+            let at = all.iter().position(|(other, _)| other == next);
+            let after = all.split_off(at.ok_or_else(|| missing(next))?);
+            entries.extend(all.into_iter().chain(own).chain(after));
+        }
+        Ok(())
+    }
+
+    fn update(
+        &self,
+        entry: &mut Table,
+        keys: &[String],
+        settings: &Table,
+    ) -> Result<(), EditError> {
+        let shape = self.table.entry_shape();
+        for key in keys {
+            let path = parse_key(key).ok_or_else(|| {
+                let expected = "expected a key such as dpd_delay or children.net.local_ts";
+                self.invalid(&[], format!("{key:?} is not a key, {expected}"))
+            })?;
+            let (first, rest) = path.split_at(1);
+            let new = rest
+                .iter()
+                .fold(settings.get(&first[0]), |at, name| at?.get(name));
+            // With a value, the validation of the document gives better advice.
+            if new.is_none()
+                && path
+                    .iter()
+                    .try_fold(shape, |at, name| at.below(name))
+                    .is_none()
+            {
+                return Err(self.invalid(&path, "unknown key"));
+            }
+            set(entry, Some(shape), &path, new).map_err(|below| {
+                let what = "the value is not one table, expected a new value for all of it";
+                self.invalid(&path[..path.len() - below], what)
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Sets the key at a path, or removes it. A new secret replaces the table's earlier one, whichever
+/// key that had. The error is the number of names below a value that is not a table.
+fn set(
+    table: &mut Table,
+    shape: Option<&Shape>,
+    path: &[String],
+    new: Option<&Value>,
+) -> Result<(), usize> {
+    match (path, new) {
+        ([], _) => {}
+        ([name], _) => {
+            let schema = shape
+                .and_then(Shape::table)
+                .filter(|schema| schema.gives_secret(name));
+            let is_rival = |other: &str| schema.is_some_and(|schema| schema.gives_secret(other));
+            table.retain(|other, _| {
+                if other == name {
+                    new.is_some()
+                } else {
+                    !is_rival(other)
+                }
+            });
+            table.extend(new.map(|value| (name.clone(), value.clone())));
+        }
+        ([name, ..], None) if !table.contains_key(name) => {}
+        ([name, rest @ ..], _) => {
+            let inner = table.entry(name).or_insert(Table::new().into());
+            let inner = inner.as_table_mut().ok_or(rest.len())?;
+            set(inner, shape.and_then(|shape| shape.below(name)), rest, new)?;
+        }
+    }
+    Ok(())
+}
+
+/// Splits a dotted key of TOML, such as `fixed."a.example"`, into its names.
+pub fn parse_key(key: &str) -> Option<Vec<String>> {
+    let mut value = Value::Table(format!("{key} = 0").parse().ok()?);
+    let mut path = Vec::new();
+    while let Value::Table(table) = value {
+        let mut entries = table.into_iter();
+        let (name, inner) = entries.next()?;
+        if entries.next().is_some() {
+            return None;
+        }
+        path.push(name);
+        value = inner;
+    }
+    (!key.contains('\n') && value == Value::Integer(0)).then_some(path)
+}
+
+/// A document in which every table is inline, with a line for each entry.
+fn inline(document: &Table) -> String {
+    let mut text = String::new();
+    for (table, entries) in document {
+        text += &format!("{table} = {{\n");
+        for (name, value) in entries.as_table().into_iter().flatten() {
+            text += &format!("{} = {value},\n", tree::dotted(&[name]));
+        }
+        text += "}\n";
+    }
+    text
+}

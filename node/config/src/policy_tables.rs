@@ -1,0 +1,330 @@
+//! The tables of the policy, and their entries.
+//!
+//! A document replaces only the tables that it has: a member's own file may hold no policy at all,
+//! and applying a connection must not remove virtual gateways. An empty table clears that part.
+
+use crate::{
+    exporter::Exporter,
+    schema::{Defaults, Value},
+    tables::{ppk, radius},
+};
+use evergate_ike::policy::{
+    Authority, Connection, GatewayConfig, Policy, Pool, Ppk, PrivateKey, RadiusGroup,
+    RetransmitPolicy, SharedSecret, TunnelInterface, User,
+};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, str::FromStr};
+
+macro_rules! policy_tables {
+    ($($variant:ident = $key:literal, $noun:literal;)*) => {
+        /// A table of the policy.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum PolicyTable {
+            $(#[doc = concat!("`[", $key, "]`.")] $variant,)*
+        }
+
+        impl PolicyTable {
+            /// All tables. Each may refer to those before it.
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+
+            /// The name of the table in a file.
+            pub fn key(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $key,)*
+                }
+            }
+
+            /// The term for one of its entries in messages.
+            pub fn noun(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $noun,)*
+                }
+            }
+        }
+    };
+}
+
+policy_tables! {
+    Retransmit = "retransmit", "retransmit table";
+    Gateways = "gateways", "gateway";
+    Interfaces = "interfaces", "interface";
+    Pools = "pools", "pool";
+    Secrets = "secrets", "secret";
+    Ppks = "ppks", "PPK";
+    Radius = "radius", "RADIUS group";
+    Authorities = "authorities", "authority";
+    Users = "users", "user";
+    Connections = "connections", "connection";
+}
+
+/// A text names no table of the policy.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "{0:?} is not a table of the policy, expected one of {tables}",
+    tables = Vec::from_iter(PolicyTable::ALL.iter().map(|table| table.key())).join(", ")
+)]
+pub struct UnknownTable(String);
+
+impl FromStr for PolicyTable {
+    type Err = UnknownTable;
+
+    /// Takes the name of the table, or its singular.
+    fn from_str(text: &str) -> Result<Self, UnknownTable> {
+        let mut all = Self::ALL.iter().copied();
+        let found =
+            all.find(|table| table.key() == text || table.noun().eq_ignore_ascii_case(text));
+        found.ok_or_else(|| UnknownTable(text.to_owned()))
+    }
+}
+
+/// One named part of a policy.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Entry<'a> {
+    Retransmit(RetransmitPolicy),
+    Gateway(&'a GatewayConfig),
+    Interface(&'a TunnelInterface),
+    Pool(&'a Pool),
+    SharedSecret(&'a SharedSecret),
+    PrivateKey(&'a PrivateKey),
+    Ppk(&'a Ppk),
+    Radius(&'a RadiusGroup),
+    /// The authorities of one file.
+    Authority(&'a [Authority]),
+    User(&'a str, &'a User),
+    Connection(&'a Connection),
+}
+
+impl PolicyTable {
+    /// Whether the table has named entries. Otherwise it is its own only entry, with an empty name.
+    pub fn has_names(self) -> bool {
+        self != Self::Retransmit
+    }
+
+    /// The entries of this table with their names, in order.
+    pub(crate) fn entries(self, policy: &Policy) -> Vec<(&str, Entry<'_>)> {
+        macro_rules! named {
+            ($all:expr, $variant:ident) => {
+                $all.iter().map(|it| (&it.name[..], Entry::$variant(it)))
+            };
+        }
+        // The former authorities are derived from earlier versions, and are in no document.
+        let Policy {
+            connections,
+            secrets,
+            ppks,
+            private_keys,
+            authorities,
+            former_authorities: _,
+            pools,
+            interfaces,
+            retransmit,
+            radius,
+            gateways,
+            users,
+        } = policy;
+        match self {
+            Self::Retransmit => vec![("", Entry::Retransmit(*retransmit))],
+            Self::Gateways => named!(gateways, Gateway).collect(),
+            Self::Interfaces => named!(interfaces, Interface).collect(),
+            Self::Pools => named!(pools, Pool).collect(),
+            Self::Secrets => named!(secrets, SharedSecret)
+                .chain(named!(private_keys, PrivateKey))
+                .collect(),
+            Self::Ppks => named!(ppks, Ppk).collect(),
+            Self::Radius => named!(radius, Radius).collect(),
+            Self::Authorities => authorities
+                .chunk_by(|a, b| a.name == b.name)
+                .map(|same| (&same[0].name[..], Entry::Authority(same)))
+                .collect(),
+            Self::Users => users
+                .iter()
+                .map(|(name, user)| (&name[..], Entry::User(name, user)))
+                .collect(),
+            Self::Connections => named!(connections, Connection).collect(),
+        }
+    }
+
+    /// The entries of this table as a file has them, in order: all, or `only` the one of this name.
+    /// Secrets and the contents of files are replaced by `stored:` references.
+    pub fn export(
+        self,
+        policy: &Policy,
+        only: Option<&str>,
+        defaults: Defaults,
+    ) -> Vec<(String, toml::Table)> {
+        let mut exporter = Exporter::new(policy, defaults);
+        let entries = self.entries(policy).into_iter();
+        let wanted = entries.filter(|(name, _)| only.is_none_or(|only| only == *name));
+        wanted
+            .map(|(name, entry)| (name.to_owned(), exporter.entry(entry)))
+            .collect()
+    }
+
+    /// Whether this table has the same entry under a name in both policies, or none in both.
+    pub fn is_unchanged(self, name: &str, before: &Policy, after: &Policy) -> bool {
+        self.entry(before, name) == self.entry(after, name)
+    }
+
+    pub(crate) fn entry<'p>(self, policy: &'p Policy, name: &str) -> Option<Entry<'p>> {
+        let found = self
+            .entries(policy)
+            .into_iter()
+            .find(|(own, _)| *own == name);
+        found.map(|(_, entry)| entry)
+    }
+}
+
+/// The settings of a connection as a file has them. See [`PolicyTable::export`].
+pub fn export_connection(
+    policy: &Policy,
+    connection: &Connection,
+    defaults: Defaults,
+) -> toml::Table {
+    Exporter::new(policy, defaults).entry(Entry::Connection(connection))
+}
+
+impl Exporter<'_> {
+    /// The settings of an entry.
+    pub(crate) fn entry(&mut self, entry: Entry<'_>) -> toml::Table {
+        let defaults = self.defaults;
+        let written = match entry {
+            Entry::Retransmit(policy) => Self::retransmit(policy).write(defaults),
+            Entry::Gateway(gateway) => Self::gateway(gateway).write(defaults),
+            Entry::Interface(interface) => Self::interface(interface).write(defaults),
+            Entry::Pool(pool) => self.pool(pool).write(defaults),
+            Entry::SharedSecret(secret) => self.shared_secret(secret).write(defaults),
+            Entry::PrivateKey(key) => self.private_key(key).write(defaults),
+            Entry::Ppk(ppk) => self.ppk(ppk).write(defaults),
+            Entry::Radius(group) => self.radius_group(group).write(defaults),
+            Entry::Authority(authorities) => self.authority(authorities).write(defaults),
+            Entry::User(name, user) => self.user(name, user).write(defaults),
+            Entry::Connection(connection) => self.connection(connection).write(defaults),
+        };
+        match written {
+            Some(toml::Value::Table(settings)) => settings,
+            _ => toml::Table::new(),
+        }
+    }
+
+    /// The whole policy as a document, which has every table.
+    pub(crate) fn document(&mut self) -> toml::Table {
+        let (policy, mut document) = (self.policy, toml::Table::new());
+        for &table in PolicyTable::ALL {
+            table.add_to(&mut document, "", None);
+            for (name, entry) in table.entries(policy) {
+                table.add_to(&mut document, name, Some(self.entry(entry)));
+            }
+        }
+        document
+    }
+}
+
+impl PolicyTable {
+    /// Puts this table into a document, and into it an entry if there are `settings`.
+    pub fn add_to(self, document: &mut toml::Table, name: &str, settings: Option<toml::Table>) {
+        let own = document
+            .entry(self.key())
+            .or_insert(toml::Table::new().into());
+        match (own, settings) {
+            (toml::Value::Table(own), Some(settings)) if self.has_names() => {
+                own.insert(name.to_owned(), settings.into());
+            }
+            (own, Some(settings)) => *own = settings.into(),
+            (_, None) => {}
+        }
+    }
+}
+
+/// The tables of the policy that a document has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PresentTables(BTreeSet<PolicyTable>);
+
+impl PresentTables {
+    /// Every table, for a policy that replaces the current one as a whole.
+    pub fn all() -> Self {
+        Self::matching(|_| true)
+    }
+
+    /// The tables whose names in a file satisfy a condition.
+    pub(crate) fn matching(is_present: impl Fn(&str) -> bool) -> Self {
+        let all = PolicyTable::ALL.iter().copied();
+        Self(all.filter(|table| is_present(table.key())).collect())
+    }
+
+    pub(crate) fn contains(&self, table: PolicyTable) -> bool {
+        self.0.contains(&table)
+    }
+
+    /// Merges a document into the current policy, whose revocations stay.
+    pub fn merge(&self, given: &Policy, present: &Policy) -> Policy {
+        let source = |table| if self.contains(table) { given } else { present };
+        let mut merged = Policy {
+            retransmit: source(PolicyTable::Retransmit).retransmit,
+            gateways: source(PolicyTable::Gateways).gateways.clone(),
+            interfaces: source(PolicyTable::Interfaces).interfaces.clone(),
+            pools: source(PolicyTable::Pools).pools.clone(),
+            secrets: source(PolicyTable::Secrets).secrets.clone(),
+            private_keys: source(PolicyTable::Secrets).private_keys.clone(),
+            ppks: source(PolicyTable::Ppks).ppks.clone(),
+            radius: source(PolicyTable::Radius).radius.clone(),
+            authorities: source(PolicyTable::Authorities).authorities.clone(),
+            former_authorities: Vec::new(),
+            users: source(PolicyTable::Users).users.clone(),
+            connections: source(PolicyTable::Connections).connections.clone(),
+        };
+        ppk::align_connections(&mut merged);
+        radius::name_only_group(&mut merged);
+        merged.keep_revocations(present);
+        merged
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::parse;
+    use evergate_ike::policy::Policy;
+    use std::path::Path;
+
+    /// The policy after each of these documents was applied.
+    fn after(texts: &[&str]) -> Policy {
+        texts.iter().fold(Policy::default(), |present, text| {
+            let config = parse(text, Path::new(".")).unwrap();
+            config.present_tables.merge(&config.policy, &present)
+        })
+    }
+
+    #[test]
+    fn what_a_file_does_not_say_stays() {
+        let all = "[gateways.east]\nouter = ['192.0.2.2/24']\n[connections.a.children.x]\nlocal_ts = ['10.1.0.0/16']\n\
+                   [secrets.s]\nsecret = 'k'\n[pools.p]\naddrs = '10.9.0.4-10.9.0.7'\n[retransmit]\ntries = 3";
+        let before = after(&[all]);
+        assert_eq!(after(&[all, "[member]\nname = 'm'"]), before);
+        let other = after(&[all, "[secrets.t]\nsecret = 'l'"]);
+        assert_eq!(other.secrets[0].name, "t");
+        assert_eq!(
+            (&other.gateways, &other.connections),
+            (&before.gateways, &before.connections)
+        );
+        assert_eq!(
+            (&other.pools, other.retransmit),
+            (&before.pools, before.retransmit)
+        );
+    }
+
+    #[test]
+    fn tables_of_separate_documents_mean_what_they_mean_in_one() {
+        let connections = "[connections.a]\nremote.auth = 'eap-radius'\n";
+        let others =
+            "[ppks.k]\nids = ['k']\nsecret = 'k'\n[radius.r]\nservers = ['::1']\nsecret = 'k'";
+        let whole = after(&[&format!("{connections}{others}")]);
+        assert_eq!(after(&[connections, others]), whole);
+        assert_eq!(after(&[others, connections]), whole);
+    }
+
+    #[test]
+    fn an_empty_table_says_that_there_is_to_be_nothing() {
+        let two = "[secrets.s]\nsecret = 'k'\n[pools.p]\naddrs = '10.9.0.4-10.9.0.7'";
+        let left = after(&[two, "[pools]"]);
+        assert!(left.pools.is_empty() && left.secrets.len() == 1);
+    }
+}
