@@ -4,7 +4,7 @@
 //! away. A source therefore offers versions, newest first, and gets the first that is valid.
 
 use super::{
-    fragment::{Fragment, FragmentError, SecretFile, TABLES},
+    fragment::{Fragment, FragmentError, SecretFile, tables},
     users::Sites,
 };
 use evergate_config::Severity;
@@ -90,7 +90,7 @@ impl Document {
         let (mut text, mut places, mut line) = (String::new(), Vec::new(), 1);
         let named = fragments.iter().flat_map(|(_, f)| f.named_groups());
         let named: BTreeSet<&str> = named.collect();
-        for table in TABLES {
+        for table in tables() {
             text += &format!("[{table}]\n");
             line += 1;
             for &(source, fragment) in fragments {
@@ -129,11 +129,7 @@ impl Document {
 
     /// The files that it names, which a member does not read itself. It has been validated.
     pub(super) fn files(&self, directory: &Path) -> Vec<NamedFile> {
-        let sources = evergate_config::Sources {
-            main: self.text.clone(),
-            included: Vec::new(),
-        };
-        let parsed = evergate_config::parse_local(&sources, directory);
+        let parsed = evergate_config::parse_local(&self.text.clone().into(), directory);
         let files = parsed.into_iter().flat_map(|(_, files)| files);
         let files = files.map(|(path, contents)| NamedFile {
             path: path.display().to_string(),

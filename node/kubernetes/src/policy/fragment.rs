@@ -1,42 +1,25 @@
 //! The part of the policy that one Kubernetes object contributes.
 
-use crate::resources::{SecretKeyRef, VpnConnectionSpec, VpnPoolSpec, VpnUserSpec};
+use crate::resources::{
+    SecretKeyRef, TLS_SECRET, VpnConnectionSpec, VpnPoolSpec, VpnUserSpec,
+    settings::{FieldError, to_entry},
+};
+use evergate_config::{PolicyTable, TEMPLATES};
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::name_of,
 };
-use serde::Serialize;
+use serde_json::json;
 use std::{collections::BTreeSet, fmt};
 use toml::{Table, Value};
 
-/// The tables of a policy. Each may refer to those before it.
-pub(super) const TABLES: [&str; 11] = [
-    "retransmit",
-    "gateways",
-    "interfaces",
-    "pools",
-    "secrets",
-    "ppks",
-    "radius",
-    "authorities",
-    "users",
-    "templates",
-    "connections",
-];
-
-/// The settings whose values are paths of files.
-const FILE_KEYS: [&str; 10] = [
-    "secret_file",
-    "password_file",
-    "file",
-    "cacert",
-    "certs",
-    "cacerts",
-    "crl",
-    "pubkeys",
-    "trust_anchors",
-    "cert",
-];
+/// The tables of a document. Each may refer to those before it.
+pub(super) fn tables() -> impl Iterator<Item = &'static str> {
+    PolicyTable::ALL.iter().flat_map(|table| {
+        let templates = (*table == PolicyTable::Connections).then_some(TEMPLATES);
+        templates.into_iter().chain([table.key()])
+    })
+}
 
 /// A file of the policy: a key of a Secret. It is displayed as its path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,12 +54,10 @@ impl fmt::Display for SecretFile {
 pub(super) enum FragmentError {
     #[error("line {line}: {message}")]
     Syntax { line: usize, message: String },
-    #[error("{0:?} is not a table of the policy, expected one of {TABLES:?}")]
+    #[error("{0:?} is not a table of the policy, expected one of {all}", all = Vec::from_iter(tables()).join(", "))]
     UnknownTable(String),
     #[error("{0:?} is not a key of a Secret, expected secrets/NAME/KEY")]
     Path(String),
-    #[error("a list stands where a table is expected")]
-    NotATable,
     #[error("{0:?} is not the identity of one user, expected one such as alice@example.org")]
     Identity(String),
     #[error("psk is set, but any peer is accepted, expected a remote.id that the key is for")]
@@ -84,7 +65,7 @@ pub(super) enum FragmentError {
     #[error("groups and addresses apply to logins by EAP, expected a password or no psk")]
     OnlyForEap,
     #[error(transparent)]
-    Unwritable(#[from] toml::ser::Error),
+    Field(#[from] FieldError),
 }
 
 /// The items of each list of `groups` in a value, at any depth.
@@ -103,7 +84,7 @@ fn groups_in(value: &Value) -> Vec<&str> {
 /// One named item of the policy, such as a connection.
 #[derive(Clone, PartialEq)]
 pub(super) struct Entry {
-    /// One of [`TABLES`].
+    /// One of [`tables`].
     pub(super) table: &'static str,
     pub(super) name: String,
     pub(super) value: Value,
@@ -133,7 +114,7 @@ impl Fragment {
         })?;
         let mut fragment = Self::default();
         for (table, entries) in document {
-            let known = TABLES.into_iter().find(|known| *known == table);
+            let known = tables().find(|known| *known == table);
             let (Some(table), Value::Table(entries)) = (known, entries) else {
                 return Err(FragmentError::UnknownTable(table));
             };
@@ -147,33 +128,29 @@ impl Fragment {
     /// A connection with its pre-shared key and its private key.
     pub(super) fn connection(name: &str, spec: &VpnConnectionSpec) -> Result<Self, FragmentError> {
         let mut fragment = Self::default();
-        let mut local = settings(&spec.local, &["tlsSecret"])?;
-        if let Some(secret) = &spec.local.tls_secret {
-            let certificates = vec![format!("secrets/{secret}/tls.crt")];
-            local.insert("certs".to_owned(), certificates.into());
+        let mut settings = spec.settings.clone();
+        let local = settings
+            .get_mut("local")
+            .and_then(serde_json::Value::as_object_mut);
+        if let Some(local) = local
+            && let Some(secret) = local.remove(TLS_SECRET)
+            && let Some(secret) = secret.as_str()
+        {
+            // This certificate is preferred to those in `certs`.
+            if let Some(certs) = local.entry("certs").or_insert(json!([])).as_array_mut() {
+                certs.insert(0, json!({ "name": secret, "key": "tls.crt" }));
+            }
             let key = [(
                 "file".to_owned(),
                 format!("secrets/{secret}/tls.key").into(),
             )];
             fragment.add("secrets", format!("key/{name}"), Table::from_iter(key))?;
         }
-        let mut remote = settings(&spec.remote, &["caCerts"])?;
-        if let Some(authorities) = &spec.remote.ca_certs {
-            let files: Vec<String> = authorities.iter().map(path).collect();
-            remote.insert("cacerts".to_owned(), files.into());
-        }
         if let Some(psk) = &spec.psk {
             let ids = key_owners(spec)?;
             fragment.add("secrets", format!("psk/{name}"), shared_secret(&ids, psk))?;
         }
-        let mut children = Table::new();
-        for (name, child) in &spec.children {
-            children.insert(name.clone(), settings(child, &[])?.into());
-        }
-        let mut connection = settings(spec, &["priority", "psk"])?;
-        for (key, table) in [("local", local), ("remote", remote), ("children", children)] {
-            connection.insert(key.to_owned(), table.into());
-        }
+        let connection = to_entry(PolicyTable::Connections, &settings)?;
         fragment.add("connections", name.to_owned(), connection)?;
         Ok(fragment)
     }
@@ -181,7 +158,8 @@ impl Fragment {
     /// A pool.
     pub(super) fn pool(name: &str, spec: &VpnPoolSpec) -> Result<Self, FragmentError> {
         let mut fragment = Self::default();
-        fragment.add("pools", name.to_owned(), settings(spec, &[])?)?;
+        let pool = to_entry(PolicyTable::Pools, &spec.settings)?;
+        fragment.add("pools", name.to_owned(), pool)?;
         Ok(fragment)
     }
 
@@ -193,8 +171,9 @@ impl Fragment {
             Ok(IdPattern::Exact(id)) if !matches!(id, Identity::Address(_)) => id,
             _ => return Err(FragmentError::Identity(spec.id.clone())),
         };
-        let is_enabled = spec.disabled != Some(true);
-        let has_grants = spec.groups.is_some() || spec.addresses.is_some();
+        let is_enabled = !spec.is_disabled();
+        let mut login = to_entry(PolicyTable::Users, &spec.settings)?;
+        let has_grants = login.contains_key("groups") || login.contains_key("addresses");
         if has_grants && spec.psk.is_some() && spec.password.is_none() {
             return Err(FragmentError::OnlyForEap);
         }
@@ -203,9 +182,8 @@ impl Fragment {
             let secret = shared_secret(&[&spec.id], psk);
             fragment.add("secrets", format!("user/{name}"), secret)?;
         }
-        let mut login = settings(spec, &["id", "psk", "password"])?;
         if let Some(password) = spec.password.as_ref().filter(|_| is_enabled) {
-            login.insert("password_file".to_owned(), path(password).into());
+            login.insert("password_file".to_owned(), password.path().into());
         }
         fragment.add("users", name_of(&identity), login)?;
         fragment.user = Some(identity);
@@ -243,82 +221,33 @@ impl Fragment {
         value: impl Into<Value>,
     ) -> Result<(), FragmentError> {
         let value = value.into();
-        // The schema also takes a table's values as a list, in which no key marks the paths.
-        if table != "retransmit" && value.is_array() {
-            return Err(FragmentError::NotATable);
+        // A template has the keys of a connection, or those of a child, which names no file.
+        let kind = table.parse().unwrap_or(PolicyTable::Connections);
+        for path in kind.entry_shape().files_in(&value) {
+            let file = SecretFile::parse(path).ok_or_else(|| FragmentError::Path(path.to_owned()));
+            self.files.insert(file?);
         }
-        self.note_files(&value, false)?;
         self.entries.push(Entry { table, name, value });
         Ok(())
-    }
-
-    fn note_files(&mut self, value: &Value, is_path: bool) -> Result<(), FragmentError> {
-        match value {
-            Value::String(path) if is_path => {
-                let file = SecretFile::parse(path).ok_or_else(|| FragmentError::Path(path.clone()));
-                self.files.insert(file?);
-                Ok(())
-            }
-            // The same goes for a round of authentication.
-            Value::Array(items) if items.iter().any(Value::is_array) => {
-                Err(FragmentError::NotATable)
-            }
-            Value::Array(items) => items.iter().try_for_each(|v| self.note_files(v, is_path)),
-            Value::Table(table) => table.iter().try_for_each(|(key, value)| {
-                self.note_files(value, FILE_KEYS.contains(&key.as_str()))
-            }),
-            _ => Ok(()),
-        }
     }
 }
 
 /// The identities that a connection's key is for. Keys are chosen by identities and not by
 /// connection, so one that names no peer would let its holder pass as any peer of any connection.
 fn key_owners(spec: &VpnConnectionSpec) -> Result<Vec<&str>, FragmentError> {
-    let remote = spec.remote.id.as_deref().unwrap_or("%any");
+    let id_of = |end: &str| spec.settings.get(end)?.get("id")?.as_str();
+    let remote = id_of("remote").unwrap_or("%any");
     match remote.parse() {
         Ok(IdPattern::Any) => Err(FragmentError::KeyOfAnybody),
-        Ok(IdPattern::Exact(_)) => Ok(spec
-            .local
-            .id
-            .as_deref()
-            .into_iter()
-            .chain([remote])
-            .collect()),
+        Ok(IdPattern::Exact(_)) => Ok(id_of("local").into_iter().chain([remote]).collect()),
         // With our identity beside it, a group's key would outrank that of a user in the group.
         _ => Ok(vec![remote]),
     }
 }
 
-fn path(SecretKeyRef { name, key }: &SecretKeyRef) -> String {
-    format!("secrets/{name}/{key}")
-}
-
 fn shared_secret(ids: &[&str], psk: &SecretKeyRef) -> Table {
     Table::from_iter([
         ("ids".to_owned(), ids.to_vec().into()),
-        ("secret_file".to_owned(), path(psk).into()),
+        ("secret_file".to_owned(), psk.path().into()),
     ])
-}
-
-/// The fields of a spec that are set, but for `except`, by their names in the configuration file.
-fn settings(spec: &impl Serialize, except: &[&str]) -> Result<Table, FragmentError> {
-    let snake_case = |name: &str| {
-        let letters = name.chars().flat_map(|c| {
-            let separator = c.is_ascii_uppercase().then_some('_');
-            separator.into_iter().chain([c.to_ascii_lowercase()])
-        });
-        letters.collect::<String>()
-    };
-    let fields = Table::try_from(spec)?.into_iter();
-    let fields = fields.filter(|(name, _)| !except.contains(&name.as_str()));
-    // The keys of other inner tables are the user's.
-    let renamed = |(name, value): (String, Value)| match value {
-        Value::Table(inner) if name == "dhcp" => {
-            let inner = inner.into_iter().map(|(name, v)| (snake_case(&name), v));
-            (name, Table::from_iter(inner).into())
-        }
-        value => (snake_case(&name), value),
-    };
-    Ok(fields.map(renamed).collect())
 }

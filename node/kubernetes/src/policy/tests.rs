@@ -86,7 +86,8 @@ fn templates_work_and_lead_to_no_file_of_the_member() {
         "connections.a.remote = [['pubkey', '%any', ['/etc/evergate/tls.crt']]]",
         "[templates.t]\nlocal.certs = ['/etc/evergate/tls.crt']",
     ] {
-        assert!(Fragment::parse(text).is_err(), "{text}");
+        let Blocked { reason, .. } = merged(text, &[]).err().unwrap();
+        assert!(!reason.contains("cannot read"), "{reason}");
     }
 }
 
@@ -159,6 +160,23 @@ fn every_field_of_a_connection_is_a_setting_of_the_same_meaning() {
     assert_eq!(from_objects.rejections, BTreeMap::new());
     assert_eq!(from_objects.policy, expected);
     assert_eq!(merged(by_hand, &[]).unwrap().policy, expected);
+}
+
+#[test]
+fn a_resource_has_all_keys_but_programs_and_inline_secrets() {
+    let mut fields = spec(json!({ "enableTcp": "fallback", "rekeyBytes": 1_u64 << 40 }));
+    fields["children"]["myNet"]["mode"] = "transport".into();
+    let policy = merged("", &[connection("a", fields.clone(), None)])
+        .unwrap()
+        .policy;
+    let by_hand = "[connections.a]\nenable_tcp = 'fallback'\nrekey_bytes = 1099511627776\n\
+                   children.myNet = { mode = 'transport', local_ts = ['10.10.2.0/24'] }";
+    assert_eq!(policy, merged(by_hand, &[]).unwrap().policy);
+    fields["children"]["myNet"]["updown"] = "/bin/true".into();
+    let inline = spec(json!({ "local": { "auth": "eap", "password": "hunter2" } }));
+    let sources = [connection("a", fields, None), connection("b", inline, None)];
+    let rejections = merged("", &sources).unwrap().rejections;
+    assert!(rejections[&1].reason.contains("updown") && rejections[&2].reason.contains("password"));
 }
 
 #[test]
@@ -271,7 +289,7 @@ remote_ts = ['10.96.0.0/16']";
 fn certificates_come_from_secrets_of_the_usual_form() {
     let fields = json!({
         "local": { "auth": "pubkey", "tlsSecret": "tls" },
-        "remote": { "auth": "pubkey", "caCerts": [{ "name": "tls", "key": "ca.crt" }] },
+        "remote": { "auth": "pubkey", "cacerts": [{ "name": "tls", "key": "ca.crt" }] },
     });
     let sources = [
         connection("a", spec(fields.clone()), None),

@@ -28,22 +28,20 @@ const DEADLINE: Duration = Duration::from_secs(10);
 pub(super) fn source(user: &VpnUser) -> Source {
     let kind = Kind::User(user.spec.id.parse().ok());
     let mut source = Source::of_resource(user, kind, Fragment::user);
-    let is_disabled = user.spec.disabled == Some(true);
+    let is_disabled = user.spec.is_disabled();
     let status = user.status.as_ref();
     let accepted = status.and_then(|status| status.last_accepted_spec.as_deref());
     let accepted = accepted.and_then(|json| serde_json::from_str::<VpnUserSpec>(json).ok());
-    let (id, had) = accepted.map(|spec| (spec.id, spec.groups)).unzip();
+    let (had, id) = accepted.map(|spec| (spec.groups(), spec.id)).unzip();
     for version in source.offer.versions.iter_mut().flatten() {
-        version.accepted_groups = had.clone().flatten().unwrap_or_default();
+        version.accepted_groups = had.clone().unwrap_or_default();
     }
     let bare = id.or_else(|| is_disabled.then(|| user.spec.id.clone()));
     let bare = bare.map(|id| VpnUserSpec {
         id,
         psk: None,
         password: None,
-        groups: None,
-        addresses: None,
-        disabled: Some(true),
+        settings: [("disabled".to_owned(), true.into())].into_iter().collect(),
     });
     let versions = &mut source.offer.versions;
     if is_disabled {
