@@ -7,6 +7,7 @@ mod charon;
 mod eap;
 mod ignored;
 mod interfaces;
+mod keys;
 mod libreswan;
 mod meaning;
 mod radius;
