@@ -3,6 +3,7 @@
 Arguments: a member's address, its name, the directory of the CA, and the number of IKE SAs.
 """
 
+import json
 import pathlib
 import sys
 import time
@@ -101,6 +102,29 @@ def errors():
     assert named[0] in call.initial_metadata()
 
 
+def resources():
+    def create(settings):
+        request = api.CreateResourceRequest(kind="pools", name="p")
+        request.settings.json = json.dumps(settings)
+        return administrator.CreateResource(request)
+
+    assert violation(lambda: create({"addrs": "none"}))[0] == "pools.p.addrs"
+    version = create({"addrs": "10.98.0.0/24"}).version
+    refusal(Code.ALREADY_EXISTS, lambda: create({}))
+    update = api.UpdateResourceRequest(kind="pools", name="p", keys=["proxy_arp", "dns"])
+    update.settings.json = '{"dns": ["10.10.2.53"]}'
+    update.options.expected_version = version
+    refusal(Code.PERMISSION_DENIED, lambda: reader.UpdateResource(update))
+    assert [s.name for s in administrator.UpdateResource(update).changes[0].settings] == ["dns"]
+    refusal(Code.ABORTED, lambda: administrator.UpdateResource(update))
+    everything = reader.ListResources(api.ListResourcesRequest(view={"json": True}))
+    (pool,) = (resource for resource in everything if resource.name == "p")
+    assert json.loads(pool.settings.json) == {"addrs": "10.98.0.0/24", "dns": ["10.10.2.53"]}
+    administrator.DeleteResource(api.DeleteResourceRequest(kind="pools", name="p"))
+    wanted = api.GetResourceRequest(kind="pools", name="p")
+    refusal(Code.NOT_FOUND, lambda: reader.GetResource(wanted))
+
+
 def tokens():
     made = administrator.CreateToken(api.CreateTokenRequest(name="t", role=api.ROLE_OPERATOR))
     bearer = [("authorization", f"Bearer {made.token}")]
@@ -140,5 +164,5 @@ def streams_that_nobody_reads():
     raise AssertionError("the places of cancelled streams stay taken")
 
 
-for check in (lists, errors, tokens, reflection, streams_that_nobody_reads):
+for check in (lists, errors, resources, tokens, reflection, streams_that_nobody_reads):
     check()

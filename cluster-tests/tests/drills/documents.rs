@@ -169,6 +169,14 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
         shell.run(&command.replace(" 6", " 1"))?;
     }
     shell.run("evergate ctl config apply site.toml")?;
+    shell.write("lab.psk", "a key for the example in the manual")?;
+    for heading in [
+        "Changing one entry",
+        "The policy as a document",
+        "Confirming a change",
+    ] {
+        shell.follow("docs/operations/policy.md", heading, 0)?;
+    }
     shell.follow(RUNNING, "Backups", 0)?;
     shell.member = None;
     fs::remove_dir_all(shell.root.join("var/lib/evergate"))?;

@@ -33,6 +33,7 @@ mod cluster_membership;
 mod cluster_operators;
 mod cluster_placement;
 mod cluster_pods;
+mod cluster_policy;
 mod cluster_ppk;
 mod cluster_progress;
 mod cluster_reauthentication;
