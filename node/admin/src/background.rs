@@ -4,13 +4,14 @@
 //! Only the work that grows with a list runs there: making its items, encoding them, TLS and the
 //! socket. A call itself runs on the member's runtime, and so does every task that it starts.
 
+use crate::AdminError;
 use evergate_gateway::exchanges::spawn_low_priority;
 use futures::stream;
 use http_body_util::StreamBody;
 use std::{future::pending, io, pin::Pin, sync::mpsc, time::Duration};
 use tokio::{
     runtime::{Builder, Handle},
-    sync::oneshot,
+    sync::{Semaphore, oneshot},
 };
 use tonic::{body::Body, codegen::Body as _};
 
@@ -70,4 +71,20 @@ pub(crate) fn spawning_on(member: Handle, mut body: Body) -> Body {
         let _entered = member.enter();
         Pin::new(&mut body).poll_frame(cx)
     })))
+}
+
+/// Runs work whose time grows with the policy on another thread than those of the IKE workers.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, AdminError> {
+    // Handshakes sign and verify on the same pool. The turn is held by the work, not by the call,
+    // since the work goes on when its call is cancelled.
+    static TURNS: Semaphore = Semaphore::const_new(2);
+    let turn = TURNS.acquire().await;
+    let work = move || {
+        let _turn = turn;
+        work()
+    };
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| AdminError::Internal(error.to_string()))
 }

@@ -203,7 +203,7 @@ pub(super) async fn drain(
         ));
     }
     if request.until_restart {
-        return crate::served::drain_until_restart(node, &request).await;
+        return drain_until_restart(node, &request).await;
     }
     let has = |state: &State| {
         let own = |g: &evergate_state::GatewayOwnership| {
@@ -240,4 +240,33 @@ pub(super) async fn drain(
 
 pub(super) fn no_member(name: &str) -> AdminError {
     AdminError::NotFound(format!("there is no member {name:?}"))
+}
+
+/// Maximum time that a drain waits. A handover takes milliseconds, so by then no member is left to
+/// take the gateways, and a caller that is about to stop the process should go ahead.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Hands this process's gateways over, and waits until it has none.
+async fn drain_until_restart(
+    node: &RunningMember,
+    request: &DrainMemberRequest,
+) -> Result<DrainMemberResponse, AdminError> {
+    let name = &node.name;
+    if request.undo || !(request.member.is_empty() || request.member == *name) {
+        return Err(AdminError::Invalid(format!(
+            "until_restart drains only the member that is called, {name:?}, and cannot be undone"
+        )));
+    }
+    let owned = |state: &State| state.gateways_of(name);
+    let moved = count(node.replica.read(owned));
+    node.coordinator.leave();
+    let mut applied = node.replica.applied();
+    let empty = applied.wait_for(|_| node.replica.read(owned) == 0);
+    match tokio::time::timeout(DRAIN_TIMEOUT, empty).await {
+        Ok(Ok(_)) => Ok(DrainMemberResponse { moved }),
+        Ok(Err(_)) => Err(AdminError::Unavailable("the member is stopping".into())),
+        Err(_) => Err(AdminError::TimedOut(
+            "no other member has taken the gateways; still trying".into(),
+        )),
+    }
 }

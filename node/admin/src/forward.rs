@@ -1,10 +1,8 @@
 //! Routes an operator's request to the member that serves the SA, or the gateway the SA will belong
 //! to. Requests are forwarded at most once: a request from another member is handled here or fails.
 
-use super::{blocked, listing, members, operations, troubles};
-use crate::AdminError;
-use crate::doctor::{self, Doctor};
-use evergate_cluster::raft::ForwardHandler;
+use super::operations;
+use crate::{AdminError, lookup};
 use evergate_gateway::operations::OPERATION_TIMEOUT;
 use evergate_ike::record::Record;
 use evergate_member::running::RunningMember;
@@ -14,26 +12,22 @@ use evergate_proto::{
         ChildStats, InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse, rekey_request,
     },
     forward::{
-        CallReply, CallRequest, CountRequest, Counters, RedirectCommitted, RedirectPeer,
-        call_reply::Result as Answer, call_request::Call,
+        CallRequest, CountRequest, RedirectPeer, call_reply::Result as Answer, call_request::Call,
     },
 };
-use futures::{FutureExt, future::join_all};
+use futures::future::join_all;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
-use tracing::{debug, info};
+use tracing::debug;
 
 /// Timeout for a forwarded request. Slightly longer than the other member's own, so that its error
 /// gets through.
 const REPLY_TIMEOUT: Duration = OPERATION_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// Time a listing waits for other members' counters.
 const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of Child SAs per counter reply. This many fit into one cluster message, even with
-/// every drop reason.
-const MAX_COUNTED: usize = 32_768;
 
 /// The member that serves a gateway.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,10 +59,10 @@ pub(super) async fn rekey(
 ) -> Result<RekeyResponse, AdminError> {
     let sa = match request.target {
         Some(rekey_request::Target::Ike(id)) => SaId(id),
-        Some(rekey_request::Target::Child(spi)) => operations::owner(node, spi)?,
+        Some(rekey_request::Target::Child(spi)) => lookup::owner(node, spi)?,
         None => return operations::rekey(node, request).await,
     };
-    let gateway = operations::gateway_of_sa(node, sa)?;
+    let gateway = lookup::gateway_of_sa(node, sa)?;
     match served_by(node, gateway)? {
         ServedBy::Here => operations::rekey(node, request).await,
         ServedBy::At(member) => match ask(node, gateway, &member, Call::Rekey(request)).await? {
@@ -83,7 +77,7 @@ pub(super) async fn redirect(
     node: &RunningMember,
     request: RedirectPeer,
 ) -> Result<(), AdminError> {
-    let gateway = operations::gateway_of_sa(node, SaId(request.ike))?;
+    let gateway = lookup::gateway_of_sa(node, SaId(request.ike))?;
     match served_by(node, gateway)? {
         ServedBy::Here => operations::redirect(node, request).await,
         ServedBy::At(member) => match ask(node, gateway, &member, Call::Redirect(request)).await? {
@@ -144,87 +138,6 @@ pub(super) async fn ask_briefly(node: &RunningMember, member: &str, call: Call) 
     reply.inspect_err(failed).ok()?.result
 }
 
-/// Installs the handler for requests forwarded by other members.
-pub(super) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
-    // The cluster outlives the member: it must not keep it alive.
-    let (weak, doctor) = (Arc::downgrade(node), Arc::clone(doctor));
-    let handler: ForwardHandler = Arc::new(move |from, request| {
-        let (node, doctor) = (weak.upgrade(), Arc::clone(&doctor));
-        async move {
-            let result = match node {
-                // A failed member answers this too: the caller wants to know why it failed.
-                Some(node) if matches!(request.call, Some(Call::Examine(_))) => {
-                    Ok(Answer::Examination(doctor::examine(&node, &doctor).await))
-                }
-                Some(node) if !node.health.has_failed() => {
-                    answer(&node, &doctor, &from, request).await
-                }
-                _ => Err(AdminError::Unavailable(
-                    "this member no longer serves anything".into(),
-                )),
-            };
-            let refused = |error: AdminError| Answer::Refusal(error.into());
-            CallReply {
-                result: Some(result.unwrap_or_else(refused)),
-            }
-        }
-        .boxed()
-    });
-    node.coordinator.cluster.on_forward(handler);
-}
-
-async fn answer(
-    node: &Arc<RunningMember>,
-    doctor: &Arc<Doctor>,
-    from: &str,
-    request: CallRequest,
-) -> Result<Answer, AdminError> {
-    let said = |what: &str| {
-        info!(
-            event = "forwarded",
-            from, "handling a request to {what}, forwarded by {from}"
-        );
-    };
-    match request.call {
-        Some(Call::Initiate(request)) => {
-            said("initiate");
-            let done = operations::initiate(node, request).await;
-            done.map(Answer::Initiate)
-        }
-        Some(Call::Rekey(request)) => {
-            said("rekey");
-            let done = operations::rekey(node, request).await;
-            done.map(Answer::Rekey)
-        }
-        Some(Call::Redirect(request)) => {
-            let done = operations::redirect(node, request).await;
-            done.map(|()| Answer::Redirect(RedirectCommitted {}))
-        }
-        Some(Call::Count(request)) => Ok(Answer::Count(count(node, &request))),
-        Some(Call::Troubles(request)) => Ok(Answer::Troubles(troubles::here(node, &request).await)),
-        Some(Call::Traffic(_)) => Ok(Answer::Traffic(listing::traffic_here(node))),
-        Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),
-        Some(Call::Unblock(request)) => blocked::unblock_here(node, &request).map(Answer::Unblock),
-        Some(call @ (Call::AddMember(_) | Call::PromoteMember(_) | Call::RemoveMember(_))) => {
-            said("change the membership");
-            members::run_as_leader(node, call).await
-        }
-        Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
-        None => Err(AdminError::Unsupported(
-            "this member does not support this call".into(),
-        )),
-    }
-}
-
-/// Returns the local counters.
-fn count(node: &RunningMember, request: &CountRequest) -> Counters {
-    let spis = request.children.iter().copied();
-    let counted = spis.filter_map(|spi| Some((spi, listing::counted(node, spi)?)));
-    Counters {
-        children: counted.take(MAX_COUNTED).collect(),
-    }
-}
-
 /// Returns the member that serves a gateway, or an error if there is none.
 fn served_by(node: &RunningMember, gateway: GatewayId) -> Result<ServedBy, AdminError> {
     if node.gateways.get(gateway).is_some() {
@@ -236,7 +149,7 @@ fn served_by(node: &RunningMember, gateway: GatewayId) -> Result<ServedBy, Admin
     owner
         .filter(|member| *member != node.name)
         .map(ServedBy::At)
-        .ok_or_else(|| operations::not_served(node, gateway))
+        .ok_or_else(|| lookup::not_served(node, gateway))
 }
 
 /// Forwards a call for a gateway to another member.
@@ -246,7 +159,7 @@ async fn ask(
     member: &str,
     call: Call,
 ) -> Result<Answer, AdminError> {
-    let name = operations::name_of(node, gateway);
+    let name = lookup::name_of(node, gateway);
     let silent = |why: &dyn std::fmt::Display| {
         AdminError::Unavailable(format!(
             "gateway {name:?} is served by {member}, which does not answer: {why}"

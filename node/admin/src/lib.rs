@@ -15,13 +15,16 @@ mod cluster;
 mod config;
 mod connections;
 mod doctor;
+mod environment;
 mod error;
 mod events;
 mod forward;
+mod forwarded;
 pub mod health;
 mod host;
 mod listing;
 mod log_filter;
+mod lookup;
 mod losses;
 mod members;
 mod operations;
@@ -40,22 +43,21 @@ mod users;
 mod walk;
 
 pub use access::role_to_proto;
-pub use doctor::HostEnvironment;
+pub use environment::{HostEnvironment, LogFilter};
 pub use error::AdminError;
-pub use log_filter::LogFilter;
 pub use reload::ReloadSignals;
 pub use server::{Listeners, serve};
 
+use background::blocking;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{
     AddMemberRequest, RemoveMemberRequest, TerminateRequest, terminate_request::Target,
 };
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// Handles operator requests forwarded by other members. [`serve`] does this too.
 pub fn answer_others(node: &Arc<RunningMember>) {
-    forward::answer_others(node, &Arc::default());
+    forwarded::answer_others(node, &Arc::default());
 }
 
 /// Invites a member, optionally as a replacement for another. Returns its join token.
@@ -102,20 +104,4 @@ pub async fn terminate_identity(
     let target = Some(Target::Identity(identity.to_owned()));
     let terminated = terminate::terminate(node, TerminateRequest { target }).await;
     terminated.map(drop)
-}
-
-/// Runs work whose time grows with the policy on another thread than those of the IKE workers.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, AdminError> {
-    // Handshakes sign and verify on the same pool. The turn is held by the work, not by the call,
-    // since the work goes on when its call is cancelled.
-    static TURNS: Semaphore = Semaphore::const_new(2);
-    let turn = TURNS.acquire().await;
-    let work = move || {
-        let _turn = turn;
-        work()
-    };
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|error| AdminError::Internal(error.to_string()))
 }

@@ -6,18 +6,6 @@ use evergate_proto::admin::{SetLogFilterRequest, SetLogFilterResponse};
 /// Maximum length of a log filter, in bytes.
 const MAX_FILTER: usize = 4096;
 
-/// The filter of the process's log.
-pub trait LogFilter: Send + Sync {
-    /// The filter in force, as it was written.
-    fn get(&self) -> String;
-
-    /// Replaces the filter.
-    ///
-    /// # Errors
-    /// If the text is not a filter. The one in force stays.
-    fn set(&self, filter: &str) -> anyhow::Result<()>;
-}
-
 /// Sets the filter if the request has one, and returns the one in force.
 pub(super) fn set(
     doctor: &Doctor,

@@ -1,11 +1,13 @@
 //! API handlers for operations on locally served SAs.
 
-use crate::AdminError;
+use crate::{
+    AdminError,
+    lookup::{self, connection, gateway_of_sa, not_served, owner},
+};
 use evergate_gateway::{
     operations::{self, OperationError, RekeyKind, is_usable},
     service::GatewayService,
 };
-use evergate_ike::policy::{Connection, Policy};
 use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId};
 use evergate_proto::admin::{
@@ -44,12 +46,6 @@ pub(super) async fn initiate(
     Ok(InitiateResponse { ike: ike.0, child })
 }
 
-/// The connection of this name.
-pub(super) fn connection<'a>(policy: &'a Policy, name: &str) -> Result<&'a Connection, AdminError> {
-    let found = policy.connection(name);
-    found.ok_or_else(|| AdminError::NotFound(format!("there is no connection {name:?}")))
-}
-
 /// Returns the gateway in which [`initiate`] creates the Child SA: that of the existing IKE SA, or
 /// else the one with an address of the connection.
 pub(super) fn gateway_of_initiation(
@@ -62,14 +58,6 @@ pub(super) fn gateway_of_initiation(
         Some(sa) => gateway_of_sa(node, sa),
         None => Ok(policy.gateway_of(connection)),
     }
-}
-
-/// The gateway of an IKE SA.
-pub(super) fn gateway_of_sa(node: &RunningMember, sa: SaId) -> Result<GatewayId, AdminError> {
-    let gateway = node
-        .replica
-        .read(|state| state.sa(sa).map(|record| record.gateway));
-    gateway.ok_or_else(|| AdminError::NotFound(format!("there is no IKE SA 0x{sa}")))
 }
 
 /// An IKE SA of a connection in which a Child SA can be made.
@@ -105,41 +93,13 @@ pub(super) async fn redirect(
     request: RedirectPeer,
 ) -> Result<(), AdminError> {
     let sa = SaId(request.ike);
-    let to = crate::redirect::target(node, request.to.as_deref())?;
+    let to = lookup::redirect_target(node, request.to.as_deref())?;
     let service = serving(node, gateway_of_sa(node, sa)?)?;
     Ok(operations::redirect(&service, sa, &to).await?)
-}
-
-/// The IKE SA that a Child SA belongs to.
-pub(super) fn owner(node: &RunningMember, spi: u32) -> Result<SaId, AdminError> {
-    node.replica
-        .read(|state| state.spi_owner(spi))
-        .ok_or_else(|| AdminError::NotFound(format!("there is no Child SA 0x{spi:08x}")))
 }
 
 /// Returns the local service of a gateway.
 fn serving(node: &RunningMember, gateway: GatewayId) -> Result<Arc<GatewayService>, AdminError> {
     let service = node.gateways.get(gateway);
     service.ok_or_else(|| not_served(node, gateway))
-}
-
-/// Builds the error for a gateway that is not served, or has just moved away.
-pub(crate) fn not_served(node: &RunningMember, gateway: GatewayId) -> AdminError {
-    let name = name_of(node, gateway);
-    let owner = node
-        .replica
-        .read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
-    AdminError::Unavailable(match owner {
-        Some(member) if member != node.name => {
-            format!("gateway {name:?} was just taken over by {member}: try again")
-        }
-        _ => format!("gateway {name:?} is not served by any member at the moment"),
-    })
-}
-
-/// Returns a gateway's display name.
-pub(super) fn name_of(node: &RunningMember, gateway: GatewayId) -> String {
-    let policy = node.gateways.parts.policy.load();
-    let config = policy.gateway(gateway);
-    config.map_or_else(|| gateway.0.to_string(), |g| g.name.clone())
 }

@@ -1,17 +1,8 @@
 //! Requests about the gateways of the process that is called, for whatever leads traffic to it.
 
-use crate::{AdminError, cluster::count};
 use evergate_member::{gateways, running::RunningMember};
-use evergate_proto::admin::{
-    DrainMemberRequest, DrainMemberResponse, ServedGateway, WatchGatewaysResponse,
-};
-use evergate_state::State;
+use evergate_proto::admin::{ServedGateway, WatchGatewaysResponse};
 use futures::{Stream, stream};
-use std::time::Duration;
-
-/// Maximum time that a drain waits. A handover takes milliseconds, so by then no member is left to
-/// take the gateways, and a caller that is about to stop the process should go ahead.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Yields the served gateways now and after each change.
 pub(super) fn watch(node: &RunningMember) -> impl Stream<Item = WatchGatewaysResponse> + use<> {
@@ -35,29 +26,4 @@ fn to_proto(served: &gateways::ServedGateway) -> ServedGateway {
         gateway.inner = config.inner.iter().map(ToString::to_string).collect();
     }
     gateway
-}
-
-/// Hands this process's gateways over, and waits until it has none.
-pub(super) async fn drain_until_restart(
-    node: &RunningMember,
-    request: &DrainMemberRequest,
-) -> Result<DrainMemberResponse, AdminError> {
-    let name = &node.name;
-    if request.undo || !(request.member.is_empty() || request.member == *name) {
-        return Err(AdminError::Invalid(format!(
-            "until_restart drains only the member that is called, {name:?}, and cannot be undone"
-        )));
-    }
-    let owned = |state: &State| state.gateways_of(name);
-    let moved = count(node.replica.read(owned));
-    node.coordinator.leave();
-    let mut applied = node.replica.applied();
-    let empty = applied.wait_for(|_| node.replica.read(owned) == 0);
-    match tokio::time::timeout(DRAIN_TIMEOUT, empty).await {
-        Ok(Ok(_)) => Ok(DrainMemberResponse { moved }),
-        Ok(Err(_)) => Err(AdminError::Unavailable("the member is stopping".into())),
-        Err(_) => Err(AdminError::TimedOut(
-            "no other member has taken the gateways; still trying".into(),
-        )),
-    }
 }

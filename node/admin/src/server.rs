@@ -5,7 +5,7 @@ use crate::{
     access::{self, Access, ApiStream, ApiTls, Guarded},
     background,
     doctor::{self, Doctor},
-    events, forward,
+    events, forwarded,
     health::HealthChecks,
     reload::{ReloadSignals, Reloader},
     service::AdminService,
@@ -69,7 +69,7 @@ pub async fn serve(
         environment: Some(surroundings),
         ..Doctor::default()
     });
-    forward::answer_others(&node, &doctor);
+    forwarded::answer_others(&node, &doctor);
     let plane = Arc::clone(&node.gateways.parts.plane);
     tasks.spawn(doctor::remember(Arc::clone(&doctor), plane, stop.clone()));
     let access = Access::new(Arc::clone(&node), tls.clone());

@@ -1,7 +1,7 @@
 //! Ends SAs at an operator's request. The decision is committed wherever the call arrives, so it
 //! holds even if the member that serves the SAs dies before it has acted.
 
-use crate::{AdminError, operations, sas::pattern, walk};
+use crate::{AdminError, lookup, sas::pattern, walk};
 use evergate_ike::{
     identity::IdPattern,
     policy::{barred_user, local_user},
@@ -72,7 +72,7 @@ pub(super) async fn terminate(
     let count = match request.target.ok_or_else(nothing)? {
         Target::Ike(id) => end_session(node, SaId(id)).await?,
         Target::Child(spi) => {
-            let gateway = operations::gateway_of_sa(node, operations::owner(node, spi)?)?;
+            let gateway = lookup::gateway_of_sa(node, lookup::owner(node, spi)?)?;
             decide(node, &[SaKey::Child(spi)]).await?;
             until_closed(node, &BTreeSet::from([gateway])).await?;
             1
@@ -172,7 +172,7 @@ async fn until_closed(
         return Ok(());
     };
     let owner = (node.replica).read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
-    let name = operations::name_of(node, gateway);
+    let name = lookup::name_of(node, gateway);
     let why = match owner {
         Some(member) => format!("its owner {member} cannot be reached, or does not answer"),
         None => "it has no owner".to_owned(),

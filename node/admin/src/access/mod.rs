@@ -1,6 +1,7 @@
 //! Access control. Every call passes [`Guarded`], which finds out the caller, checks the role,
 //! bounds what the call may cost and gives it a request ID.
 
+mod caller;
 mod connection;
 mod revocations;
 mod roles;
@@ -8,6 +9,7 @@ mod tcp;
 mod tls;
 pub(crate) mod tokens;
 
+pub(crate) use caller::{Call, Caller, random};
 pub(crate) use connection::ApiStream;
 pub(crate) use roles::role_from_proto;
 pub use roles::role_to_proto;
@@ -64,39 +66,6 @@ const REQUEST_ID: &str = "x-request-id";
 
 /// Length of a request ID that a client chooses.
 const MAX_REQUEST_ID: usize = 64;
-
-/// Somebody who has proven who they are.
-#[derive(Clone, Debug)]
-pub(crate) struct Caller {
-    /// The kind of proof and its name.
-    pub(crate) name: String,
-    pub(crate) role: ApiRole,
-    /// Expiry time of the proof, in Unix milliseconds.
-    pub(crate) expires_at_ms: Option<u64>,
-    /// The certificates that the proof depends on, in DER.
-    chain: Vec<Vec<u8>>,
-    /// The digest of the token, if that is the proof.
-    token: Option<tokens::Digest>,
-}
-
-/// A call in progress. Handlers find it among the extensions of their request.
-#[derive(Clone, Debug)]
-pub(crate) struct Call {
-    pub(crate) caller: Caller,
-    /// The caller's address; `None` on the Unix socket.
-    pub(crate) from: Option<std::net::SocketAddr>,
-    pub(crate) request_id: String,
-    /// The name of the method.
-    pub(crate) method: String,
-}
-
-impl Call {
-    /// The call that a request belongs to.
-    pub(crate) fn of<T>(request: &tonic::Request<T>) -> Result<Self, AdminError> {
-        let call = request.extensions().get().cloned();
-        call.ok_or_else(|| AdminError::Internal("the call has not been authorised".into()))
-    }
-}
 
 /// A number of places for each role.
 struct Places([Arc<Semaphore>; ApiRole::ALL.len()]);
@@ -274,13 +243,6 @@ fn request_id(headers: &HeaderMap) -> String {
         }
         _ => base16ct::lower::encode_string(&random::<8>()),
     }
-}
-
-/// Bytes that nobody can guess.
-pub(crate) fn random<const N: usize>() -> [u8; N] {
-    let mut bytes = [0; N];
-    evergate_ike::env::Entropy::fill(&mut evergate_gateway::clock::SystemEntropy, &mut bytes);
-    bytes
 }
 
 #[cfg(test)]

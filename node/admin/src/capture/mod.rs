@@ -2,8 +2,7 @@
 
 mod pcapng;
 
-use crate::AdminError;
-use crate::operations;
+use crate::{AdminError, lookup};
 use evergate_dataplane::{Capture, CaptureFilter, PlaneError};
 use evergate_gateway::wireshark;
 use evergate_ike::record::{ChildRecord, Phase, Record};
@@ -121,7 +120,7 @@ fn served_here(node: &RunningMember, gateway: GatewayId) -> Result<(), AdminErro
         Some(member) if member != node.name => AdminError::Refused(format!(
             "member {member} serves this SA: run the capture there"
         )),
-        _ => operations::not_served(node, gateway),
+        _ => lookup::not_served(node, gateway),
     })
 }
 

@@ -11,11 +11,10 @@ mod rules;
 mod waiting;
 
 pub(crate) use dropped::{Dropped, remember};
-pub use own::HostEnvironment;
 pub(crate) use waiting::diagnose_start;
 
-use crate::AdminError;
 use crate::subject::{Subject, severity};
+use crate::{AdminError, HostEnvironment};
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::review;
 use evergate_gateway::clock::calendar;

@@ -3,7 +3,7 @@
 
 use super::Doctor;
 use crate::{
-    LogFilter, host,
+    host,
     subject::{Subject, severity},
     walk,
 };
@@ -22,7 +22,7 @@ use evergate_state::State;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -43,33 +43,6 @@ const MAX_PER_KIND: usize = 8;
 
 /// Maximum number of peers sampled from existing SAs.
 const PEERS: usize = 16;
-
-/// The environment of a member that runs on a real machine.
-pub struct HostEnvironment {
-    /// Its configuration file.
-    pub file: Option<PathBuf>,
-    /// The tunnel device.
-    pub tun: String,
-    /// The table of protected routes; also the priority of the rule that selects it.
-    pub route_table: u32,
-    /// The filter of its log.
-    pub log_filter: Arc<dyn LogFilter>,
-    /// Counts the lines that its log has dropped.
-    pub dropped_lines: fn() -> u64,
-    /// What is left of its privileges.
-    pub privileges: Arc<Privileges>,
-}
-
-impl HostEnvironment {
-    /// Describes the destinations whose routing the policy changes.
-    pub(crate) fn reached_otherwise(
-        &self,
-        policy: &Policy,
-        members: &BTreeSet<IpAddr>,
-    ) -> Vec<String> {
-        host::reached_otherwise(policy, members, (self.tun.as_str(), self.route_table))
-    }
-}
 
 /// Runs all local checks.
 pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> Vec<Finding> {

@@ -1,6 +1,7 @@
 //! Alerts: lasting conditions that the leader finds without asking anybody. They are replicated, so
 //! a new leader neither repeats nor forgets one.
 
+use super::condition::Found;
 use crate::{certificates, config, error::clipped, pools};
 use evergate_config::review::renewal_overdue;
 use evergate_gateway::clock::calendar;
@@ -15,9 +16,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Silence after which a member counts as unreachable.
 const SILENCE: Duration = Duration::from_secs(3);
-
-/// A condition: its name, its subject and its text.
-pub(super) type Found = (&'static str, String, String);
 
 /// Checks forever, whenever this member leads.
 pub(crate) async fn keep(node: Arc<RunningMember>) {

@@ -3,6 +3,7 @@
 //! that reads slowly or never costs nothing.
 
 pub(crate) mod alerts;
+mod condition;
 mod describe;
 mod radius;
 pub(crate) mod report;

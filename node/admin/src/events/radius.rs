@@ -1,6 +1,6 @@
 //! Alerts about RADIUS, from what members have reported and from the Stops that wait.
 
-use super::alerts::Found;
+use super::condition::Found;
 use evergate_model::UnixMillis;
 use evergate_state::{SessionStage, State};
 use std::{

@@ -6,12 +6,14 @@
 
 mod departure;
 
-use crate::{AdminError, cluster::no_member, operations};
+use crate::{
+    AdminError,
+    cluster::no_member,
+    lookup::{self, all_gateways, gateway_named, redirect_target},
+};
 use departure::Departure;
 use evergate_gateway::operations::is_usable;
-use evergate_ike::{
-    identity::IdPattern, policy::RedirectPolicy, record::Record, wire::GatewayIdentity,
-};
+use evergate_ike::{identity::IdPattern, policy::RedirectPolicy, record::Record};
 use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId};
 use evergate_proto::admin::{
@@ -59,10 +61,10 @@ pub(crate) fn peers(
 fn select(node: &RunningMember, request: &RedirectRequest) -> Result<Vec<Arc<Record>>, AdminError> {
     let gateways = gateways_named(node, &request.gateways)?;
     for ike in &request.ikes {
-        operations::gateway_of_sa(node, SaId(*ike))?;
+        lookup::gateway_of_sa(node, SaId(*ike))?;
     }
     if let Some(name) = &request.connection {
-        operations::connection(&node.gateways.parts.policy.load(), name)?;
+        lookup::connection(&node.gateways.parts.policy.load(), name)?;
     }
     let identity = request
         .identity
@@ -114,10 +116,7 @@ pub(crate) async fn drain(
         false => permitted_target(node, request.to.as_deref(), role)?,
     };
     check_way_out(node, &gateways, &to)?;
-    let names: Vec<_> = gateways
-        .iter()
-        .map(|g| operations::name_of(node, *g))
-        .collect();
+    let names: Vec<_> = gateways.iter().map(|g| lookup::name_of(node, *g)).collect();
     let said = format!(
         "new peers of {} go to {}",
         names.join(", "),
@@ -157,7 +156,7 @@ fn check_way_out(
 pub(crate) fn drained(node: &RunningMember) -> HashMap<String, String> {
     let entry = |gateway| {
         let to = node.replica.read(|s| s.evacuation(gateway).cloned())?;
-        Some((operations::name_of(node, gateway), describe(node, &to)))
+        Some((lookup::name_of(node, gateway), describe(node, &to)))
     };
     all_gateways(node).into_iter().filter_map(entry).collect()
 }
@@ -166,20 +165,8 @@ fn describe(node: &RunningMember, to: &RedirectPolicy) -> String {
     match to {
         RedirectPolicy::No => "where their connections say".to_owned(),
         RedirectPolicy::Load => "the other gateways".to_owned(),
-        RedirectPolicy::Gateway(gateway) => operations::name_of(node, *gateway),
+        RedirectPolicy::Gateway(gateway) => lookup::name_of(node, *gateway),
         RedirectPolicy::Outside(identity) => identity.to_string(),
-    }
-}
-
-/// Reads a destination. A host name needs a dot, so that a mistyped gateway is not taken for one.
-pub(crate) fn target(node: &RunningMember, to: Option<&str>) -> Result<RedirectPolicy, AdminError> {
-    let Some(text) = to else {
-        return Ok(RedirectPolicy::Load);
-    };
-    let outside = GatewayIdentity::from_text(text).filter(|_| text.contains(['.', ':']));
-    match gateway_named(node, text) {
-        Ok(gateway) => Ok(RedirectPolicy::Gateway(gateway)),
-        Err(unknown) => outside.map(RedirectPolicy::Outside).ok_or(unknown),
     }
 }
 
@@ -190,7 +177,7 @@ fn permitted_target(
     to: Option<&str>,
     role: ApiRole,
 ) -> Result<RedirectPolicy, AdminError> {
-    let (to, policy) = (target(node, to)?, crate::config::current(node));
+    let (to, policy) = (redirect_target(node, to)?, crate::config::current(node));
     let RedirectPolicy::Outside(host) = &to else {
         return Ok(to);
     };
@@ -203,16 +190,6 @@ fn permitted_target(
         )));
     }
     Ok(to)
-}
-
-fn all_gateways(node: &RunningMember) -> Vec<GatewayId> {
-    node.gateways.parts.policy.load().gateway_ids()
-}
-
-fn gateway_named(node: &RunningMember, name: &str) -> Result<GatewayId, AdminError> {
-    let mut all = all_gateways(node).into_iter();
-    let found = all.find(|gateway| operations::name_of(node, *gateway) == name);
-    found.ok_or_else(|| AdminError::NotFound(format!("there is no gateway {name:?}")))
 }
 
 fn gateways_named(node: &RunningMember, names: &[String]) -> Result<Vec<GatewayId>, AdminError> {

@@ -1,0 +1,45 @@
+//! The parts of the process and of its host that the API reads or changes.
+
+use crate::host;
+use evergate_ike::policy::Policy;
+use evergate_member::privileges::Privileges;
+use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, sync::Arc};
+
+/// The filter of the process's log.
+pub trait LogFilter: Send + Sync {
+    /// The filter in force, as it was written.
+    fn get(&self) -> String;
+
+    /// Replaces the filter.
+    ///
+    /// # Errors
+    /// If the text is not a filter. The one in force stays.
+    fn set(&self, filter: &str) -> anyhow::Result<()>;
+}
+
+/// The environment of a member that runs on a real machine.
+pub struct HostEnvironment {
+    /// Its configuration file.
+    pub file: Option<PathBuf>,
+    /// The tunnel device.
+    pub tun: String,
+    /// The table of protected routes; also the priority of the rule that selects it.
+    pub route_table: u32,
+    /// The filter of its log.
+    pub log_filter: Arc<dyn LogFilter>,
+    /// Counts the lines that its log has dropped.
+    pub dropped_lines: fn() -> u64,
+    /// What is left of its privileges.
+    pub privileges: Arc<Privileges>,
+}
+
+impl HostEnvironment {
+    /// Describes the destinations whose routing the policy changes.
+    pub(crate) fn reached_otherwise(
+        &self,
+        policy: &Policy,
+        members: &BTreeSet<IpAddr>,
+    ) -> Vec<String> {
+        host::reached_otherwise(policy, members, (self.tun.as_str(), self.route_table))
+    }
+}

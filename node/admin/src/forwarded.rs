@@ -1,0 +1,101 @@
+//! Handles the requests that other members [forward](crate::forward) to this member.
+
+use crate::{
+    AdminError, blocked,
+    doctor::{self, Doctor},
+    listing, members, operations, troubles,
+};
+use evergate_cluster::raft::ForwardHandler;
+use evergate_member::running::RunningMember;
+use evergate_proto::forward::{
+    CallReply, CallRequest, CountRequest, Counters, RedirectCommitted,
+    call_reply::Result as Answer, call_request::Call,
+};
+use futures::FutureExt;
+use std::sync::Arc;
+use tracing::info;
+
+/// Maximum number of Child SAs per counter reply. This many fit into one cluster message, even with
+/// every drop reason.
+const MAX_COUNTED: usize = 32_768;
+
+/// Installs the handler for requests forwarded by other members.
+pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
+    // The cluster outlives the member: it must not keep it alive.
+    let (weak, doctor) = (Arc::downgrade(node), Arc::clone(doctor));
+    let handler: ForwardHandler = Arc::new(move |from, request| {
+        let (node, doctor) = (weak.upgrade(), Arc::clone(&doctor));
+        async move {
+            let result = match node {
+                // A failed member answers this too: the caller wants to know why it failed.
+                Some(node) if matches!(request.call, Some(Call::Examine(_))) => {
+                    Ok(Answer::Examination(doctor::examine(&node, &doctor).await))
+                }
+                Some(node) if !node.health.has_failed() => {
+                    answer(&node, &doctor, &from, request).await
+                }
+                _ => Err(AdminError::Unavailable(
+                    "this member no longer serves anything".into(),
+                )),
+            };
+            let refused = |error: AdminError| Answer::Refusal(error.into());
+            CallReply {
+                result: Some(result.unwrap_or_else(refused)),
+            }
+        }
+        .boxed()
+    });
+    node.coordinator.cluster.on_forward(handler);
+}
+
+async fn answer(
+    node: &Arc<RunningMember>,
+    doctor: &Arc<Doctor>,
+    from: &str,
+    request: CallRequest,
+) -> Result<Answer, AdminError> {
+    let said = |what: &str| {
+        info!(
+            event = "forwarded",
+            from, "handling a request to {what}, forwarded by {from}"
+        );
+    };
+    match request.call {
+        Some(Call::Initiate(request)) => {
+            said("initiate");
+            let done = operations::initiate(node, request).await;
+            done.map(Answer::Initiate)
+        }
+        Some(Call::Rekey(request)) => {
+            said("rekey");
+            let done = operations::rekey(node, request).await;
+            done.map(Answer::Rekey)
+        }
+        Some(Call::Redirect(request)) => {
+            let done = operations::redirect(node, request).await;
+            done.map(|()| Answer::Redirect(RedirectCommitted {}))
+        }
+        Some(Call::Count(request)) => Ok(Answer::Count(count(node, &request))),
+        Some(Call::Troubles(request)) => Ok(Answer::Troubles(troubles::here(node, &request).await)),
+        Some(Call::Traffic(_)) => Ok(Answer::Traffic(listing::traffic_here(node))),
+        Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),
+        Some(Call::Unblock(request)) => blocked::unblock_here(node, &request).map(Answer::Unblock),
+        Some(call @ (Call::AddMember(_) | Call::PromoteMember(_) | Call::RemoveMember(_))) => {
+            said("change the membership");
+            members::run_as_leader(node, call).await
+        }
+        Some(Call::Examine(_)) => Ok(Answer::Examination(doctor::examine(node, doctor).await)),
+        None => Err(AdminError::Unsupported(
+            "this member does not support this call".into(),
+        )),
+    }
+}
+
+/// Returns the local counters.
+fn count(node: &RunningMember, request: &CountRequest) -> Counters {
+    let spis = request.children.iter().copied();
+    let counted = spis.filter_map(|spi| Some((spi, listing::counted(node, spi)?)));
+    Counters {
+        children: counted.take(MAX_COUNTED).collect(),
+    }
+}
