@@ -4,16 +4,20 @@
 //! they are durable and applied, and reads the state. It is backed by [`raft`], even on a
 //! standalone member.
 
+mod config;
+mod context;
 mod entry;
+mod failure;
 mod group_commit;
 mod owners;
 mod queue;
 pub mod raft;
 mod replica;
 
+pub use config::{ApplyEntry, ReplicaConfig};
 pub use owners::Owners;
 pub use queue::ProposeError;
-pub use replica::{ApplyEntry, Replica, ReplicaConfig, Stats};
+pub use replica::{Replica, Stats};
 
 /// Links between members.
 pub use evergate_links::{dnssec, names, pki};

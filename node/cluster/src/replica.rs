@@ -2,75 +2,18 @@
 
 use crate::{
     Owners,
-    queue::{ProposalQueue, ProposeError, QueuedProposal},
+    context::{ReplicaContext, queue_slots},
+    queue::{ProposeError, QueuedProposal},
     raft::{self, Cluster, EndSignals, JoinError, RaftConfig},
 };
-use evergate_model::UnixMillis;
-use evergate_state::{Command, Entry, FormatVersion, KeyId, Outcome, State};
-use evergate_store::{Histogram, KeyRing, Latencies, keys_in_use::KeysInUse};
+use evergate_state::{Command, FormatVersion, KeyId, Outcome, State};
+use evergate_store::{KeyRing, Latencies};
 use std::{
     fmt,
-    sync::{
-        Arc, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
-    time::{Duration, Instant},
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
 };
-use tokio::sync::{Semaphore, oneshot, watch};
-
-/// The state machine's transition function, with the signature of [`State::apply_in_term`].
-pub type ApplyEntry = Arc<dyn Fn(&mut State, &Entry, Option<u64>) -> Vec<Outcome> + Send + Sync>;
-
-/// Replica settings.
-pub struct ReplicaConfig {
-    /// Keys that seal stored data.
-    pub keys: KeyRing,
-    /// Clock for entry timestamps.
-    pub clock: Box<dyn Fn() -> UnixMillis + Send>,
-    /// Maximum queued proposals; further ones wait for a slot. Lazy proposals have a separate limit
-    /// of the same size.
-    pub queue: usize,
-    /// Time a lazy proposal waits to be batched with others.
-    pub tick: Duration,
-    /// Log size in bytes that triggers a snapshot, provided it is also half the size of the
-    /// previous snapshot.
-    pub snapshot_bytes: u64,
-    /// Number of log entries that triggers a snapshot.
-    pub snapshot_entries: u64,
-    /// The highest supported version of the replicated format: the latest, unless emulating another
-    /// release.
-    pub format_version: FormatVersion,
-    /// Applies committed entries. It must be deterministic, and the same on all members.
-    pub apply: ApplyEntry,
-}
-
-impl ReplicaConfig {
-    /// Default settings.
-    pub fn new(keys: impl Into<KeyRing>, clock: impl Fn() -> UnixMillis + Send + 'static) -> Self {
-        Self {
-            keys: keys.into(),
-            clock: Box::new(clock),
-            // More than the handshakes of a second at full load; a few MB.
-            queue: 8192,
-            tick: Duration::from_millis(50),
-            snapshot_bytes: 4 << 20,
-            snapshot_entries: 100_000,
-            format_version: FormatVersion::LATEST,
-            apply: Arc::new(State::apply_in_term),
-        }
-    }
-}
-
-impl fmt::Debug for ReplicaConfig {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReplicaConfig")
-            .field("queue", &self.queue)
-            .field("tick", &self.tick)
-            .field("snapshot_bytes", &self.snapshot_bytes)
-            .field("snapshot_entries", &self.snapshot_entries)
-            .finish_non_exhaustive()
-    }
-}
+use tokio::sync::{Semaphore, watch};
 
 /// A member's copy of the replicated state. Clones share the replica. When the last is dropped,
 /// pending proposals are committed and the log is closed ([`Replica::close`] waits for that).
@@ -82,139 +25,6 @@ struct Handle {
     lazy: Arc<Semaphore>,
     cluster: Cluster,
     signals: Arc<EndSignals>,
-}
-
-/// State shared by a replica's handles and tasks.
-pub(crate) struct ReplicaContext {
-    pub(crate) queue: ProposalQueue,
-    pub(crate) state: RwLock<State>,
-    pub(crate) owners: Owners,
-    pub(crate) applied: watch::Sender<u64>,
-    pub(crate) failed: FailureSignal,
-    pub(crate) ended: watch::Sender<bool>,
-    pub(crate) commits: AtomicU64,
-    pub(crate) snapshots: AtomicU64,
-    latencies: Histogram,
-    piece_times: Histogram,
-    /// The highest supported version of the replicated format.
-    pub(crate) format_version: FormatVersion,
-    pub(crate) apply: ApplyEntry,
-    pub(crate) ring: KeyRing,
-    pub(crate) keys_in_use: KeysInUse,
-    /// Queue slots for awaited proposals.
-    eager: Arc<Semaphore>,
-    /// Maximum batching delay.
-    tick: Duration,
-}
-
-impl ReplicaContext {
-    pub(crate) fn new(config: &ReplicaConfig) -> Self {
-        Self {
-            eager: queue_slots(config),
-            tick: config.tick,
-            queue: ProposalQueue::new(),
-            state: RwLock::new(State::new()),
-            owners: Owners::default(),
-            applied: watch::Sender::new(0),
-            failed: FailureSignal::default(),
-            ended: watch::Sender::new(false),
-            commits: AtomicU64::new(0),
-            snapshots: AtomicU64::new(0),
-            latencies: Histogram::default(),
-            piece_times: Histogram::default(),
-            format_version: config.format_version,
-            apply: Arc::clone(&config.apply),
-            ring: config.keys.clone(),
-            keys_in_use: KeysInUse::default(),
-        }
-    }
-
-    /// See [`Replica::propose`].
-    pub(crate) async fn propose(
-        &self,
-        commands: Vec<Command>,
-    ) -> Result<Vec<Outcome>, ProposeError> {
-        if commands.is_empty() {
-            return Ok(Vec::new());
-        }
-        self.check_format_version(&commands)?;
-        let began = Instant::now();
-        let permit = Arc::clone(&self.eager)
-            .acquire_owned()
-            .await
-            .map_err(|_| ProposeError::Closed)?;
-        let (answer, outcome) = oneshot::channel();
-        let proposal = QueuedProposal::new(commands, Some(answer), permit)?;
-        self.queue.push(proposal, self.tick)?;
-        // Every proposal gets a response. Should that change, treating the outcome as unknown is
-        // safe.
-        let outcome = outcome.await;
-        if matches!(outcome, Ok(Ok(_))) {
-            self.latencies.count(began.elapsed());
-        }
-        outcome.unwrap_or_else(|_| Err(ProposeError::Failed("the member ended".into())))
-    }
-
-    /// Rejects commands newer than the active format version, which older members could not read.
-    fn check_format_version(&self, commands: &[Command]) -> Result<(), ProposeError> {
-        let needed = commands.iter().map(Command::format_version).max();
-        let needed = needed.filter(|level| *level > FormatVersion::FIRST);
-        match needed {
-            Some(level) if level > self.read(State::format_version) => {
-                Err(ProposeError::NotYet(level))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// See [`Replica::read`].
-    pub(crate) fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {
-        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
-fn queue_slots(config: &ReplicaConfig) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(
-        config.queue.clamp(1, Semaphore::MAX_PERMITS),
-    ))
-}
-
-/// The fatal error that prevents further commits. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FailureSignal {
-    reason: watch::Sender<Option<Arc<str>>>,
-    /// Whether the member is no longer part of its cluster.
-    excluded: Arc<AtomicBool>,
-}
-
-impl FailureSignal {
-    /// Keeps the first reason, since later ones are consequences.
-    pub(crate) fn set(&self, why: &str) {
-        self.reason.send_if_modified(|reason| {
-            let first = reason.is_none();
-            reason.get_or_insert_with(|| why.into());
-            first
-        });
-    }
-
-    /// The same for a member that is no longer part of its cluster, which no restart cures.
-    pub(crate) fn exclude(&self, why: &str) {
-        self.excluded.store(true, Ordering::Release);
-        self.set(why);
-    }
-
-    /// Whether the failure came from [`Self::exclude`].
-    pub(crate) fn is_excluded(&self) -> bool {
-        self.excluded.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn get(&self) -> Option<Arc<str>> {
-        self.reason.borrow().clone()
-    }
-
-    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Arc<str>>> {
-        self.reason.subscribe()
-    }
 }
 
 /// Counters since the replica was opened.

@@ -1,11 +1,11 @@
 //! Admission of joining members: those that lost their data, and those that present a token.
 
 use super::{
-    arbiter::is_arbiter,
+    machine::Raft,
     member_list::{KnownMembers, MemberList},
-    types::{Membership, NodeId, Raft, RaftNode},
+    types::{Membership, NodeId, RaftNode, is_arbiter},
 };
-use crate::replica::ReplicaContext;
+use crate::context::ReplicaContext;
 use evergate_links::JoinToken;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};

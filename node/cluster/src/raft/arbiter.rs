@@ -6,10 +6,10 @@
 use super::{
     Cluster, MemberStatus,
     config::RAFT_PATIENCE,
-    machine::SnapshotManager,
+    machine::{Raft, SnapshotManager},
     office::Office,
     transport::Network,
-    types::{NodeId, Raft, Snapshot, Vote},
+    types::{NodeId, Snapshot, Vote, is_arbiter},
 };
 use openraft::{
     RaftNetworkFactory, RaftNetworkV2, async_runtime::WatchReceiver as _, network::RPCOption,
@@ -18,17 +18,8 @@ use std::{collections::BTreeMap, future::pending, io, sync::Arc, time::Duration}
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::{debug, info};
 
-/// The bit that marks the ID of an arbiter. A node thus keeps its role, and every membership shows
-/// the roles without a key.
-pub(super) const ARBITER_BIT: NodeId = 1 << 63;
-
 /// Pause after a snapshot that an arbiter has not taken.
 const SEND_AGAIN: Duration = Duration::from_secs(5);
-
-/// Whether a node is an arbiter.
-pub fn is_arbiter(node: NodeId) -> bool {
-    node & ARBITER_BIT != 0
-}
 
 /// On an arbiter: whenever it leads, transfers the leadership to the first member that has all
 /// entries.

@@ -3,15 +3,14 @@
 
 use super::{
     JoinConfig, JoinError, RaftConfig,
-    arbiter::is_arbiter,
     generation_guard::{from_proto, others},
     log::{LogStore, StoredIdentity},
-    machine::StateMachine,
+    machine::{Raft, StateMachine},
     member_list::{KnownMembers, MemberList},
     transport::{MemberClients, Network, decode},
-    types::{Membership, NodeId, Raft, RaftNode},
+    types::{Membership, NodeId, RaftNode, is_arbiter},
 };
-use crate::replica::ReplicaContext;
+use crate::context::ReplicaContext;
 use aws_lc_rs::{
     digest,
     rand::{SecureRandom, SystemRandom},

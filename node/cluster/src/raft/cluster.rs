@@ -1,19 +1,19 @@
 //! A member's view of the cluster: leader, membership, and changes to both.
 
 use super::{
-    ElectionTiming, Measured,
+    ElectionTiming, Measured, MemberStatus,
     admission::ANSWERING,
-    arbiter::is_arbiter,
     log::LogStore,
+    machine::Raft,
     meta::vote_parts,
     office::Office,
     reseal,
     transport::{
         ForwardHandler, LeaseHandler, MemberClients, RelayHandler, Services, StepDownHandler,
     },
-    types::{NodeId, Raft, RaftNode},
+    types::{NodeId, RaftNode, is_arbiter},
 };
-use crate::replica::ReplicaContext;
+use crate::context::ReplicaContext;
 use bytes::Bytes;
 use evergate_links::{TlsCredentials, TlsError};
 use evergate_ownership::paths::PathStatus;
@@ -573,4 +573,10 @@ impl fmt::Debug for Cluster {
             .field("leader", &*self.0.leader.borrow())
             .finish_non_exhaustive()
     }
+}
+
+/// Whether there are exactly two voters, and either could lead alone.
+pub(super) fn is_pair(members: &[MemberStatus]) -> bool {
+    let mut voters = members.iter().filter(|m| m.voter);
+    voters.clone().count() == 2 && !voters.any(MemberStatus::is_arbiter)
 }

@@ -1,6 +1,6 @@
 //! Configuration of a replica.
 
-use super::{ElectionTiming, NodeId, RaftNode, arbiter::ARBITER_BIT};
+use super::{ElectionTiming, NodeId, RaftNode, types::ARBITER_BIT};
 use crate::ReplicaConfig;
 use bytes::Bytes;
 use evergate_links::{JoinToken, Links, TlsCredentials, TlsError};

@@ -15,7 +15,7 @@ use super::{
     transport::MemberClients,
     types::{LogId, Membership, NodeId, RaftNode},
 };
-use crate::replica::ReplicaContext;
+use crate::context::ReplicaContext;
 use evergate_proto::cluster::HelloRequest;
 use futures::future::{join, join_all};
 use serde::{Deserialize, Serialize};

@@ -7,12 +7,12 @@
 
 use super::{
     Cluster,
-    arbiter::is_arbiter,
     bootstrap::random,
+    machine::Raft,
     meta::vote_parts,
     office::Office,
     pulse::{Pulse, Pulses},
-    types::{Raft, TypeConfig},
+    types::{TypeConfig, is_arbiter},
 };
 use openraft::{async_runtime::WatchReceiver as _, errors::Fatal, raft::TransferLeaderRequest};
 use std::time::{Duration, Instant};

@@ -7,7 +7,7 @@ use super::{
     transport::MemberClients,
     types::{NodeId, RaftNode},
 };
-use crate::replica::FailureSignal;
+use crate::failure::FailureSignal;
 use bytes::Bytes;
 use evergate_proto::cluster::{self as proto, HelloRequest};
 use evergate_store::{Generation, KeyRing};

@@ -10,7 +10,7 @@ use super::{
     transport::{MemberClients, decode},
     types::RaftNode,
 };
-use crate::replica::ReplicaContext;
+use crate::context::ReplicaContext;
 use bytes::Bytes;
 use evergate_proto::cluster::HelloRequest;
 use evergate_store::KeyRing;

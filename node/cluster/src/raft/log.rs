@@ -9,7 +9,7 @@ use super::{
     types::{LogEntry, LogId, Membership, NodeId, TypeConfig, Vote},
     writer::{Append, Done, Op, RaftLogWriter},
 };
-use crate::replica::FailureSignal;
+use crate::failure::FailureSignal;
 use evergate_store::{
     Generation, Meta, OpenedStore, SnapshotStore, Storage, StoreError, seal::BlobPosition,
 };

@@ -3,13 +3,13 @@
 
 use super::{
     JoinError,
-    arbiter::is_arbiter,
     types::{
         Incarnation, LogId, Membership, NodeId, ProposalBatch, Snapshot, SnapshotMeta, TypeConfig,
+        is_arbiter,
     },
     window::ProposalWindow,
 };
-use crate::{entry, replica::ReplicaContext};
+use crate::{context::ReplicaContext, entry};
 use bytes::Bytes;
 use evergate_state::{Entry, FormatVersion, KeyId, SnapshotError, State};
 use evergate_store::{
@@ -589,3 +589,5 @@ async fn blocking<T: Send + 'static>(
         .await
         .map_err(io::Error::other)?
 }
+
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;

@@ -3,7 +3,7 @@
 use super::{
     Cluster, ElectionTiming, JoinError, Leader, RaftConfig,
     admission::JoinAdmission,
-    arbiter::{self, is_arbiter},
+    arbiter,
     bootstrap::{StartPlan, ask_to_join, decide, ensure_no_cluster, random, start_when_safe},
     cluster::ClusterInner,
     config::LinkSource,
@@ -11,17 +11,17 @@ use super::{
     generation_guard::{self, GenerationGuard},
     liveness,
     log::{LogCloser, LogStore, OpenedLog, StoredIdentity},
-    machine::{LocalProposer, StateMachine},
+    machine::{LocalProposer, Raft, StateMachine},
     member_list::{KnownMembers, MemberList},
     office::Office,
     proposer::{Forwarder, gather},
     pulse::Pulses,
     reconciler, reseal, rollback,
     transport::{MemberClients, RpcHandler, Services, serve},
-    types::{NodeId, Raft},
+    types::{NodeId, is_arbiter},
     window::ProposalWindow,
 };
-use crate::{queue::ProposeError, replica::ReplicaContext};
+use crate::{context::ReplicaContext, queue::ProposeError};
 use evergate_links::{Links, TcpLinks, tls::Tls};
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
 use futures::future::{select, try_join};

@@ -1,7 +1,10 @@
 //! The members allowed to call this one: Raft's membership or, until that exists, the configured or
 //! reported members.
 
-use super::types::{Membership, Raft, RaftNode};
+use super::{
+    machine::Raft,
+    types::{Membership, RaftNode},
+};
 use openraft::async_runtime::WatchReceiver as _;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

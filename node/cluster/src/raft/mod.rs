@@ -65,7 +65,6 @@ mod types;
 mod window;
 mod writer;
 
-pub use arbiter::is_arbiter;
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
 pub use config::{JoinConfig, JoinError, LinkSource, RaftConfig};
 pub use copies::CopyKind;
@@ -75,6 +74,7 @@ pub use recovery::{NewGeneration, OfflineStore};
 pub use transport::{
     DeathHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler,
 };
+pub use types::is_arbiter;
 
 /// Member links and credentials.
 pub use evergate_links::{

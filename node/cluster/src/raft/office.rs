@@ -5,8 +5,9 @@
 //! when it changes, by the thread that sends pulses, so no pulse rests on an older one.
 
 use super::{
+    machine::Raft,
     meta::vote_parts,
-    types::{Membership, Raft, Vote},
+    types::{Membership, Vote},
 };
 use openraft::async_runtime::WatchReceiver as _;
 use std::sync::Arc;

@@ -4,7 +4,7 @@
 //! [reconciler](super::reconciler) makes it a learner until its next process has registered. Both
 //! steps are ordinary changes of the membership, to which both members agree.
 
-use super::{Cluster, ClusterError, MemberStatus};
+use super::{Cluster, ClusterError, MemberStatus, cluster::is_pair};
 use crate::Replica;
 use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, Owner};
 use std::time::Duration;
@@ -14,12 +14,6 @@ use tracing::{info, warn};
 /// Time for giving up a vote, and for a partner's promotion, beyond their elections and commits.
 const DEMOTION: Duration = Duration::from_secs(1);
 const PROMOTION: Duration = Duration::from_secs(3);
-
-/// Whether there are exactly two voters, and either could lead alone.
-pub(super) fn is_pair(members: &[MemberStatus]) -> bool {
-    let mut voters = members.iter().filter(|m| m.voter);
-    voters.clone().count() == 2 && !voters.any(MemberStatus::is_arbiter)
-}
 
 impl Cluster {
     fn time_for_change(&self) -> Duration {

@@ -2,13 +2,12 @@
 //! leader, resending until they are applied locally.
 
 use super::{
-    arbiter::is_arbiter,
     cluster::Leader,
-    machine::LocalProposer,
+    machine::{LocalProposer, Raft},
     transport::MemberClients,
-    types::{ProposalBatch, Raft, RaftNode},
+    types::{ProposalBatch, RaftNode, is_arbiter},
 };
-use crate::{entry, queue::ProposeError, replica::ReplicaContext};
+use crate::{context::ReplicaContext, entry, queue::ProposeError};
 use evergate_model::UnixMillis;
 use evergate_store::seal::{BlobSealError, Sealer};
 use futures::{Stream, StreamExt, stream::FuturesUnordered};

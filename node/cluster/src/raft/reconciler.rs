@@ -7,11 +7,10 @@
 //! voters with one dead tolerate no further failure.
 
 use super::{
-    cluster::{Cluster, ClusterError, MemberStatus},
-    pair::is_pair,
+    cluster::{Cluster, ClusterError, MemberStatus, is_pair},
     types::{NodeId, RaftNode},
 };
-use crate::replica::ReplicaContext;
+use crate::context::ReplicaContext;
 use evergate_ownership::election::MAX_VOTERS;
 use evergate_state::{Command, Enrolment, EnrolmentStage, State};
 use openraft::ChangeMembers;

@@ -14,7 +14,7 @@ use super::{
     types::{LogEntry, LogId, NodeId, RaftNode},
     window::ProposalWindow,
 };
-use crate::{ReplicaConfig, replica::ReplicaContext};
+use crate::{ReplicaConfig, context::ReplicaContext};
 use evergate_model::UnixMillis;
 use evergate_state::State;
 use evergate_store::{

@@ -1,7 +1,7 @@
 //! Reseals a member's on-disk data so that old cluster keys can be retired.
 
-use super::types::Raft;
-use crate::replica::ReplicaContext;
+use super::machine::Raft;
+use crate::context::ReplicaContext;
 use evergate_state::{KeyId, State};
 use evergate_store::keys_in_use::ResealStep;
 use openraft::async_runtime::WatchReceiver as _;

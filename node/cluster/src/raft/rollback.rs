@@ -11,7 +11,7 @@ use super::{
     machine::ProposerProgress,
     types::{Incarnation, NodeId},
 };
-use crate::replica::FailureSignal;
+use crate::failure::FailureSignal;
 use evergate_store::{Meta, OpenedStore, Storage, StoreError};
 use std::{
     collections::BTreeMap,

@@ -10,10 +10,7 @@ use super::{
     transport::MemberClients,
     window::{self, ProposalWindow},
 };
-use crate::{
-    ReplicaConfig, entry,
-    replica::{FailureSignal, ReplicaContext},
-};
+use crate::{ReplicaConfig, context::ReplicaContext, entry, failure::FailureSignal};
 use evergate_links::{TcpLinks, TlsCredentials};
 use evergate_model::UnixMillis;
 use evergate_proto::{

@@ -67,10 +67,18 @@ openraft::declare_raft_types!(
         AsyncRuntime = openraft::TokioRuntime,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, super::machine::StateMachine>;
 pub(crate) type LogEntry = alias::EntryOf<TypeConfig>;
 pub(crate) type Vote = alias::VoteOf<TypeConfig>;
 pub(crate) type LogId = alias::LogIdOf<TypeConfig>;
 pub(crate) type Membership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 pub(crate) type Snapshot = alias::SnapshotOf<TypeConfig, Bytes>;
+
+/// The bit that marks the ID of an arbiter. A node thus keeps its role, and every membership shows
+/// the roles without a key.
+pub(super) const ARBITER_BIT: NodeId = 1 << 63;
+
+/// Whether a node is an arbiter.
+pub fn is_arbiter(node: NodeId) -> bool {
+    node & ARBITER_BIT != 0
+}

@@ -3,7 +3,7 @@
 
 use super::measurements::Measurements;
 use super::types::{NodeId, TypeConfig};
-use crate::replica::FailureSignal;
+use crate::failure::FailureSignal;
 use evergate_store::{Generation, Meta, Store, StoreError};
 use openraft::storage::IOFlushed;
 use std::{

@@ -9,17 +9,20 @@ use crate::{
     raft::{
         CopyKind,
         admission::{EnrolmentError, JoinAdmission, JoinDecision},
-        arbiter::{self, is_arbiter},
+        arbiter,
         copy_guard::CopyGuard,
         election,
         generation_guard::{GenerationGuard, from_proto},
         log::LogStore,
+        machine::Raft,
         member_list::{KnownMembers, MemberList},
         meta::{candidacy, vote_parts},
         proposer::log_batches,
         pulse::Pulses,
         rollback,
-        types::{LogId, NodeId, ProposalBatch, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote},
+        types::{
+            LogId, NodeId, ProposalBatch, Snapshot, SnapshotMeta, TypeConfig, Vote, is_arbiter,
+        },
     },
 };
 use bytes::{Bytes, BytesMut};
