@@ -3,6 +3,7 @@
 use crate::{
     Cipher, Encryption, MAX_ICV_LEN,
     aead::{Aead, Algorithm, NONCE_LEN},
+    forged::Forged,
     gmac,
     integrity::Mac,
     memory::prefetch,
@@ -29,11 +30,6 @@ pub struct KeyMaterialError {
     /// Length of the supplied material in bytes.
     pub len: usize,
 }
-
-/// The message was modified, or was not sealed with this key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the integrity check failed")]
-pub struct Forged;
 
 /// Data that is authenticated in addition to the ciphertext.
 #[derive(Clone, Copy, Debug)]

@@ -9,6 +9,7 @@
 mod aead;
 mod cipher;
 mod encryption;
+mod forged;
 mod gmac;
 mod integrity;
 mod key;
@@ -20,8 +21,9 @@ mod tests;
 
 pub use cipher::Cipher;
 pub use encryption::Encryption;
+pub use forged::Forged;
 pub use integrity::Integrity;
-pub use key::{AssociatedData, CipherLengths, Forged, Key, KeyMaterialError};
+pub use key::{AssociatedData, CipherLengths, Key, KeyMaterialError};
 pub use mac::{cmac, xcbc};
 pub use memory::{prefetch, prefetch_prefix};
 

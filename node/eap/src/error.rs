@@ -1,6 +1,6 @@
 //! The ways in which a conversation ends without success.
 
-use crate::tls::MAX_TLS_MESSAGE;
+use crate::limits::MAX_TLS_MESSAGE;
 
 /// Error that ends an EAP conversation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

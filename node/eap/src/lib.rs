@@ -6,6 +6,7 @@
 //! serialised. The transport must be reliable and ordered, so a packet out of order is an error.
 
 mod error;
+mod limits;
 pub mod mschapv2;
 mod packet;
 mod peer;
@@ -15,11 +16,12 @@ mod tests;
 mod tls;
 
 pub use error::EapError;
+pub use limits::MAX_TLS_MESSAGE;
 pub use mschapv2::nt_hash;
 pub use packet::{EapType, MAX_IDENTITY, Method, Packet};
 pub use peer::{Peer, PeerEvent, PeerSettings};
 pub use server::{Server, ServerEvent};
-pub use tls::{MAX_TLS_MESSAGE, TlsEvidence, TlsRole, TlsSession, TlsSettings, TlsTurn};
+pub use tls::{TlsEvidence, TlsRole, TlsSession, TlsSettings, TlsTurn};
 
 /// Length of a Master Session Key in bytes (RFC 3748 §7.10).
 pub const MSK_LEN: usize = 64;

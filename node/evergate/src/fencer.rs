@@ -2,7 +2,7 @@
 
 use crate::{
     logging::{self, LogFormat},
-    run::keep_secrets,
+    secrecy::keep_secrets,
 };
 use anyhow::Context;
 use clap::ValueEnum;

@@ -4,6 +4,7 @@
 mod arbiter;
 mod check;
 mod ctl;
+mod exit;
 mod fencer;
 mod import;
 mod ipseckey;
@@ -17,13 +18,12 @@ mod pki;
 mod pki_user;
 mod recovery;
 mod run;
+mod secrecy;
 
+use crate::exit::finish;
 use clap::{CommandFactory, Parser, Subcommand};
 use evergate_lab::demo;
-use std::{
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::process::ExitCode;
 
 /// A clustered IKEv2/IPsec gateway.
 #[derive(Debug, Parser)]
@@ -80,17 +80,6 @@ fn main() -> ExitCode {
         CliCommand::Pki(command) => pki::run(&command),
         CliCommand::Completions(arguments) => finish(manual::complete(&arguments, Cli::command())),
         CliCommand::Man(arguments) => finish(manual::write_pages(&arguments, Cli::command())),
-    }
-}
-
-/// Prints an error with its chain of causes.
-fn finish(result: anyhow::Result<()>) -> ExitCode {
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "error: {error:#}");
-            ExitCode::FAILURE
-        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! `evergate pki`: certificates of members and operators, for a cluster without an existing CA.
 
+use crate::exit;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use evergate_cluster::pki;
 use evergate_state::ApiRole;
@@ -62,7 +63,7 @@ pub(crate) fn run(command: &PkiCommand) -> ExitCode {
     let made = match command {
         PkiCommand::Init { directory } => pki::init(directory).map(drop),
         PkiCommand::Revoke { name, directory } => pki::revoke_in(directory, name).map(drop),
-        PkiCommand::User(command) => return crate::finish(crate::pki_user::run(command)),
+        PkiCommand::User(command) => return exit::finish(crate::pki_user::run(command)),
         PkiCommand::Issue {
             name,
             arbiter,

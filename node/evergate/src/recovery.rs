@@ -1,6 +1,6 @@
 //! `evergate recover` and `evergate restore`: start a new generation of a cluster.
 
-use crate::run::keep_secrets;
+use crate::secrecy::keep_secrets;
 use evergate_config::Config;
 use evergate_member::recovery;
 use std::path::{Path, PathBuf};

@@ -4,16 +4,13 @@ use crate::{
     fencer::{self, FencerChoice},
     logging::{self, LogFormat},
     member::{Observers, until_signal},
+    secrecy::keep_secrets,
 };
 use anyhow::Context;
 use evergate_config::{Config, review};
 use evergate_gateway::clock::calendar;
 use evergate_member::privileges::{Needs, Privileges};
 use evergate_telemetry::Telemetry;
-use nix::sys::{
-    resource::{Resource, setrlimit},
-    stat::{Mode, umask},
-};
 use std::{path::PathBuf, process::ExitCode, sync::Arc};
 use tracing::warn;
 
@@ -145,19 +142,4 @@ fn reduce_privileges(config: &Config, child_fencer: bool) -> anyhow::Result<Priv
         false => Privileges::reduce(config, member, &needs),
     };
     reduced.context("cannot give up privileges")
-}
-
-/// Makes this process's new files and its memory private. Called before any thread is spawned.
-///
-/// # Errors
-/// If core dumps cannot be forbidden.
-pub(crate) fn keep_secrets() -> anyhow::Result<()> {
-    umask(Mode::from_bits_truncate(0o077));
-    forbid_dumps().context("cannot disable core dumps")
-}
-
-/// Keys must not reach a disk by a core dump, nor another process by a debugger (invariant 7).
-fn forbid_dumps() -> nix::Result<()> {
-    setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
-    nix::sys::prctl::set_dumpable(false)
 }

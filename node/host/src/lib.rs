@@ -23,6 +23,7 @@ pub mod netlink;
 pub mod nftables;
 pub mod pool_rules;
 pub mod prefix;
+mod protected_prefix;
 pub mod protection;
 pub mod proxy;
 pub mod realtime;

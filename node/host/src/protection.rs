@@ -1,5 +1,7 @@
 //! Installs routes and inner addresses, tracks them, and restores those that other programs remove.
 
+pub use crate::protected_prefix::ProtectedPrefix;
+
 use crate::{
     HostError, ProtectionConfig, local,
     netlink::Netlink,
@@ -16,19 +18,6 @@ use std::{collections::BTreeSet, io, net::IpAddr, ops::RangeInclusive};
 pub const MAIN_TABLE: u32 = 32_766;
 /// The metric of routes into the device.
 const METRIC: u32 = 100;
-
-/// A destination prefix and its policy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProtectedPrefix {
-    /// The prefix.
-    pub prefix: IpNet,
-    /// Preferred source address of this host's own packets to it.
-    pub source: Option<IpAddr>,
-    /// Exempts the prefix from a shorter protected one that contains it. Needed for local networks
-    /// when the peer's side is everything (`0.0.0.0/0`), or packets to them would be routed back
-    /// into the tunnel.
-    pub bypass: bool,
-}
 
 /// The result of restoring kernel state that other programs removed.
 #[derive(Debug, Default)]

@@ -3,6 +3,9 @@
 //! Nothing is looked up here. The caller answers each [`KeyQuery`] of a
 //! [`Verification`](crate::certificate::Verification), with records that DNSSEC has proved.
 
+mod error;
+pub use error::DnsKeyError;
+
 use crate::{
     certificate::{Certificate, MAX_RAW_KEY},
     identity::{IdPattern, Identity},
@@ -75,37 +78,6 @@ pub struct KeyQuery {
 
 /// The keys of a name as SubjectPublicKeyInfo in DER, of which there is at least one.
 pub type KeyAnswer = Result<Vec<Vec<u8>>, DnsKeyError>;
-
-/// The reason why DNS yields no key for a peer.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum DnsKeyError {
-    /// Its identity has no place in DNS.
-    #[error("only host names and addresses have keys in DNS")]
-    Identity,
-    /// The policy has a key for this identity, and whoever controls its zone must not replace that.
-    #[error("connection {0:?} has a configured key for it, so DNS is not asked")]
-    Configured(String),
-    /// The name has no record with a key that can be used.
-    #[error("DNS has no IPSECKEY record for it with an RSA, ECDSA or Ed25519 key")]
-    NoKey,
-    /// The records are in a zone without DNSSEC.
-    #[error("its IPSECKEY record is not protected by DNSSEC")]
-    Insecure,
-    /// The records should be signed, and are not shown to be.
-    #[error(
-        "DNSSEC validation failed: a signature is wrong, expired or missing, or a zone's keys cannot be had"
-    )]
-    Bogus,
-    /// The lookup failed.
-    #[error("its IPSECKEY record cannot be looked up: {0}")]
-    Unavailable(String),
-    /// Lookups are at their limit.
-    #[error("too many names are being looked up")]
-    Busy,
-    /// The keys are not the one that the peer signed with.
-    #[error("it signed with none of the keys in its IPSECKEY records")]
-    OtherKey,
-}
 
 impl KeyQuery {
     /// The query for a peer that claims `id` in this authentication round.

@@ -8,6 +8,7 @@ pub mod certificate;
 pub mod crypto;
 pub mod eap;
 pub mod env;
+mod fingerprint;
 pub mod identity;
 pub mod ipseckey;
 #[cfg(test)]

@@ -25,6 +25,7 @@ mod resumption;
 mod setup;
 mod window;
 
+pub use crate::fingerprint::Fingerprint;
 pub use child::{ChildRecord, ChildState, ReplayEdge};
 pub use datagrams::Datagrams;
 pub(crate) use deadline::REPLACED_LINGER;
@@ -39,7 +40,7 @@ pub use outbound::{MAX_IN_FLIGHT, OutboundWindow, RequestScope};
 pub use path::Path;
 pub use phase::{AnyPhase, CloseReason, Phase, Tombstone};
 pub(crate) use proof::{Evidence, ProvenCredential};
-pub use proof::{Fingerprint, Proof, UsedPpk};
+pub use proof::{Proof, UsedPpk};
 pub use qcd::QcdState;
 pub use reauth::ReauthState;
 pub use redirect::{RedirectStage, RedirectState, RedirectSupport, RedirectTrail};

@@ -1,6 +1,5 @@
 //! Remarks on what was not translated as it stands.
 
-use crate::ImportError;
 use std::{fmt, path::Path, sync::Arc};
 
 /// A place in the source.
@@ -43,11 +42,6 @@ impl SourceLocation {
     pub(crate) fn note(&self, kind: NoteKind, text: impl Into<String>) -> Note {
         let (origin, text) = (self.clone(), text.into());
         Note { kind, origin, text }
-    }
-
-    pub(crate) fn error(&self, problem: impl Into<String>) -> ImportError {
-        let (origin, problem) = (self.clone(), problem.into());
-        ImportError::Malformed { origin, problem }
     }
 }
 

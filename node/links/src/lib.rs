@@ -15,10 +15,13 @@ mod path_length;
 pub mod pki;
 mod revocation;
 pub mod tls;
+mod tls_error;
 mod token;
+mod until_revoked;
 
 pub use death::{DeathCertificate, Preamble};
 pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, adopt, connect};
-pub use revocation::UntilRevoked;
-pub use tls::{TlsCredentials, TlsError};
+pub use tls::TlsCredentials;
+pub use tls_error::TlsError;
 pub use token::{JoinToken, TokenError};
+pub use until_revoked::UntilRevoked;

@@ -1,6 +1,6 @@
 //! Certificates and TLS of members.
 
-use crate::{path_length::PathLengths, revocation::Revoked};
+use crate::{path_length::PathLengths, revocation::Revoked, tls_error::TlsError};
 use arc_swap::ArcSwap;
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
@@ -41,38 +41,6 @@ impl fmt::Debug for TlsCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Credentials")
     }
-}
-
-/// The reason why credentials cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum TlsError {
-    /// A part is not valid PEM, or has the wrong type.
-    #[error("{0}: {1}")]
-    Unreadable(&'static str, String),
-    /// They do not fit together.
-    #[error("TLS: {0}")]
-    Tls(String),
-    /// The certificate is another member's.
-    #[error("the certificate does not name this member, {0:?}")]
-    WrongName(String),
-    /// The certificate is in the member's own CRL.
-    #[error("this member's certificate is revoked")]
-    Revoked,
-    /// The certificate is below more intermediate CAs than the cluster's CA allows.
-    #[error("this member's certificate exceeds the path length that the CA allows")]
-    PathLength,
-    /// A member that serves gateways has an arbiter's certificate.
-    #[error("the certificate is an arbiter's, but [cluster] lacks `arbiter = true`")]
-    ArbitersOnly,
-    /// An arbiter has a certificate that permits all calls.
-    #[error("an arbiter needs a certificate from `evergate pki issue --arbiter`")]
-    NotArbiters,
-    /// Members with the same CA would refuse the certificate.
-    #[error("the certificate does not verify with the CA in `ca`: {0}")]
-    Untrusted(String),
-    /// They would refuse it at the present time.
-    #[error("the certificate is not valid now: {0}")]
-    OutOfDate(String),
 }
 
 /// TLS configuration with the latest credentials, shared between clones. Renewal affects existing

@@ -8,6 +8,7 @@ mod addresses;
 pub mod arbiter;
 mod balance;
 mod capabilities;
+mod certificate_periods;
 pub mod cluster;
 mod conflicts;
 pub mod credentials;

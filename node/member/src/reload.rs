@@ -1,6 +1,6 @@
 //! Reloads files that may change at run time: the cluster keys and the member's TLS credentials.
 
-use crate::{cluster::Coordinator, keys};
+use crate::{certificate_periods::CertificatePeriods, cluster::Coordinator, keys};
 use anyhow::Context;
 use evergate_cluster::{Replica, raft::TlsCredentials};
 use evergate_config::{ClusterConfig, MemberTable};
@@ -140,15 +140,6 @@ fn renew(replica: &Replica, coordinator: Option<&Coordinator>, config: &ClusterC
             warn!(event = "credentials-refused", %error, "cannot reload the certificate and key, keeping the old ones: {error:#}");
         }
     }
-}
-
-/// The beginning and end of the validity of a member's certificates; `None` where unknown.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct CertificatePeriods {
-    /// That of its own.
-    pub own: Option<(UnixMillis, UnixMillis)>,
-    /// That of the CA certificate that expires first.
-    pub authority: Option<(UnixMillis, UnixMillis)>,
 }
 
 /// Records the validity periods for diagnostics.

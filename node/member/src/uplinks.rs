@@ -5,11 +5,11 @@
 //! The checks use the member's own address on a link, never a gateway's, so the owner looks neither
 //! better nor worse for being the owner.
 
-use crate::{
-    addresses::addresses,
-    cluster::MemberContext,
-    progress::{Progress, ProgressWatch},
-};
+mod status;
+pub use status::{UplinkFault, Uplinks};
+
+use self::status::Checked;
+use crate::{addresses::addresses, cluster::MemberContext, progress::ProgressWatch};
 use evergate_cluster::placement::{Fitness, FitnessTracker, Impairment};
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
@@ -21,7 +21,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
@@ -38,60 +38,6 @@ const ANYBODY: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
     IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 8)),
 ];
-
-/// Something that keeps this member from serving a gateway well.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub enum UplinkFault {
-    /// No link is in the network of this address of a gateway.
-    #[error("no link is there for {0}")]
-    NoLink(IpAddr),
-    /// This link is down.
-    #[error("{0} has no link")]
-    NoCarrier(String),
-    /// There is no route to this peer.
-    #[error("there is no route to the peer {0}")]
-    NoRoute(IpAddr),
-    /// There is no route to this one of the `inner_probes`.
-    #[error("there is no route to the inner address {0}")]
-    NoInnerRoute(IpAddr),
-    /// There is no route from this address to peers at unknown addresses.
-    #[error("there is no default route from {0}")]
-    NoDefaultRoute(IpAddr),
-    /// This router, or peer on the link, does not answer ARP or neighbour discovery.
-    #[error("the next hop {0} does not answer")]
-    Silent(IpAddr),
-}
-
-/// The result of the latest check.
-#[derive(Default)]
-pub struct Uplinks(Mutex<Checked>);
-
-#[derive(Default)]
-struct Checked {
-    fitness: Fitness,
-    faults: BTreeSet<UplinkFault>,
-    progress: Progress,
-}
-
-impl Uplinks {
-    /// The faults that have lasted.
-    pub fn faults(&self) -> BTreeSet<UplinkFault> {
-        self.lock().faults.clone()
-    }
-
-    /// The progress of the workers.
-    pub fn progress(&self) -> Progress {
-        self.lock().progress
-    }
-
-    pub(crate) fn fitness(&self) -> Fitness {
-        self.lock().fitness.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Checked> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// Starts the thread that checks until the member stops. `mark` is that of outer packets.
 pub(crate) fn watch(

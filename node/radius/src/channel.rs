@@ -6,9 +6,10 @@
 
 use crate::{
     attribute::Attributes,
-    client::{ClientConfig, ExchangeError, ServerConfig},
+    config::{ClientConfig, ServerConfig},
     network::{bind, source_for},
-    packet::{Code, MAX_PACKET, Packet, PacketError},
+    outcome::{Discard, ExchangeError},
+    packet::{Code, MAX_PACKET, Packet},
     tls::{TlsConfig, read_packet},
 };
 use evergate_model::Secret;
@@ -31,53 +32,6 @@ use tokio::{
 
 /// Requests in flight to one server; further ones wait. That takes 16 sockets.
 const MAX_IN_FLIGHT: usize = 4096;
-
-/// The reason why a datagram was not taken as an answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Discard {
-    /// It is no RADIUS packet, or no response to such a request.
-    Malformed,
-    /// No request waits for it: it is a duplicate, or the request was given up.
-    Late,
-    /// It is not from where the request went.
-    Foreign,
-    /// A checksum is wrong.
-    Forged,
-    /// It lacks a Message-Authenticator.
-    Unsigned,
-}
-
-impl Discard {
-    /// Every reason, in the order of declaration.
-    pub const ALL: [Self; 5] = [
-        Self::Malformed,
-        Self::Late,
-        Self::Foreign,
-        Self::Forged,
-        Self::Unsigned,
-    ];
-
-    /// Its name in metrics.
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Malformed => "malformed",
-            Self::Late => "late",
-            Self::Foreign => "foreign",
-            Self::Forged => "forged",
-            Self::Unsigned => "unsigned",
-        }
-    }
-}
-
-impl From<PacketError> for Discard {
-    fn from(error: PacketError) -> Self {
-        match error {
-            PacketError::Forged => Self::Forged,
-            PacketError::Unsigned => Self::Unsigned,
-            PacketError::Malformed | PacketError::TooLong | PacketError::Code(_) => Self::Malformed,
-        }
-    }
-}
 
 type DiscardCounts = [AtomicU64; Discard::ALL.len()];
 

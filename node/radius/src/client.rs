@@ -2,95 +2,14 @@
 
 use crate::{
     attribute::Attributes,
-    channel::Discard,
+    config::ClientConfig,
     network::Network,
-    packet::{Code, Packet, PacketError},
+    outcome::{Answer, ExchangeError, ServerAddress},
+    packet::Code,
     server::{SILENCE_KEPT, Server, ServerStatus},
-    tls::TlsConfig,
 };
-use evergate_model::Secret;
 use futures::future::join_all;
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
-
-/// The servers of a client, and how long it waits for them.
-#[derive(Clone, Debug)]
-pub struct ClientConfig {
-    /// The servers, the preferred one first.
-    pub servers: Vec<ServerConfig>,
-    /// The addresses to send from: the first of a server's family that this host has. Without one
-    /// of that family, the routes choose.
-    pub sources: Vec<IpAddr>,
-    /// Set if requests go over TLS instead of UDP.
-    pub tls: Option<TlsConfig>,
-    /// The wait for an answer after each transmission.
-    pub timeout: Duration,
-    /// Transmissions to one server before the next is asked.
-    pub tries: u32,
-    /// The wait for a server that has answered before in the same conversation, and may be waiting
-    /// for a person.
-    pub conversation_timeout: Duration,
-    /// The time during which a silent server is asked last, if Status-Server cannot tell.
-    pub dead_time: Duration,
-    /// The attributes of Status-Server requests (RFC 5997); `None` to send none.
-    pub status: Option<Attributes>,
-}
-
-/// One server.
-#[derive(Clone, Debug)]
-pub struct ServerConfig {
-    /// Its address or host name.
-    pub host: String,
-    /// Its port.
-    pub port: u16,
-    /// The shared secret.
-    pub secret: Secret,
-}
-
-/// The source of an answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerAddress {
-    /// The server, as it is configured.
-    pub host: String,
-    /// Its address: a name may stand for several machines.
-    pub address: IpAddr,
-}
-
-/// A genuine answer.
-#[derive(Debug)]
-pub struct Answer {
-    /// The response.
-    pub packet: Packet,
-    /// The key that an EAP method has derived, if the response carries one.
-    pub msk: Option<Secret>,
-    /// The server.
-    pub from: ServerAddress,
-}
-
-/// The reason why there is no answer.
-#[derive(Debug, thiserror::Error)]
-pub enum ExchangeError {
-    /// Nothing came back.
-    #[error("it is down, does not know this host as a client, or has another secret")]
-    Silent,
-    /// Only datagrams that could not be believed came back.
-    #[error("its answers are discarded as {}", .0.label())]
-    Discarded(Discard),
-    /// The TLS connection could not be made, or has ended.
-    #[error("its TLS connection has failed: {0}")]
-    Connection(String),
-    /// The server is not known to be down, and has kept a conversation waiting for too long.
-    #[error("it has not decided within conversation_timeout")]
-    Undecided,
-    /// The server is not one of the client's.
-    #[error("it is no longer configured")]
-    UnknownServer,
-    /// The attributes make no packet.
-    #[error("the request cannot be sent: {0}")]
-    Request(PacketError),
-    /// The host could not send.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 /// Sends requests. Any number may be under way, and dropping one's future gives it up.
 pub struct Client {

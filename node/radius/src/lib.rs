@@ -7,10 +7,12 @@
 mod attribute;
 mod channel;
 mod client;
+mod config;
 pub mod dynamic;
 mod listener;
 pub mod mppe;
 mod network;
+mod outcome;
 mod packet;
 mod server;
 #[cfg(test)]
@@ -18,10 +20,11 @@ mod tests;
 mod tls;
 
 pub use attribute::{Attribute, Attributes, MAX_VALUE, Microsoft};
-pub use channel::Discard;
-pub use client::{Answer, Client, ClientConfig, ExchangeError, ServerAddress, ServerConfig};
+pub use client::Client;
+pub use config::{ClientConfig, ServerConfig};
 pub use listener::{Datagram, Listener};
 pub use network::{Network, is_local};
+pub use outcome::{Answer, Discard, ExchangeError, ServerAddress};
 pub use packet::{Code, Packet, PacketError};
 pub use server::ServerStatus;
 pub use tls::{TLS_SECRET, TlsConfig};

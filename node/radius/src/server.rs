@@ -2,10 +2,11 @@
 
 use crate::{
     attribute::{Attribute, Attributes},
-    channel::{Channel, Discard, lock},
-    client::{Answer, ClientConfig, ExchangeError, ServerAddress, ServerConfig},
+    channel::{Channel, lock},
+    config::{ClientConfig, ServerConfig},
     mppe,
     network::Network,
+    outcome::{Answer, Discard, ExchangeError, ServerAddress},
     packet::Code,
 };
 use std::{

@@ -4,13 +4,15 @@
 //! replicated state; traces from its `tracing` spans. Scrapes and exports run on a thread of their
 //! own, so that neither takes a turn from the workers.
 
+mod error;
 mod metrics;
 mod traces;
+
+pub use error::TelemetryError;
 
 use evergate_config::TelemetryTable;
 use evergate_member::running::RunningMember;
 use std::{
-    io,
     net::{SocketAddr, TcpListener},
     sync::Arc,
 };
@@ -18,20 +20,6 @@ use tokio::runtime::{self, Runtime};
 use traces::Traces;
 use tracing::Subscriber;
 use tracing_subscriber::{Layer, registry::LookupSpan};
-
-/// Error that prevents telemetry from starting.
-#[derive(Debug, thiserror::Error)]
-pub enum TelemetryError {
-    /// Its thread cannot be spawned.
-    #[error("cannot start the telemetry thread")]
-    Thread(#[source] io::Error),
-    /// The metrics port is unavailable.
-    #[error("cannot listen for Prometheus on {0}")]
-    Listen(SocketAddr, #[source] io::Error),
-    /// The exporter refuses its settings, which include the `OTEL_` environment variables.
-    #[error("cannot set up the export of traces")]
-    Exporter(#[source] Box<dyn std::error::Error + Send + Sync>),
-}
 
 /// The telemetry of this process. It has a runtime, so it must not end in an asynchronous task.
 pub struct Telemetry {

@@ -1,10 +1,6 @@
 //! Fragments of TLS flights (RFC 5216 §2.1.5, §3.1).
 
-use crate::EapError;
-
-/// Maximum length of a flight in bytes: enough for a long chain, and little for a stranger to tie
-/// up.
-pub const MAX_TLS_MESSAGE: usize = 32_768;
+use crate::{EapError, limits::MAX_TLS_MESSAGE};
 
 /// TLS bytes in one packet. With the headers of EAP and IKE it fits the IPv6 minimum MTU.
 const FRAGMENT_LEN: usize = 1024;

@@ -7,7 +7,6 @@
 mod fragments;
 mod verifier;
 
-pub use fragments::MAX_TLS_MESSAGE;
 pub(crate) use fragments::{START, is_acknowledgement};
 pub use verifier::TlsEvidence;
 

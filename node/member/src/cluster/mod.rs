@@ -26,7 +26,7 @@ mod realtime;
 mod relay;
 mod timeline;
 
-use crate::reload::CertificatePeriods;
+use crate::certificate_periods::CertificatePeriods;
 use crate::{
     decorator::PartDecorator, gateways::Gateways, health::Health, machine::Machine,
     uplinks::Uplinks,

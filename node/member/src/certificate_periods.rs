@@ -1,0 +1,12 @@
+//! The validity periods of a member's certificates.
+
+use evergate_model::UnixMillis;
+
+/// The beginning and end of the validity of a member's certificates; `None` where unknown.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CertificatePeriods {
+    /// That of its own.
+    pub own: Option<(UnixMillis, UnixMillis)>,
+    /// That of the CA certificate that expires first.
+    pub authority: Option<(UnixMillis, UnixMillis)>,
+}

@@ -1,0 +1,63 @@
+//! The result of the latest check of the uplinks.
+
+use crate::progress::Progress;
+use evergate_cluster::placement::Fitness;
+use std::{
+    collections::BTreeSet,
+    net::IpAddr,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+/// Something that keeps this member from serving a gateway well.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum UplinkFault {
+    /// No link is in the network of this address of a gateway.
+    #[error("no link is there for {0}")]
+    NoLink(IpAddr),
+    /// This link is down.
+    #[error("{0} has no link")]
+    NoCarrier(String),
+    /// There is no route to this peer.
+    #[error("there is no route to the peer {0}")]
+    NoRoute(IpAddr),
+    /// There is no route to this one of the `inner_probes`.
+    #[error("there is no route to the inner address {0}")]
+    NoInnerRoute(IpAddr),
+    /// There is no route from this address to peers at unknown addresses.
+    #[error("there is no default route from {0}")]
+    NoDefaultRoute(IpAddr),
+    /// This router, or peer on the link, does not answer ARP or neighbour discovery.
+    #[error("the next hop {0} does not answer")]
+    Silent(IpAddr),
+}
+
+/// The result of the latest check.
+#[derive(Default)]
+pub struct Uplinks(Mutex<Checked>);
+
+impl Uplinks {
+    /// The faults that have lasted.
+    pub fn faults(&self) -> BTreeSet<UplinkFault> {
+        self.lock().faults.clone()
+    }
+
+    /// The progress of the workers.
+    pub fn progress(&self) -> Progress {
+        self.lock().progress
+    }
+
+    pub(crate) fn fitness(&self) -> Fitness {
+        self.lock().fitness.clone()
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Checked> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Checked {
+    pub(super) fitness: Fitness,
+    pub(super) faults: BTreeSet<UplinkFault>,
+    pub(super) progress: Progress,
+}
