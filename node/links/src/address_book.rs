@@ -4,6 +4,7 @@
 //! server anew. But the name server may be slow or gone, often for the same reason as a member, so
 //! its last answer stands in for it. A stale address does no harm: TLS verifies the name.
 
+use evergate_dns::names;
 use futures::{FutureExt, future::BoxFuture};
 use std::{
     collections::HashMap,
@@ -56,7 +57,7 @@ enum Lookup {
 impl AddressBook {
     /// Creates an empty book whose queries carry this firewall mark.
     pub(crate) fn new(mark: u32) -> Self {
-        Self::with(move |name| async move { crate::names::resolve(&name, mark).await }.boxed())
+        Self::with(move |name| async move { names::resolve(&name, mark).await }.boxed())
     }
 
     fn with(

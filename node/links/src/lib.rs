@@ -1,16 +1,14 @@
 //! Connections and authentication between members.
 //!
-//! A member is resolved by name ([`names`]) and reached over any byte stream ([`Links`]). Both ends
-//! present certificates from the cluster's own CA ([`tls`], [`pki`]), and handshakes from unknown
-//! sources are limited ([`handshakes`]). New members need a [`JoinToken`]. A fencer needs no
-//! credentials to deliver a [`DeathCertificate`]. The protocols on top belong to other crates.
+//! A member is reached over any byte stream ([`Links`]). Both ends present certificates from the
+//! cluster's own CA ([`tls`]), and handshakes from unknown sources are limited ([`handshakes`]).
+//! New members need a [`JoinToken`]. A fencer needs no credentials to deliver a
+//! [`DeathCertificate`]. The protocols on top belong to other crates.
 
 mod address_book;
 mod death;
-pub mod dnssec;
 pub mod handshakes;
 mod links;
-pub mod names;
 mod path_length;
 pub mod pki;
 mod revocation;

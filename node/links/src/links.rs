@@ -1,6 +1,7 @@
 //! Byte streams between members. The layers above (TLS, gRPC) are independent of the transport.
 
-use crate::{address_book::AddressBook, names};
+use crate::address_book::AddressBook;
+use evergate_dns::names;
 use futures::{
     FutureExt,
     future::{BoxFuture, select_all},
