@@ -15,7 +15,8 @@ use crate::{
     world::{Event, World},
 };
 use anyhow::Context;
-use evergate_cluster::{pki, raft::TlsCredentials, store::Disk};
+use evergate_cluster::{raft::TlsCredentials, store::Disk};
+use evergate_provision::pki;
 use std::{
     collections::BTreeSet,
     net::IpAddr,

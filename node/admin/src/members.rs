@@ -4,11 +4,9 @@
 use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
 use evergate_cluster::paths::{MAX_PATHS, split};
-use evergate_cluster::{
-    pki,
-    raft::{JoinToken, MAX_VOTERS, MemberStatus},
-};
+use evergate_cluster::raft::{JoinToken, MAX_VOTERS, MemberStatus};
 use evergate_config::is_member_address;
+use evergate_links::tls::is_certifiable_name;
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_proto::{
@@ -465,7 +463,7 @@ fn check_newcomer(
     address: &str,
     replaces: Option<&str>,
 ) -> Result<(), AdminError> {
-    if !pki::is_name(name) {
+    if !is_certifiable_name(name) {
         return Err(AdminError::Invalid(format!(
             "{name:?} is not a valid member name: use letters, digits, hyphens and dots, as in a host name"
         )));

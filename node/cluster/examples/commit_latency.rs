@@ -10,11 +10,12 @@
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
 use evergate_cluster::{
-    ClusterKey, Replica, ReplicaConfig, pki,
+    ClusterKey, Replica, ReplicaConfig,
     raft::{ElectionTiming, LinkSource, RaftConfig, RaftNode, TlsCredentials},
     store::Storage,
 };
 use evergate_model::{Secret, UnixMillis};
+use evergate_provision::pki;
 use evergate_state::{Command, SecretPurpose};
 use std::{
     net::TcpListener,

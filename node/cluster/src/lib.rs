@@ -21,7 +21,6 @@ pub use replica::{Replica, Stats};
 
 /// Links between members.
 pub use evergate_dns::{dnssec, names};
-pub use evergate_links::pki;
 /// Ownership of virtual gateways.
 pub use evergate_ownership::{Promise, balance, leadership, lease, paths, placement};
 /// A member's on-disk data and the keys that seal it.

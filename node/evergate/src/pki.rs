@@ -2,7 +2,7 @@
 
 use crate::exit;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use evergate_cluster::pki;
+use evergate_provision::pki;
 use evergate_state::ApiRole;
 use std::{
     io::{self, Write},

@@ -8,7 +8,7 @@ use crate::{
     release::{MAX_MEMBERS, Release},
 };
 use anyhow::anyhow;
-use evergate_links::pki;
+use evergate_provision::pki;
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kube::api::{ObjectMeta, PostParams};
 use std::collections::BTreeMap;

@@ -10,7 +10,6 @@ mod death;
 pub mod handshakes;
 mod links;
 mod path_length;
-pub mod pki;
 mod revocation;
 pub mod tls;
 mod tls_error;

@@ -23,6 +23,13 @@ pub const LEASE_PROTOCOL: &[u8] = b"evergate-leases";
 /// The subject alternative name that limits a certificate to the calls of an arbiter.
 pub const ARBITER_URI: &str = "urn:evergate:arbiter";
 
+/// Whether a certificate can carry this name of a member or an API client as a DNS name.
+pub fn is_certifiable_name(name: &str) -> bool {
+    let label = |l: &str| !l.is_empty() && !l.starts_with('-') && !l.ends_with('-');
+    let allowed = |c: u8| c.is_ascii_alphanumeric() || c == b'-' || c == b'.';
+    !name.is_empty() && name.len() <= 63 && name.split('.').all(label) && name.bytes().all(allowed)
+}
+
 /// A member's TLS credentials, in PEM.
 #[derive(Clone)]
 pub struct TlsCredentials {

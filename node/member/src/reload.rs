@@ -161,7 +161,7 @@ fn periods(pem: &[u8]) -> Vec<(UnixMillis, UnixMillis)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_cluster::pki;
+    use evergate_provision::pki;
 
     #[test]
     fn a_file_that_is_replaced_or_written_is_seen_once() {

@@ -1,11 +1,17 @@
-//! Provisioning of users' devices: certificates and client profiles.
+//! Provisioning: certificates of members ([`pki`]) and of users ([`authority`]), and client
+//! profiles. The two CAs are separate roots of trust that share one implementation.
 //!
 //! This runs in the command line and not in a member, so the keys and passwords of users never
 //! reach the cluster through it.
 
 pub mod authority;
+mod error;
 pub mod files;
+pub mod pki;
 pub mod profile;
+mod x509;
+
+pub use error::AuthorityError;
 
 use evergate_ike::identity::Identity;
 

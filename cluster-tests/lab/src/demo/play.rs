@@ -13,8 +13,8 @@ use super::{
     traffic::{Host, Traffic},
 };
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use evergate_cluster::pki;
 use evergate_host::{DeadMan, DeadManConfig};
+use evergate_provision::pki;
 use std::{
     path::Path,
     time::{Duration, Instant},

@@ -267,7 +267,7 @@ fn certified(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_links::pki;
+    use evergate_provision::pki;
 
     #[test]
     fn a_role_is_named_by_the_certificate_or_given_by_a_pattern() {

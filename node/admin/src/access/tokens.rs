@@ -3,7 +3,7 @@
 use super::{ApiTls, Caller, random, role_from_proto, role_to_proto};
 use crate::AdminError;
 use aws_lc_rs::digest::{SHA256, digest};
-use evergate_links::pki::is_name;
+use evergate_links::tls::is_certifiable_name;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{
     CreateTokenRequest, CreateTokenResponse, ListTokensResponse, RevokeTokenRequest,
@@ -93,7 +93,7 @@ pub(crate) async fn create(
     request: CreateTokenRequest,
     creator: Caller,
 ) -> Result<CreateTokenResponse, AdminError> {
-    if !is_name(&request.name) {
+    if !is_certifiable_name(&request.name) {
         return Err(AdminError::field(
             "name",
             "expected up to 63 letters, digits, hyphens and dots",
@@ -138,7 +138,7 @@ pub(crate) async fn revoke(
     node: &RunningMember,
     request: RevokeTokenRequest,
 ) -> Result<RevokeTokenResponse, AdminError> {
-    if !is_name(&request.name) {
+    if !is_certifiable_name(&request.name) {
         return Err(AdminError::field("name", "expected the name of a token"));
     }
     commit(node, Command::RevokeApiToken(request.name)).await?;

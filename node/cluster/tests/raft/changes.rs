@@ -5,9 +5,10 @@ use evergate_cluster::{
     Replica, ReplicaConfig,
     raft::{RaftConfig, testing::Caller},
 };
-use evergate_links::{TlsCredentials, pki};
+use evergate_links::TlsCredentials;
 use evergate_model::{Secret, UnixMillis};
 use evergate_ownership::election::RaftNode;
+use evergate_provision::pki;
 use evergate_state::{Command, SecretPurpose};
 use evergate_store::{ClusterKey, Storage};
 use futures::StreamExt;

@@ -4,9 +4,10 @@ use evergate_cluster::{
     Replica, ReplicaConfig,
     raft::{JoinConfig, JoinError, LinkSource, RaftConfig},
 };
-use evergate_links::{JoinToken, TlsCredentials, pki};
+use evergate_links::{JoinToken, TlsCredentials};
 use evergate_model::{GatewayId, UnixMillis};
 use evergate_ownership::election::{ElectionTiming, RaftNode};
+use evergate_provision::pki;
 use evergate_state::{Command, Outcome, State};
 use evergate_store::{ClusterKey, Storage};
 use std::{

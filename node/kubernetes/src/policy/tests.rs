@@ -11,7 +11,7 @@ use crate::{
     resources::{VpnConnection, VpnPool, VpnUser},
 };
 use evergate_ike::policy::{Connection, EapServer, LocalAuth, RemoteAuth};
-use evergate_links::pki;
+use evergate_provision::pki;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -18,10 +18,15 @@ mod tests;
 pub use keys::KeyType;
 
 use self::keys::AuthorityKey;
-use crate::files::{self, FileError, at, write_private};
+use crate::{
+    AuthorityError,
+    error::invalid_name,
+    files::{self, FileError, at, write_private},
+    x509::{self, MAX_NAME},
+};
 use base16ct::lower::encode_string as hex;
 use evergate_ike::{certificate::Certificate, identity::Identity, policy::user_identity};
-use rcgen::{CertificateParams, Issuer, KeyPair, KeyUsagePurpose};
+use rcgen::{CertificateParams, Issuer, KeyPair, KeyUsagePurpose, RevokedCertParams};
 use std::{
     fs::{self, File},
     io,
@@ -31,48 +36,8 @@ use std::{
 use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
-/// Longest name of a user or an authority: that of a common name (RFC 5280 Appendix A.1).
-const MAX_NAME: usize = 64;
-
 /// Longest lifetime of a gateway's certificate in days. Apple's devices refuse more than 825.
 pub const MAX_GATEWAY_DAYS: u16 = 820;
-
-/// Error from an operation of the authority.
-#[derive(Debug, thiserror::Error)]
-pub enum AuthorityError {
-    /// A file operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// A key, certificate or revocation list cannot be made.
-    #[error("cannot sign: {0}")]
-    Signing(#[from] rcgen::Error),
-    /// A PKCS #12 file cannot be made.
-    #[error("cannot write PKCS #12: {0}")]
-    Pkcs12(#[from] p12_keystore::error::Error),
-    /// The directory has an authority already.
-    #[error("{} has an authority already", .0.display())]
-    Exists(PathBuf),
-    /// The directory has no authority.
-    #[error("{} has no authority: create one with `evergate pki user init`", .0.display())]
-    Missing(PathBuf),
-    /// A name cannot be in a certificate.
-    #[error("{name:?} is not a valid name, expected {expected}")]
-    Name {
-        /// The name.
-        name: String,
-        /// The expected form of a name.
-        expected: &'static str,
-    },
-    /// The holder has a valid certificate, and no renewal was asked for.
-    #[error("{0} has a valid certificate: revoke it, or use --renew to issue another beside it")]
-    HasOne(String),
-    /// A user would get the name of a gateway, or the reverse, and could pass for the other.
-    #[error("{0} would be the name of both a user and a gateway")]
-    Ambiguous(String),
-    /// No certificate that is still unrevoked has this name or serial number.
-    #[error("no certificate of {0:?} is left to revoke")]
-    Unknown(String),
-}
 
 /// A certificate that the authority has issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,6 +58,12 @@ impl Issued {
     /// Whether it is neither expired nor revoked.
     pub fn is_valid(&self) -> bool {
         self.revoked.is_none() && OffsetDateTime::now_utc() < self.expires
+    }
+
+    /// Its entry in the revocation list, if it is revoked.
+    fn crl_entry(&self) -> Option<RevokedCertParams> {
+        let serial = base16ct::lower::decode_vec(&self.serial).ok()?;
+        Some(x509::crl_entry(&serial, self.revoked?))
     }
 }
 
@@ -127,10 +98,10 @@ impl Authority {
     ) -> Result<Self, AuthorityError> {
         let permitted: Vec<String> = permitted.iter().map(|name| canonical(name)).collect();
         if let Some(name) = permitted.iter().find(|name| !crate::is_host(name)) {
-            return Err(invalid(name, "a domain or an IP address"));
+            return Err(invalid_name(name, "a domain or an IP address"));
         }
         if !(1..=MAX_NAME).contains(&name.chars().count()) || name.contains(char::is_control) {
-            return Err(invalid(name, "1 to 64 printable characters"));
+            return Err(invalid_name(name, "1 to 64 printable characters"));
         }
         if directory.join("ca.pem").exists() {
             return Err(AuthorityError::Exists(directory.to_owned()));
@@ -184,7 +155,7 @@ impl Authority {
         let first = names.first().map_or("", String::as_str);
         let mut all = names.iter().map(String::as_str).chain([first]);
         if let Some(name) = all.find(|name| !crate::is_host(name)) {
-            return Err(invalid(name, "a host name or an IP address"));
+            return Err(invalid_name(name, "a host name or an IP address"));
         }
         self.check_holder(&names, true, terms)?;
         let params = templates::gateway(first, &names, terms.days.min(MAX_GATEWAY_DAYS))?;
@@ -209,7 +180,7 @@ impl Authority {
     ) -> Result<[PathBuf; 2], AuthorityError> {
         let name = canonical(name);
         if !is_user(&name) {
-            return Err(invalid(
+            return Err(invalid_name(
                 &name,
                 "up to 64 letters, digits and . _ - +, or an e-mail address",
             ));
@@ -315,7 +286,7 @@ impl Authority {
             .find(is_outside)
             .filter(|_| !permitted.is_empty())
         {
-            Some(name) => Err(invalid(name, "one within the authority's --permit")),
+            Some(name) => Err(invalid_name(name, "one within the authority's --permit")),
             None => Ok(()),
         }
     }
@@ -361,7 +332,9 @@ impl Authority {
     }
 
     fn write_revocation_list(&self) -> Result<(), AuthorityError> {
-        let list = templates::revocation_list(&self.list()?).signed_by(&self.issuer)?;
+        let list =
+            x509::revocation_list(self.list()?.iter().filter_map(Issued::crl_entry).collect())
+                .signed_by(&self.issuer)?;
         Ok(write_private(
             &self.directory.join("crl.pem"),
             list.pem()?.as_bytes(),
@@ -375,14 +348,9 @@ impl Authority {
 /// If the system has no randomness.
 pub fn random_password() -> Result<Zeroizing<String>, AuthorityError> {
     const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-    let random = Zeroizing::new(templates::random::<20>()?);
+    let random = Zeroizing::new(x509::random::<20>()?);
     let letters = random.iter().map(|byte| LETTERS[usize::from(byte % 32)]);
     Ok(Zeroizing::new(letters.map(char::from).collect()))
-}
-
-fn invalid(name: &str, expected: &'static str) -> AuthorityError {
-    let name = name.to_owned();
-    AuthorityError::Name { name, expected }
 }
 
 /// The one way in which a name or an address is written.

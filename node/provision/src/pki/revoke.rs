@@ -1,17 +1,22 @@
 //! The CRL of the cluster's own CA.
 
-use super::{AUTHORITY, AUTHORITY_DAYS, PemPair, PkiError, SKEW, io_error, is_name};
+use super::{AUTHORITY, PemPair, check_name};
+use crate::{
+    AuthorityError,
+    error::invalid_name,
+    files::{self, FileError, at, write_private},
+    x509::{self, crl_entry},
+};
 use base16ct::HexDisplay;
-use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject};
+use rcgen::RevokedCertParams;
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject};
 use std::{
     fmt::Display,
     fs, io,
     path::{Path, PathBuf},
 };
-use time::{Duration, OffsetDateTime};
+use time::OffsetDateTime;
 use webpki::{BorrowedCertRevocationList, EndEntityCert};
-use zeroize::Zeroizing;
 
 /// The CRL's file name in the directory of the CA.
 const LIST: &str = "ca.crl";
@@ -21,36 +26,34 @@ const LIST: &str = "ca.crl";
 ///
 /// # Errors
 /// If the CA, the certificate or an existing CRL cannot be read, or writing fails.
-pub fn revoke_in(dir: &Path, name: &str) -> Result<PathBuf, PkiError> {
-    if !is_name(name) || format!("{name}.pem") == AUTHORITY.0 {
-        return Err(PkiError::Name(name.to_owned()));
+pub fn revoke_in(dir: &Path, name: &str) -> Result<PathBuf, AuthorityError> {
+    check_name(name)?;
+    let certificate = dir.join(format!("{name}.pem"));
+    if certificate.ends_with(AUTHORITY.0) {
+        return Err(invalid_name(name, "the name of a member or an API client"));
     }
-    let serial = serial_of(&dir.join(format!("{name}.pem")))?;
+    let serial = serial_in(&files::read(&certificate)?, &certificate)?;
     let path = dir.join(LIST);
     let mut entries = listed(&path)?;
-    entries.push(entry(&serial, OffsetDateTime::now_utc()));
+    entries.push(crl_entry(&serial, OffsetDateTime::now_utc()));
     write_list(dir, entries)?;
     for ending in ["pem", "key"] {
         let from = dir.join(format!("{name}.{ending}"));
         let to = format!("{name}.revoked-{:x}.{ending}", HexDisplay(&serial));
         if from.exists() {
-            fs::rename(&from, dir.join(to)).map_err(io_error(&from))?;
+            fs::rename(&from, dir.join(to)).map_err(at(&from))?;
         }
     }
     Ok(path)
 }
 
 /// Replaces the CRL in the directory of a CA.
-pub(super) fn write_list(dir: &Path, entries: Vec<RevokedCertParams>) -> Result<(), PkiError> {
-    let read = |path: &Path| fs::read_to_string(path).map_err(io_error(path));
-    let authority = PemPair {
-        key: Zeroizing::new(read(&dir.join(AUTHORITY.1))?),
-        certificate: read(&dir.join(AUTHORITY.0))?,
-    };
-    // A member may be reading it.
-    let (new, path) = (dir.join(format!("{LIST}.new")), dir.join(LIST));
-    fs::write(&new, signed_list(&authority, entries)?).map_err(io_error(&new))?;
-    fs::rename(&new, &path).map_err(io_error(&path))
+pub(super) fn write_list(
+    dir: &Path,
+    entries: Vec<RevokedCertParams>,
+) -> Result<(), AuthorityError> {
+    let list = signed_list(&PemPair::authority_in(dir)?, entries)?;
+    Ok(write_private(&dir.join(LIST), list.as_bytes())?)
 }
 
 /// Returns a CRL with the entries of a `former` one and these certificates, all in PEM. Members
@@ -62,70 +65,47 @@ pub fn extend_list(
     authority: &PemPair,
     former: Option<&[u8]>,
     certificates: &[Vec<u8>],
-) -> Result<String, PkiError> {
+) -> Result<String, AuthorityError> {
     let mut entries = former.map_or(Ok(Vec::new()), |pem| entries_in(pem, Path::new("CRL")))?;
     for pem in certificates {
         let serial = serial_in(pem, Path::new("certificate"))?;
-        entries.push(entry(&serial, OffsetDateTime::now_utc()));
+        entries.push(crl_entry(&serial, OffsetDateTime::now_utc()));
     }
     signed_list(authority, entries)
 }
 
-fn signed_list(authority: &PemPair, entries: Vec<RevokedCertParams>) -> Result<String, PkiError> {
-    let key = KeyPair::from_pem(&authority.key)?;
-    let issuer = Issuer::from_ca_cert_pem(&authority.certificate, key)?;
-    let now = OffsetDateTime::now_utc();
-    // Each list has one entry more than the one before.
-    let number = u64::try_from(entries.len() + 1).unwrap_or(u64::MAX);
-    let list = CertificateRevocationListParams {
-        this_update: now - SKEW,
-        next_update: now + Duration::days(AUTHORITY_DAYS),
-        crl_number: number.into(),
-        issuing_distribution_point: None,
-        revoked_certs: entries,
-        key_identifier_method: KeyIdMethod::Sha256,
-    };
-    Ok(list.signed_by(&issuer)?.pem()?)
-}
-
-fn entry(serial: &[u8], revocation_time: OffsetDateTime) -> RevokedCertParams {
-    RevokedCertParams {
-        serial_number: serial.to_vec().into(),
-        revocation_time,
-        reason_code: None,
-        invalidity_date: None,
-    }
-}
-
-/// The serial number of the certificate in a file.
-fn serial_of(path: &Path) -> Result<Vec<u8>, PkiError> {
-    serial_in(&fs::read(path).map_err(io_error(path))?, path)
+fn signed_list(
+    authority: &PemPair,
+    entries: Vec<RevokedCertParams>,
+) -> Result<String, AuthorityError> {
+    let list = x509::revocation_list(entries).signed_by(&authority.issuer()?)?;
+    Ok(list.pem()?)
 }
 
 /// The serial number of a certificate in PEM. `path` names it in errors.
-fn serial_in(pem: &[u8], path: &Path) -> Result<Vec<u8>, PkiError> {
+fn serial_in(pem: &[u8], path: &Path) -> Result<Vec<u8>, FileError> {
     let der = CertificateDer::from_pem_slice(pem).map_err(|e| invalid(path, &e))?;
     let certificate = EndEntityCert::try_from(&der).map_err(|e| invalid(path, &e))?;
     Ok(certificate.serial().to_vec())
 }
 
 /// The entries of the CRL in a file; none if there is no such file.
-fn listed(path: &Path) -> Result<Vec<RevokedCertParams>, PkiError> {
+fn listed(path: &Path) -> Result<Vec<RevokedCertParams>, FileError> {
     match fs::read(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        read => entries_in(&read.map_err(io_error(path))?, path),
+        read => entries_in(&read.map_err(at(path))?, path),
     }
 }
 
 /// The entries of a CRL in PEM. `path` names it in errors.
-fn entries_in(pem: &[u8], path: &Path) -> Result<Vec<RevokedCertParams>, PkiError> {
+fn entries_in(pem: &[u8], path: &Path) -> Result<Vec<RevokedCertParams>, FileError> {
     let der = CertificateRevocationListDer::from_pem_slice(pem).map_err(|e| invalid(path, &e))?;
     let list = BorrowedCertRevocationList::from_der(&der).map_err(|e| invalid(path, &e))?;
     let mut entries = Vec::new();
     for revoked in &list {
         let revoked = revoked.map_err(|e| invalid(path, &e))?;
         let since = std::time::Duration::from_secs(revoked.revocation_date.as_secs());
-        entries.push(entry(
+        entries.push(crl_entry(
             revoked.serial_number,
             OffsetDateTime::UNIX_EPOCH + since,
         ));
@@ -133,17 +113,15 @@ fn entries_in(pem: &[u8], path: &Path) -> Result<Vec<RevokedCertParams>, PkiErro
     Ok(entries)
 }
 
-fn invalid(path: &Path, why: &dyn Display) -> PkiError {
-    io_error(path)(io::Error::new(io::ErrorKind::InvalidData, why.to_string()))
+fn invalid(path: &Path, why: &dyn Display) -> FileError {
+    at(path)(io::Error::new(io::ErrorKind::InvalidData, why.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        TlsCredentials, TlsError,
-        pki::{PemPair, init, issue_in},
-    };
+    use crate::pki::{init, issue_in};
+    use evergate_links::{TlsCredentials, TlsError};
 
     #[test]
     fn the_list_grows_and_spares_a_new_certificate_of_the_same_name() {

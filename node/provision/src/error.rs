@@ -1,0 +1,47 @@
+//! The error of a certificate authority.
+
+use crate::files::FileError;
+use std::path::PathBuf;
+
+/// Error from an operation of a certificate authority.
+#[derive(Debug, thiserror::Error)]
+pub enum AuthorityError {
+    /// A file operation failed.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A key, certificate or revocation list cannot be made.
+    #[error("cannot sign: {0}")]
+    Signing(#[from] rcgen::Error),
+    /// A PKCS #12 file cannot be made.
+    #[error("cannot write PKCS #12: {0}")]
+    Pkcs12(#[from] p12_keystore::error::Error),
+    /// The directory has an authority already.
+    #[error("{} has an authority already", .0.display())]
+    Exists(PathBuf),
+    /// The directory has no authority.
+    #[error("{} has no authority: create one with `evergate pki user init`", .0.display())]
+    Missing(PathBuf),
+    /// A name cannot be in a certificate.
+    #[error("{name:?} is not a valid name, expected {expected}")]
+    Name {
+        /// The name.
+        name: String,
+        /// The expected form of a name.
+        expected: &'static str,
+    },
+    /// The holder has a valid certificate, and no renewal was asked for.
+    #[error("{0} has a valid certificate: revoke it, or use --renew to issue another beside it")]
+    HasOne(String),
+    /// A user would get the name of a gateway, or the reverse, and could pass for the other.
+    #[error("{0} would be the name of both a user and a gateway")]
+    Ambiguous(String),
+    /// No certificate that is still unrevoked has this name or serial number.
+    #[error("no certificate of {0:?} is left to revoke")]
+    Unknown(String),
+}
+
+/// The error for a name that does not have the `expected` form.
+pub(crate) fn invalid_name(name: &str, expected: &'static str) -> AuthorityError {
+    let name = name.to_owned();
+    AuthorityError::Name { name, expected }
+}

@@ -1,0 +1,227 @@
+//! A certificate authority for a cluster that has none, and certificates for its members.
+
+mod revoke;
+
+pub use revoke::{extend_list, revoke_in};
+
+use crate::{
+    AuthorityError,
+    error::invalid_name,
+    files::{FileError, at, write_private},
+    x509::{self, AUTHORITY_DAYS},
+};
+use evergate_links::tls::{ARBITER_URI, is_certifiable_name};
+use rcgen::{
+    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
+};
+use std::{fmt, fs, io, path::Path};
+use zeroize::Zeroizing;
+
+/// Lifetime of a member's certificate in days. It is long, so that a member that is left untouched
+/// for years does not suddenly stop.
+const MEMBER_DAYS: u16 = 5 * 365;
+
+/// The CA's file names in its directory.
+const AUTHORITY: (&str, &str) = ("ca.pem", "ca.key");
+
+/// A certificate and its private key, in PEM.
+pub struct PemPair {
+    /// The certificate.
+    pub certificate: String,
+    /// The private key.
+    pub key: Zeroizing<String>,
+}
+
+impl PemPair {
+    fn new(certificate: &rcgen::Certificate, key: &KeyPair) -> Self {
+        Self {
+            certificate: certificate.pem(),
+            key: key.serialize_pem().into(),
+        }
+    }
+
+    /// Reads the CA of a directory.
+    fn authority_in(dir: &Path) -> Result<Self, FileError> {
+        let read = |file: &str| {
+            let path = dir.join(file);
+            fs::read_to_string(&path).map_err(at(&path))
+        };
+        Ok(Self {
+            certificate: read(AUTHORITY.0)?,
+            key: read(AUTHORITY.1)?.into(),
+        })
+    }
+
+    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, rcgen::Error> {
+        Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)
+    }
+}
+
+impl fmt::Debug for PemPair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PemPair")
+            .field("certificate", &self.certificate)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Creates a CA.
+///
+/// # Errors
+/// If the cryptography fails.
+pub fn authority() -> Result<PemPair, AuthorityError> {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let certificate = x509::authority("Evergate cluster")?.self_signed(&key)?;
+    Ok(PemPair::new(&certificate, &key))
+}
+
+/// Makes a certificate for a member, with its name as a DNS name.
+///
+/// # Errors
+/// If the name is not a valid DNS name, or the CA cannot be read.
+pub fn issue(authority: &PemPair, name: &str) -> Result<PemPair, AuthorityError> {
+    sign(authority, &member_params(name, MEMBER_DAYS)?)
+}
+
+/// Makes a certificate for an arbiter, which also has the URI [`ARBITER_URI`].
+///
+/// # Errors
+/// As for [`issue`].
+pub fn issue_arbiter(authority: &PemPair, name: &str) -> Result<PemPair, AuthorityError> {
+    let mut params = member_params(name, MEMBER_DAYS)?;
+    let role = SanType::URI(ARBITER_URI.try_into()?);
+    params.subject_alt_names.push(role);
+    sign(authority, &params)
+}
+
+/// Makes a member's certificate with the lifetime of a new CA, for a CA whose key is not kept.
+///
+/// # Errors
+/// As for [`issue`].
+pub fn issue_lasting(authority: &PemPair, name: &str) -> Result<PemPair, AuthorityError> {
+    sign(authority, &member_params(name, AUTHORITY_DAYS)?)
+}
+
+fn member_params(name: &str, days: u16) -> Result<CertificateParams, AuthorityError> {
+    check_name(name)?;
+    let mut params = x509::end_entity(name, days)?;
+    params.subject_alt_names = vec![SanType::DnsName(name.try_into()?)];
+    params.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    Ok(params)
+}
+
+/// Makes a certificate for a caller of the administration API, with the URI of its role. It has no
+/// DNS name, so it cannot pass for a member.
+///
+/// # Errors
+/// If the name is not like a host name, or the CA cannot be read.
+pub fn issue_caller(
+    authority: &PemPair,
+    name: &str,
+    role_uri: &str,
+    days: u16,
+) -> Result<PemPair, AuthorityError> {
+    check_name(name)?;
+    let mut params = x509::end_entity(name, days)?;
+    params.subject_alt_names = vec![SanType::URI(role_uri.try_into()?)];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    sign(authority, &params)
+}
+
+/// Certifies a new key.
+fn sign(authority: &PemPair, params: &CertificateParams) -> Result<PemPair, AuthorityError> {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    let certificate = params.signed_by(&key, &authority.issuer()?)?;
+    Ok(PemPair::new(&certificate, &key))
+}
+
+fn check_name(name: &str) -> Result<(), AuthorityError> {
+    match is_certifiable_name(name) {
+        true => Ok(()),
+        false => Err(invalid_name(
+            name,
+            "letters, digits, hyphens and dots, as in a host name",
+        )),
+    }
+}
+
+/// Creates a CA in a directory: `ca.pem`, `ca.key` and an empty `ca.crl`. Never overwrites an
+/// existing one.
+///
+/// # Errors
+/// If there is one already, or it cannot be written.
+pub fn init(dir: &Path) -> Result<PemPair, AuthorityError> {
+    let made = authority()?;
+    write(dir, AUTHORITY, &made)?;
+    revoke::write_list(dir, Vec::new())?;
+    Ok(made)
+}
+
+/// Issues a member certificate in the CA's directory: `NAME.pem` and `NAME.key`. Never overwrites
+/// an existing one.
+///
+/// # Errors
+/// If there is no CA, the member already has a certificate, or writing fails.
+pub fn issue_in(dir: &Path, name: &str) -> Result<PemPair, AuthorityError> {
+    make_in(dir, name, |authority| issue(authority, name))
+}
+
+/// Writes what `make` issues with the CA of a directory to `NAME.pem` and `NAME.key` in it.
+///
+/// # Errors
+/// As for [`issue_in`].
+pub fn make_in(
+    dir: &Path,
+    name: &str,
+    make: impl FnOnce(&PemPair) -> Result<PemPair, AuthorityError>,
+) -> Result<PemPair, AuthorityError> {
+    let made = make(&PemPair::authority_in(dir)?)?;
+    write(dir, (&format!("{name}.pem"), &format!("{name}.key")), &made)?;
+    Ok(made)
+}
+
+/// Writes a certificate and its key, unless one of the two files exists.
+fn write(dir: &Path, names: (&str, &str), pair: &PemPair) -> Result<(), FileError> {
+    let [certificate, key] = [names.0, names.1].map(|name| dir.join(name));
+    if let Some(taken) = [&certificate, &key].into_iter().find(|path| path.exists()) {
+        return Err(at(taken)(io::ErrorKind::AlreadyExists.into()));
+    }
+    write_private(&key, pair.key.as_bytes())?;
+    write_private(&certificate, pair.certificate.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn files_are_private_and_never_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("pki");
+        assert!(matches!(issue_in(&dir, "m1"), Err(AuthorityError::File(_))));
+        init(&dir).unwrap();
+        issue_in(&dir, "m1").unwrap();
+        for name in ["ca.pem", "ca.key", "m1.pem", "m1.key"] {
+            let mode = fs::metadata(dir.join(name)).unwrap().permissions().mode();
+            assert_eq!(mode & 0o777, 0o600, "{name}");
+        }
+        assert!(matches!(init(&dir), Err(AuthorityError::File(_))));
+        assert!(matches!(issue_in(&dir, "m1"), Err(AuthorityError::File(_))));
+    }
+
+    #[test]
+    fn names_that_are_paths_or_nonsense_are_refused() {
+        let ca = authority().unwrap();
+        for name in ["", "../m1", "a/b", "a b", "-a", "a..b", &"a".repeat(64)] {
+            assert!(
+                matches!(issue(&ca, name), Err(AuthorityError::Name { .. })),
+                "{name}"
+            );
+        }
+        issue(&ca, "m1.example.net").unwrap();
+    }
+}
