@@ -8,9 +8,9 @@ use crate::{
     wire::Wires,
     world::{World, world},
 };
-use evergate_cluster::raft::{DeathCertificate, Links};
 use evergate_faults::Faults;
 use evergate_fencer::{Ending, FencerError, Post, testify};
+use evergate_links::{DeathCertificate, Links};
 use std::{sync::Arc, time::Duration};
 use tokio::io::AsyncWriteExt;
 

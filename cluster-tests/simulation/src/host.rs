@@ -14,9 +14,8 @@ use crate::{
 };
 use anyhow::Context;
 use evergate_cluster::{
-    ClusterKey, Replica,
-    raft::{Cluster, DeathCertificate, LinkSource, TlsCredentials},
-    store::{Disk, Storage, WritePhase},
+    Replica,
+    raft::{Cluster, LinkSource},
 };
 use evergate_config::Config;
 use evergate_dataplane::PlaneError;
@@ -24,6 +23,7 @@ use evergate_faults::Faults;
 use evergate_gateway::operations::{self, RekeyKind};
 use evergate_host::{HostError, Switch};
 use evergate_ike::{policy::Policy, record::ChildState};
+use evergate_links::{DeathCertificate, TlsCredentials};
 use evergate_member::{
     arbiter, failure,
     machine::{self, AddressControl, AddressManager, ConflictDetector, Machine},
@@ -31,6 +31,7 @@ use evergate_member::{
     start::start_on,
 };
 use evergate_model::GatewayId;
+use evergate_store::{ClusterKey, Disk, Storage, WritePhase};
 use std::{
     collections::BTreeSet,
     io::Write,

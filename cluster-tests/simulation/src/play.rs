@@ -15,8 +15,9 @@ use crate::{
     world::{Event, World},
 };
 use anyhow::Context;
-use evergate_cluster::{raft::TlsCredentials, store::Disk};
+use evergate_links::TlsCredentials;
 use evergate_provision::pki;
+use evergate_store::Disk;
 use std::{
     collections::BTreeSet,
     net::IpAddr,

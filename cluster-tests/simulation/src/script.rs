@@ -658,6 +658,6 @@ impl Script {
 fn forget(world: &World, host: HostId) {
     let peer = &mut world.scene().hosts[host];
     if peer.process.is_none() {
-        peer.disk = evergate_cluster::store::Disk::new();
+        peer.disk = evergate_store::Disk::new();
     }
 }

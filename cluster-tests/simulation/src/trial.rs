@@ -13,7 +13,8 @@ use crate::{
     trace::say,
     world::World,
 };
-use evergate_cluster::raft::{Cluster, NodeId};
+use evergate_cluster::raft::Cluster;
+use evergate_ownership::election::NodeId;
 use std::collections::BTreeSet;
 
 /// The duration of a fault: longer than any lease.

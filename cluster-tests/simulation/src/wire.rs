@@ -6,7 +6,7 @@ use crate::{
     network::HostId,
     world::{Event, World, world},
 };
-use evergate_cluster::raft::{Accepted, BoxStream, Links};
+use evergate_links::{Accepted, BoxStream, Links};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use std::{
     collections::VecDeque,

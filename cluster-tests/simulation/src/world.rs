@@ -16,7 +16,7 @@ use crate::{
     trace::say,
     wire::{AcceptQueue, Connection},
 };
-use evergate_cluster::raft::DeathCertificate;
+use evergate_links::DeathCertificate;
 use evergate_member::running::RunningMember;
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,11 +1,11 @@
 //! Backups of the cluster.
 
 use crate::AdminError;
-use evergate_cluster::Backup;
 use evergate_gateway::clock;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::BackupChunk;
 use evergate_state::{Command, State};
+use evergate_store::Backup;
 use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
 use tracing::info;

@@ -1,11 +1,11 @@
 //! Host checks of `evergate check`: whether a member could run on this host.
 
 use crate::{access::ApiTls, host, subject::Subject};
-use evergate_cluster::KeyRing;
-use evergate_cluster::paths::split;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
 use evergate_member::{ports, reload};
+use evergate_ownership::paths::split;
 use evergate_proto::admin::{Finding, Severity};
+use evergate_store::KeyRing;
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr, UdpSocket},

@@ -1,7 +1,6 @@
 //! Status and SA listings, from the replicated state and the data plane.
 
 use crate::{cluster::count, forward, walk};
-use evergate_cluster::Latencies;
 use evergate_dataplane::{ChildStats, Drops};
 use evergate_gateway::{clock::millis, service::GatewayService};
 use evergate_ike::{
@@ -14,6 +13,7 @@ use evergate_proto::{
     admin::{self, ChildSaState, GetStatusResponse, IkePhase, IkeSa},
     forward::{call_reply::Result as Answer, call_request::Call},
 };
+use evergate_store::Latencies;
 use std::{collections::HashMap, time::Duration};
 
 /// Returns this member's status.

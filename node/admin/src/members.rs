@@ -3,12 +3,15 @@
 
 use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
-use evergate_cluster::paths::{MAX_PATHS, split};
-use evergate_cluster::raft::{JoinToken, MAX_VOTERS, MemberStatus};
+use evergate_cluster::raft::MemberStatus;
 use evergate_config::is_member_address;
-use evergate_links::tls::is_certifiable_name;
+use evergate_links::{JoinToken, tls::is_certifiable_name};
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
+use evergate_ownership::{
+    election::MAX_VOTERS,
+    paths::{MAX_PATHS, split},
+};
 use evergate_proto::{
     admin::{
         AddMemberRequest, AddMemberResponse, PromoteMemberRequest, PromoteMemberResponse,

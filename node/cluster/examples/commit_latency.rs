@@ -10,13 +10,15 @@
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
 use evergate_cluster::{
-    ClusterKey, Replica, ReplicaConfig,
-    raft::{ElectionTiming, LinkSource, RaftConfig, RaftNode, TlsCredentials},
-    store::Storage,
+    Replica, ReplicaConfig,
+    raft::{LinkSource, RaftConfig},
 };
+use evergate_links::TlsCredentials;
 use evergate_model::{Secret, UnixMillis};
+use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_provision::pki;
 use evergate_state::{Command, SecretPurpose};
+use evergate_store::{ClusterKey, Storage};
 use std::{
     net::TcpListener,
     path::Path,

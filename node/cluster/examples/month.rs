@@ -7,10 +7,11 @@
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
-use evergate_cluster::{ClusterKey, Replica, ReplicaConfig, raft::RaftConfig, store::Storage};
+use evergate_cluster::{Replica, ReplicaConfig, raft::RaftConfig};
 use evergate_ike::policy::{Policy, SharedSecret};
 use evergate_model::{Secret, UnixMillis};
 use evergate_state::{Command, SecretPurpose};
+use evergate_store::{ClusterKey, Storage};
 use std::{
     fs,
     os::unix::fs::MetadataExt,

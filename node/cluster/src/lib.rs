@@ -18,18 +18,3 @@ pub use config::{ApplyEntry, ReplicaConfig};
 pub use owners::Owners;
 pub use queue::ProposeError;
 pub use replica::{Replica, Stats};
-
-/// Links between members.
-pub use evergate_dns::{dnssec, names};
-/// Ownership of virtual gateways.
-pub use evergate_ownership::{Promise, balance, leadership, lease, paths, placement};
-/// A member's on-disk data and the keys that seal it.
-pub use evergate_store::{
-    Backup, BackupError, ClusterKey, ClusterKeyError, Generation, Histogram, KeyRing, Latencies,
-    ParseGenerationError, RingError,
-};
-
-/// Storage for a member's log and snapshots.
-pub mod store {
-    pub use evergate_store::{Disk, Storage, StoreError, WritePhase};
-}

@@ -1,6 +1,6 @@
 //! `evergate keygen`: generates and rotates the key that seals a cluster's state.
 
-use evergate_cluster::ClusterKey;
+use evergate_store::ClusterKey;
 use std::{
     io::{self, Write},
     path::PathBuf,

@@ -6,12 +6,12 @@ use evergate_admin::{
     HostEnvironment, LogFilter, ReloadSignals,
     health::{HealthChecks, StartingSocket},
 };
-use evergate_cluster::KeyRing;
 use evergate_config::{Config, Text};
 use evergate_member::{
     failure, fencer::FencerSource, privileges::Privileges, running::RunningMember, start::start,
     waiting,
 };
+use evergate_store::KeyRing;
 use evergate_telemetry::Telemetry;
 use std::{sync::Arc, time::Duration};
 use tokio::{

@@ -8,12 +8,13 @@ use crate::{
 };
 use anyhow::Context;
 use evergate_cluster::{
-    ClusterKey, Replica, ReplicaConfig,
-    raft::{LinkSource, RaftConfig, TlsCredentials},
-    store::Storage,
+    Replica, ReplicaConfig,
+    raft::{LinkSource, RaftConfig},
 };
 use evergate_config::{ClusterConfig, Config, MemberTable};
+use evergate_links::TlsCredentials;
 use evergate_model::UnixMillis;
+use evergate_store::{ClusterKey, Storage};
 use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;

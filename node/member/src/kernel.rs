@@ -11,15 +11,14 @@ use crate::{
     translation::Translation,
 };
 use anyhow::Context;
-use evergate_cluster::{
-    raft::{DeathCertificate, LinkSource, TlsCredentials, TlsError},
-    store::Storage,
-};
+use evergate_cluster::raft::LinkSource;
 use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FencerError, Will};
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
+use evergate_links::{DeathCertificate, TlsCredentials, TlsError};
+use evergate_store::Storage;
 use std::{net::IpAddr, sync::OnceLock};
 use tracing::warn;
 

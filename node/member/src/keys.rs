@@ -2,8 +2,9 @@
 //! switch to a new key together.
 
 use crate::registration::commit;
-use evergate_cluster::{ClusterKey, KeyRing, Replica};
+use evergate_cluster::Replica;
 use evergate_state::{Command, KeyId, MemberKeys, Owner};
+use evergate_store::{ClusterKey, KeyRing};
 use std::{path::Path, time::Duration};
 use tokio::time::{self, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;

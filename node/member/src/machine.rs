@@ -2,14 +2,13 @@
 //! of the member unchanged.
 
 use crate::privileges::Privileges;
-use evergate_cluster::{
-    raft::{DeathCertificate, LinkSource, TlsCredentials},
-    store::Storage,
-};
+use evergate_cluster::raft::LinkSource;
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
 use evergate_host::{HostError, Switch};
 use evergate_ike::policy::{GatewayConfig, Policy};
+use evergate_links::{DeathCertificate, TlsCredentials};
 use evergate_model::GatewayId;
+use evergate_store::Storage;
 use futures::future::BoxFuture;
 use std::{
     collections::{BTreeMap, BTreeSet},

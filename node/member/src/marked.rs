@@ -3,7 +3,7 @@
 //! route, which could lead into that very tunnel. They therefore carry the mark by which the data
 //! plane's rule recognizes outer packets. All other connections follow the policy.
 
-use evergate_cluster::{names, raft};
+use evergate_dns::names;
 use evergate_ike::policy::{Connection, Policy, RemoteAuth};
 use futures::{FutureExt, future::select_ok};
 use ipnet::IpNet;
@@ -87,7 +87,7 @@ pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
         mark(socket);
         Ok(())
     };
-    raft::connect(host, MARK.load(Ordering::Relaxed), prepare).await
+    evergate_links::connect(host, MARK.load(Ordering::Relaxed), prepare).await
 }
 
 /// Notes which tunnels of a policy need the revocation status of their own peers.
@@ -136,7 +136,7 @@ pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Res
 /// # Errors
 /// If it has no address, or none answers.
 pub async fn connect_by_policy(host: (&str, u16)) -> io::Result<TcpStream> {
-    raft::connect(host, 0, |_: &TcpSocket| Ok(())).await
+    evergate_links::connect(host, 0, |_: &TcpSocket| Ok(())).await
 }
 
 /// Resolves a host name.

@@ -286,13 +286,10 @@ fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_cluster::{
-        ClusterKey, ReplicaConfig,
-        raft::RaftConfig,
-        store::{Disk, Storage},
-    };
+    use evergate_cluster::{ReplicaConfig, raft::RaftConfig};
     use evergate_config::parse;
     use evergate_model::UnixMillis;
+    use evergate_store::{ClusterKey, Disk, Storage};
     use tempfile::{TempDir, tempdir};
 
     const CLUSTER: &str = "[cluster]\nlisten = '10.77.0.1:1'\nca = 'a'\ncert = 'b'\nkey = 'c'\n\

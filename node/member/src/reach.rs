@@ -2,9 +2,9 @@
 //! network between them would break quorum.
 
 use crate::marked;
-use evergate_cluster::paths::split;
 use evergate_cluster::raft::Cluster;
 use evergate_gateway::service::ServiceParts;
+use evergate_ownership::paths::split;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},

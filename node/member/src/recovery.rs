@@ -3,15 +3,12 @@
 
 use crate::{marked, policy_file};
 use anyhow::{Context, bail, ensure};
-use evergate_cluster::paths::split;
-use evergate_cluster::{
-    Backup, Generation, KeyRing,
-    raft::{NewGeneration, OfflineStore, RaftNode},
-    store::Storage,
-};
+use evergate_cluster::raft::{NewGeneration, OfflineStore};
 use evergate_config::{ClusterConfig, Config, MemberTable};
 use evergate_gateway::clock;
+use evergate_ownership::{election::RaftNode, paths::split};
 use evergate_state::State;
+use evergate_store::{Backup, Generation, KeyRing, Storage};
 use std::{
     fs,
     io::Write,

@@ -3,10 +3,11 @@
 
 use crate::{capabilities, health::Health};
 use anyhow::Context;
-use evergate_cluster::{Replica, raft::DeathCertificate};
+use evergate_cluster::Replica;
 use evergate_dataplane::DataPlane;
 use evergate_gateway::{clock::SystemEntropy, log::Log};
 use evergate_ike::env::Entropy;
+use evergate_links::DeathCertificate;
 use evergate_model::GatewayId;
 use evergate_state::{Command, LeaseTerms, MemberPlacement, Outcome, Owner};
 use std::time::Duration;

@@ -2,9 +2,10 @@
 
 use crate::{certificate_periods::CertificatePeriods, cluster::Coordinator, keys};
 use anyhow::Context;
-use evergate_cluster::{Replica, raft::TlsCredentials};
+use evergate_cluster::Replica;
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_ike::certificate::Certificate;
+use evergate_links::TlsCredentials;
 use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{

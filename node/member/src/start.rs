@@ -32,7 +32,7 @@ use crate::{
 };
 use anyhow::Context;
 use arc_swap::ArcSwap;
-use evergate_cluster::{KeyRing, Replica, lease::LeaseTiming, raft::JoinError};
+use evergate_cluster::{Replica, raft::JoinError};
 use evergate_config::{Config, MemberTable};
 use evergate_confinement::HookLauncher;
 use evergate_dataplane::DataPlane;
@@ -52,7 +52,9 @@ use evergate_gateway::{
 };
 use evergate_host::upkeep::Upkeep;
 use evergate_ike::sa::IvCounter;
+use evergate_ownership::lease::LeaseTiming;
 use evergate_state::{MemberPlacement, Owner, State};
+use evergate_store::KeyRing;
 use std::{sync::Arc, thread};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};

@@ -1,6 +1,6 @@
 //! Watches the links, routes and next hops that each virtual gateway would use on this member,
 //! whether or not it serves it. The leader compares what members find
-//! ([`Fitness`](evergate_cluster::placement::Fitness)), which includes their [`Progress`].
+//! ([`Fitness`](evergate_ownership::placement::Fitness)), which includes their [`Progress`].
 //!
 //! The checks use the member's own address on a link, never a gateway's, so the owner looks neither
 //! better nor worse for being the owner.
@@ -10,13 +10,13 @@ pub use status::{UplinkFault, Uplinks};
 
 use self::status::Checked;
 use crate::{addresses::addresses, cluster::MemberContext, progress::ProgressWatch};
-use evergate_cluster::placement::{Fitness, FitnessTracker, Impairment};
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
     HostLink, boot_time, host_links,
     uplink::{Neighbour, NextHop, UplinkProbe},
 };
 use evergate_ike::policy::{Connection, GatewayConfig, Policy};
+use evergate_ownership::placement::{Fitness, FitnessTracker, Impairment};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     io,

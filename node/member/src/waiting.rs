@@ -6,8 +6,8 @@ use crate::{
     failure::{RETRY, ROOM, try_disk},
     marked,
 };
-use evergate_cluster::paths::split;
 use evergate_config::{ClusterConfig, Config};
+use evergate_ownership::paths::split;
 use futures::future::join_all;
 use nix::sys::statvfs::statvfs;
 use std::{convert::Infallible, io::ErrorKind, path::Path, sync::Mutex, time::Duration};

@@ -1,6 +1,6 @@
 //! The lease that suits this cluster, by how late its renewals have been.
 
-use evergate_cluster::lease::recommended_ms;
+use evergate_ownership::lease::recommended_ms;
 use evergate_proto::{admin::LeaseAdvice, forward::Examination};
 
 /// Seconds for which every member must have observed renewals before a shorter lease is

@@ -2,11 +2,9 @@
 //! disk. A member that answers the doctor may lack any of them.
 
 use crate::subject::Subject;
-use evergate_cluster::{
-    paths::PathStatus,
-    raft::{CopyKind, MemberStatus},
-};
+use evergate_cluster::raft::{CopyKind, MemberStatus};
 use evergate_member::{progress::Progress, running::RunningMember};
+use evergate_ownership::paths::PathStatus;
 use evergate_proto::admin::Severity;
 use evergate_state::Command;
 use std::{

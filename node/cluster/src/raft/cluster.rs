@@ -1,7 +1,7 @@
 //! A member's view of the cluster: leader, membership, and changes to both.
 
 use super::{
-    ElectionTiming, Measured, MemberStatus,
+    Measured,
     admission::ANSWERING,
     log::LogStore,
     machine::Raft,
@@ -16,7 +16,7 @@ use super::{
 use crate::context::ReplicaContext;
 use bytes::Bytes;
 use evergate_links::{TlsCredentials, TlsError};
-use evergate_ownership::paths::PathStatus;
+use evergate_ownership::{election::ElectionTiming, paths::PathStatus};
 use evergate_proto::forward::{CallReply, CallRequest};
 use evergate_state::KeyId;
 use evergate_store::Generation;

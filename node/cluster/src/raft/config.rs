@@ -1,9 +1,10 @@
 //! Configuration of a replica.
 
-use super::{ElectionTiming, NodeId, RaftNode, types::ARBITER_BIT};
+use super::types::ARBITER_BIT;
 use crate::ReplicaConfig;
 use bytes::Bytes;
 use evergate_links::{JoinToken, Links, TlsCredentials, TlsError};
+use evergate_ownership::election::{ElectionTiming, NodeId, RaftNode};
 use evergate_state::SnapshotError;
 use evergate_store::{Storage, StoreError, seal::BlobSealError};
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};

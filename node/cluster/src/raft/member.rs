@@ -1,7 +1,7 @@
 //! The lifecycle of a Raft member.
 
 use super::{
-    Cluster, ElectionTiming, JoinError, Leader, RaftConfig,
+    Cluster, JoinError, Leader, RaftConfig,
     admission::JoinAdmission,
     arbiter,
     bootstrap::{StartPlan, ask_to_join, decide, ensure_no_cluster, random, start_when_safe},
@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{context::ReplicaContext, queue::ProposeError};
 use evergate_links::{Links, TcpLinks, tls::Tls};
+use evergate_ownership::election::ElectionTiming;
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
 use futures::future::{select, try_join};
 use openraft::async_runtime::WatchReceiver as _;

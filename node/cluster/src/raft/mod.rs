@@ -76,12 +76,4 @@ pub use transport::{
 };
 pub use types::is_arbiter;
 
-/// Member links and credentials.
-pub use evergate_links::{
-    Accepted, BoxStream, DeathCertificate, JoinToken, LinkStream, Links, TlsCredentials, TlsError,
-    TokenError, connect,
-};
-/// Election participants and timing.
-pub use evergate_ownership::election::{ElectionTiming, MAX_VOTERS, NodeId, RaftNode};
-
 pub(crate) use member::{EndSignals, start};

@@ -10,7 +10,7 @@
 //! [election](super::election) in that order: the first without delay, and no two at once.
 
 use super::{
-    Cluster, ElectionTiming, election,
+    Cluster, election,
     measurements::Measurements,
     meta::vote_parts,
     office::Office,
@@ -18,7 +18,8 @@ use super::{
     types::{NodeId, RaftNode, Vote},
 };
 use evergate_ownership::{
-    ElectionBackoff, PLEDGES_PER_PROMISE, Pledge, Promise, Promises, Rivals, paths::split,
+    ElectionBackoff, PLEDGES_PER_PROMISE, Pledge, Promise, Promises, Rivals,
+    election::ElectionTiming, paths::split,
 };
 use futures::future::{join, join_all, pending};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};

@@ -2,7 +2,7 @@
 //! member's Raft state, and calls from non-members.
 
 use super::{
-    Cluster, ElectionTiming, JoinError, NewGeneration, OfflineStore, RaftNode,
+    Cluster, JoinError, NewGeneration, OfflineStore,
     generation_guard::OwnGeneration,
     machine::LocalProposer,
     measurements::Measurements,
@@ -13,6 +13,7 @@ use super::{
 use crate::{ReplicaConfig, context::ReplicaContext, entry, failure::FailureSignal};
 use evergate_links::{TcpLinks, TlsCredentials};
 use evergate_model::UnixMillis;
+use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_proto::{
     cluster::{HelloReply, HelloRequest},
     forward::{CallReply, CallRequest},

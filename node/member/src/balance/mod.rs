@@ -3,7 +3,6 @@
 pub(crate) mod report;
 pub(crate) mod shed;
 
-use evergate_cluster::balance::{Balancer, LoadedGateway, LoadedMember, Reachable};
 use evergate_gateway::{
     destinations::{Destinations, RedirectCandidate},
     log::Log,
@@ -11,6 +10,7 @@ use evergate_gateway::{
 use evergate_host::boot_time;
 use evergate_ike::policy::{Policy, Pool, RedirectPolicy};
 use evergate_model::GatewayId;
+use evergate_ownership::balance::{Balancer, LoadedGateway, LoadedMember, Reachable};
 use evergate_state::State;
 use std::{
     collections::BTreeMap,

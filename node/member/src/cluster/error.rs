@@ -1,7 +1,8 @@
 //! Errors of requests between members.
 
-use evergate_cluster::{lease::Denied, raft::ClusterError};
+use evergate_cluster::raft::ClusterError;
 use evergate_model::GatewayId;
+use evergate_ownership::lease::Denied;
 
 /// The failure of a request for leases, for a move of a gateway, or for a relay of its packets.
 #[derive(Debug, thiserror::Error)]

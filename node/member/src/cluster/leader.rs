@@ -10,13 +10,13 @@ use super::{
 };
 use crate::gateways::Gateways;
 use bytes::Bytes;
-use evergate_cluster::{
-    Replica,
+use evergate_cluster::Replica;
+use evergate_model::GatewayId;
+use evergate_ownership::{
     leadership::{LeaderSettings, Leadership, MoveRefusal, PERIOD},
     lease::{BootTime, Grantor, RenewalRequest},
     placement::{Fitness, PlacementAction},
 };
-use evergate_model::GatewayId;
 use evergate_state::{Command, Outcome, Owner, State};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{

@@ -1,8 +1,8 @@
 //! Lease messages between members and the leader.
 
 use super::CoordinationError;
-use evergate_cluster::{lease::RenewalRequest, placement::Fitness};
 use evergate_model::GatewayId;
+use evergate_ownership::{lease::RenewalRequest, placement::Fitness};
 use evergate_state::Owner;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

@@ -35,17 +35,19 @@ use arc_swap::ArcSwap;
 use deaths::Deaths;
 pub use error::CoordinationError;
 use evergate_cluster::{
-    KeyRing, Owners, Replica,
-    lease::{BootTime, LeaseTiming},
-    raft::{Cluster, JoinConfig, JoinToken, RaftConfig, TokenError},
+    Owners, Replica,
+    raft::{Cluster, JoinConfig, RaftConfig},
 };
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::ClusterClock;
 use evergate_gateway::{service::GatewayService, standby::WarmStandby};
 use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_ike::policy::GatewayConfig;
+use evergate_links::{JoinToken, TokenError};
 use evergate_model::GatewayId;
+use evergate_ownership::lease::{BootTime, LeaseTiming};
 use evergate_state::{Owner, State};
+use evergate_store::KeyRing;
 use follow::SupervisorMessage;
 use leader::Leader;
 use lease::Leases;

@@ -1,7 +1,7 @@
 //! Tracks loss of quorum, for the log and for operators.
 
 use super::{Coordinator, now};
-use evergate_cluster::lease::BootTime;
+use evergate_ownership::lease::BootTime;
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},

@@ -4,9 +4,10 @@
 //! name it by generation, gateway and new epoch. Its root comes from the member that ended the old
 //! epoch: the leader in a takeover, the old owner in a handover.
 
-use evergate_cluster::{Histogram, Latencies, raft::Cluster};
+use evergate_cluster::raft::Cluster;
 use evergate_gateway::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT, TARGET, micros};
 use evergate_model::GatewayId;
+use evergate_store::{Histogram, Latencies};
 use std::{ops::Range, time::Instant};
 use tracing::info_span;
 

@@ -5,7 +5,7 @@
 //! policy spells out. Names that only match a pattern can be made up, and share a few slots.
 
 use crate::marked;
-use evergate_cluster::dnssec::{DnssecError, SecureQuery};
+use evergate_dns::dnssec::{DnssecError, SecureQuery};
 use evergate_ike::ipseckey::{self, DnsKeyError, KeyAnswer, KeyQuery};
 use futures::{
     FutureExt,

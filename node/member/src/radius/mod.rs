@@ -14,7 +14,7 @@ mod relay;
 
 pub use dae::DaeResult;
 
-use evergate_cluster::names;
+use evergate_dns::names;
 use evergate_gateway::{log::Log, service::ServiceParts};
 use evergate_ike::policy::{Policy, PublicCredential, RadiusGroup, RadiusServer};
 use evergate_model::Secret;

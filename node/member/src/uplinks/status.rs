@@ -1,7 +1,7 @@
 //! The result of the latest check of the uplinks.
 
 use crate::progress::Progress;
-use evergate_cluster::placement::Fitness;
+use evergate_ownership::placement::Fitness;
 use std::{
     collections::BTreeSet,
     net::IpAddr,

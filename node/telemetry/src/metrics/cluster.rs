@@ -1,10 +1,10 @@
 //! Metrics of a member's part in its cluster: health, Raft, gateways and leases.
 
 use super::sheet::{NO_LABELS, Sheet};
-use evergate_cluster::paths::PathStatus;
 use evergate_ike::policy::Policy;
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
+use evergate_ownership::paths::PathStatus;
 use evergate_state::State;
 use std::{fmt, time::Duration};
 

@@ -1,12 +1,12 @@
 //! Counts what the event stream reports: handshakes, rekeys and closed SAs.
 
 use super::sheet::{NO_LABELS, Sheet};
-use evergate_cluster::Histogram;
 use evergate_gateway::events::{GatewayEvent, SaEvent, StreamItem, Subscription, reason_name};
 use evergate_ike::{
     record::{AnyPhase, Role},
     sa::IkeEvent,
 };
+use evergate_store::Histogram;
 use std::{
     collections::BTreeMap,
     fmt,

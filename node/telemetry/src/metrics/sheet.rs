@@ -1,6 +1,6 @@
 //! Writes families of metrics from values that are at hand.
 
-use evergate_cluster::Latencies;
+use evergate_store::Latencies;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, NoLabelSet},
     metrics::MetricType,
@@ -91,7 +91,7 @@ fn buckets(samples: &Latencies) -> Vec<(f64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_cluster::Histogram;
+    use evergate_store::Histogram;
 
     #[test]
     fn samples_fall_on_the_right_side_of_each_bound() {

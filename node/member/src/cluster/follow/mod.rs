@@ -15,10 +15,11 @@ use super::{
     handover_relay::{HandoverQueue, HandoverRelay},
 };
 use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
-use evergate_cluster::{Replica, leadership::HandOver};
+use evergate_cluster::Replica;
 use evergate_gateway::{serve::PreparedGateway, service::GatewayService, standby::WarmStandby};
 use evergate_host::upkeep::{Upkeep, UpkeepPart};
 use evergate_model::GatewayId;
+use evergate_ownership::leadership::HandOver;
 use evergate_state::{Command, MemberCapabilities};
 use std::{
     collections::BTreeMap,

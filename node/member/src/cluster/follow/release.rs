@@ -8,11 +8,11 @@ use crate::cluster::{
     relay::Relay,
 };
 use evergate_cluster::Replica;
-use evergate_cluster::leadership::HandOver;
 use evergate_gateway::{
     children::uninstall, endings, service::GatewayService, sessions::last_report,
 };
 use evergate_model::GatewayId;
+use evergate_ownership::leadership::HandOver;
 use evergate_state::{Command, Outcome};
 use std::{
     pin::pin,

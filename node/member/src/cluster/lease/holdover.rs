@@ -2,9 +2,9 @@
 //! late, and says for how long each gateway may send.
 
 use crate::machine::{Conflict, ConflictDetector};
-use evergate_cluster::lease::{BootTime, Holdover, LeaseTiming, Permission};
 use evergate_gateway::service::GatewayService;
 use evergate_model::GatewayId;
+use evergate_ownership::lease::{BootTime, Holdover, LeaseTiming, Permission};
 use futures::{FutureExt, future::BoxFuture};
 use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 use tracing::{info, warn};

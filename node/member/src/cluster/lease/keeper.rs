@@ -12,17 +12,17 @@ use crate::cluster::{
 };
 use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
-use evergate_cluster::{
-    Promise,
-    leadership::Renewal,
-    lease::{BootTime, Permission},
-};
 use evergate_gateway::service::GatewayService;
 use evergate_host::{
     Switch,
     upkeep::{Upkeep, UpkeepPart},
 };
 use evergate_model::GatewayId;
+use evergate_ownership::{
+    Promise,
+    leadership::Renewal,
+    lease::{BootTime, Permission},
+};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},

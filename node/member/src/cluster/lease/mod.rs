@@ -8,8 +8,8 @@ pub(super) use duration::follow_measurements;
 pub(super) use keeper::{at, spawn};
 
 use super::{lock, mailbox::Mailbox, now};
-use evergate_cluster::lease::{BootTime, Delays, Holder, LeaseTiming};
 use evergate_model::GatewayId;
+use evergate_ownership::lease::{BootTime, Delays, Holder, LeaseTiming};
 use evergate_state::Owner;
 use std::{
     sync::{
