@@ -4,6 +4,7 @@
 //! URIs come only from the configuration or from certificates with a validated chain, so
 //! unauthenticated peers cannot make a member connect to arbitrary hosts.
 
+mod cache;
 mod fetch;
 mod held;
 mod ocsp;
@@ -12,19 +13,20 @@ mod tests;
 
 pub(super) use ocsp::OcspCache;
 
+use self::cache::{Entry, FetchCache, SharedEntry};
 use aws_lc_rs::digest;
 use evergate_gateway::authenticator::FetchedCrls;
 use evergate_ike::certificate::Crl;
 use evergate_model::UnixMillis;
 use futures::future::join_all;
 use std::{
-    collections::{HashMap, HashSet},
-    sync::{Arc, Mutex as StdMutex, PoisonError},
+    collections::HashSet,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 use tokio::{
     fs,
-    sync::{Mutex, Notify, watch},
+    sync::{Notify, watch},
     task,
     time::timeout,
 };
@@ -56,8 +58,6 @@ struct CachedCrl {
     failure: Option<String>,
     /// Time of the last fetch.
     looked: UnixMillis,
-    /// Time of the next fetch.
-    again: UnixMillis,
 }
 
 impl CachedCrl {
@@ -70,8 +70,8 @@ impl CachedCrl {
 pub(crate) struct CrlCache {
     /// Maximum size of one CRL, in bytes.
     limit: usize,
-    complaints: StdMutex<HashSet<String>>,
-    entries: StdMutex<HashMap<String, Arc<Mutex<CachedCrl>>>>,
+    complaints: Mutex<HashSet<String>>,
+    entries: FetchCache<String, CachedCrl, MAX_CACHED>,
     held: held::HeldCrls,
     /// The CRLs of the entries, which can be read here during a fetch.
     fetched: watch::Sender<FetchedCrls>,
@@ -84,9 +84,9 @@ impl CrlCache {
     pub(crate) fn new(limit: usize) -> Self {
         Self {
             limit,
-            complaints: StdMutex::default(),
+            complaints: Mutex::default(),
             held: held::HeldCrls::default(),
-            entries: StdMutex::default(),
+            entries: FetchCache::default(),
             fetched: watch::Sender::default(),
             refreshed: Notify::new(),
         }
@@ -132,7 +132,7 @@ impl CrlCache {
         let mut wait = REFRESH;
         for uri in uris {
             wait = wait.min(match self.entry(uri) {
-                Some(entry) => entry.lock().await.again.since(now),
+                Some(entry) => entry.lock().await.due.since(now),
                 None => BACK_OFF,
             });
         }
@@ -141,13 +141,7 @@ impl CrlCache {
 
     /// Makes every entry due.
     pub(crate) async fn refresh(&self) {
-        let all: Vec<_> = {
-            let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-            entries.values().cloned().collect()
-        };
-        for entry in all {
-            entry.lock().await.again = UnixMillis::default();
-        }
+        self.entries.expire_all().await;
         self.refreshed.notify_waiters();
     }
 
@@ -156,11 +150,12 @@ impl CrlCache {
             return Vec::new();
         };
         let mut entry = entry.lock().await;
-        if now < entry.again {
-            return entry.lists();
+        let Entry { value: cached, due } = &mut *entry;
+        if now < *due {
+            return cached.lists();
         }
-        entry.looked = now;
-        match load(uri, self.limit, &entry).await {
+        cached.looked = now;
+        match load(uri, self.limit, cached).await {
             Ok((crl, hash)) => {
                 let until = now
                     + if uri.starts_with("file:") {
@@ -168,44 +163,41 @@ impl CrlCache {
                     } else {
                         REFRESH
                     };
-                entry.again = crl
+                *due = crl
                     .next_update()
                     .map_or(until, |next| until.min(next.max(now + BACK_OFF)));
-                if entry.hash != hash {
+                if cached.hash != hash {
                     info!(event = "crl-loaded", uri, "loaded a CRL");
-                    let (earlier, new) = (entry.lists(), Arc::clone(&crl));
+                    let (earlier, new) = (cached.lists(), Arc::clone(&crl));
                     let proven = move || earlier.into_iter().rfind(|old| old.outlasts(&new));
-                    entry.proven = task::spawn_blocking(proven).await.ok().flatten();
+                    cached.proven = task::spawn_blocking(proven).await.ok().flatten();
                     let lists = std::iter::once(&crl)
-                        .chain(&entry.proven)
+                        .chain(&cached.proven)
                         .cloned()
                         .collect();
                     self.fetched.send_modify(|all| {
                         all.insert(uri.to_owned(), lists);
                     });
                 }
-                (entry.crl, entry.hash) = (Some(crl), hash);
-                entry.failure = None;
+                (cached.crl, cached.hash) = (Some(crl), hash);
+                cached.failure = None;
             }
             // Keep the previous CRL: expiry is checked where it is used.
             Err(e) => {
-                entry.again = now + BACK_OFF;
+                *due = now + BACK_OFF;
                 warn!(event = "crl-failed", uri, "cannot fetch a CRL: {e}");
-                entry.failure = Some(e.to_string());
+                cached.failure = Some(e.to_string());
             }
         }
-        entry.lists()
+        cached.lists()
     }
 
     /// Describes problems with the CRLs. Skips those being fetched, and those unused for an hour,
     /// whose CA may be gone.
     pub(crate) fn troubles(&self, now: UnixMillis) -> Vec<String> {
-        let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        let trouble = |(uri, entry): (&String, &Arc<Mutex<CachedCrl>>)| {
-            let entry = entry
-                .try_lock()
-                .ok()
-                .filter(|e| now <= e.looked + REFRESH)?;
+        let trouble = |(uri, entry): (String, SharedEntry<CachedCrl>)| {
+            let entry = entry.try_lock().ok()?;
+            let entry = Some(&entry.value).filter(|e| now <= e.looked + REFRESH)?;
             let ended = entry.crl.as_ref().and_then(|crl| crl.next_update());
             // If it expired after the last fetch, a newer one may exist by now.
             match (&entry.failure, ended.filter(|ended| *ended < entry.looked)) {
@@ -217,34 +209,19 @@ impl CrlCache {
                 (None, None) => None,
             }
         };
-        let mut all: Vec<String> = entries.iter().filter_map(trouble).collect();
+        let mut all: Vec<String> = self.entries.all().into_iter().filter_map(trouble).collect();
         all.sort_unstable();
         all
     }
 
-    /// Returns the entry for a URI. If the cache is full, evicts the entry that is next due for
-    /// refresh.
-    fn entry(&self, uri: &str) -> Option<Arc<Mutex<CachedCrl>>> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(entry) = entries.get(uri) {
-            return Some(Arc::clone(entry));
-        }
-        if entries.len() >= MAX_CACHED {
-            // Never evict an entry that is in use.
-            let idle = entries.iter().filter(|(_, e)| Arc::strong_count(e) == 1);
-            let first =
-                idle.min_by_key(|(_, e)| e.try_lock().map_or(UnixMillis(u64::MAX), |e| e.again));
-            let first = first.map(|(uri, _)| uri.clone())?;
-            entries.remove(&first);
+    fn entry(&self, uri: &str) -> Option<SharedEntry<CachedCrl>> {
+        self.entries.entry(&uri.to_owned(), |evicted| {
             // A list that is gone takes nobody's access away, so nobody is notified.
             self.fetched.send_if_modified(|all| {
-                all.remove(&first);
+                all.remove(evicted);
                 false
             });
-        }
-        let entry = Arc::default();
-        entries.insert(uri.to_owned(), Arc::clone(&entry));
-        Some(entry)
+        })
     }
 }
 

@@ -3,35 +3,24 @@
 #[cfg(test)]
 mod tests;
 
-use super::{BACK_OFF, REFRESH, fetch};
+use super::{BACK_OFF, REFRESH, cache::FetchCache, fetch};
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use evergate_ike::certificate::ocsp::{
     CertificateId, MAX_OCSP_RESPONSE, NONCE_LEN, OcspError, OcspQuery, OcspStatus,
 };
 use evergate_model::UnixMillis;
 use futures::future::join_all;
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex as StdMutex, PoisonError},
-};
-use tokio::{sync::Mutex, task};
+use std::sync::Arc;
+use tokio::task;
 use tracing::{debug, warn};
 
 /// Maximum number of cached responses, about a kilobyte each.
 const MAX_ANSWERS: usize = 4096;
 
-/// The cache entry of one certificate.
-#[derive(Default)]
-struct CachedOcsp {
-    answer: Option<Arc<OcspStatus>>,
-    /// Time of the next query.
-    again: UnixMillis,
-}
-
 /// The OCSP response cache.
 #[derive(Default)]
 pub(crate) struct OcspCache {
-    entries: StdMutex<HashMap<CertificateId, Arc<Mutex<CachedOcsp>>>>,
+    entries: FetchCache<CertificateId, Option<Arc<OcspStatus>>, MAX_ANSWERS>,
 }
 
 impl OcspCache {
@@ -48,60 +37,34 @@ impl OcspCache {
 
     /// Makes every entry due.
     pub(crate) async fn refresh(&self) {
-        let all: Vec<_> = {
-            let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-            entries.values().cloned().collect()
-        };
-        for entry in all {
-            entry.lock().await.again = UnixMillis::default();
-        }
+        self.entries.expire_all().await;
     }
 
     async fn one(&self, inquiry: &OcspQuery, now: UnixMillis) -> Option<Arc<OcspStatus>> {
-        let entry = self.entry(&inquiry.id)?;
+        let entry = self.entries.entry(&inquiry.id, |_| ())?;
         let mut entry = entry.lock().await;
-        if now < entry.again {
-            return entry.answer.clone();
+        if now < entry.due {
+            return entry.value.clone();
         }
-        entry.again = now + BACK_OFF;
+        entry.due = now + BACK_OFF;
         for uri in &inquiry.uris {
             match ask(uri, inquiry, now).await {
                 Ok(answer) => {
-                    entry.again = (now + REFRESH).min(answer.until.max(now + BACK_OFF));
+                    entry.due = (now + REFRESH).min(answer.until.max(now + BACK_OFF));
                     debug!(
                         event = "ocsp-answered",
                         uri,
                         revoked = answer.revoked,
                         "received a certificate status by OCSP"
                     );
-                    entry.answer = Some(Arc::new(answer));
+                    entry.value = Some(Arc::new(answer));
                     break;
                 }
                 // Keep the previous response: expiry is checked where it is used.
                 Err(e) => warn!(event = "ocsp-failed", uri, "OCSP query failed: {e}"),
             }
         }
-        entry.answer.clone()
-    }
-
-    /// Returns the entry for a certificate. If the cache is full, evicts the entry that is next due
-    /// for refresh.
-    fn entry(&self, id: &CertificateId) -> Option<Arc<Mutex<CachedOcsp>>> {
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(entry) = entries.get(id) {
-            return Some(Arc::clone(entry));
-        }
-        if entries.len() >= MAX_ANSWERS {
-            // Never evict an entry that is in use.
-            let idle = entries.iter().filter(|(_, e)| Arc::strong_count(e) == 1);
-            let first =
-                idle.min_by_key(|(_, e)| e.try_lock().map_or(UnixMillis(u64::MAX), |e| e.again));
-            let first = first.map(|(id, _)| id.clone())?;
-            entries.remove(&first);
-        }
-        let entry = Arc::default();
-        entries.insert(id.clone(), Arc::clone(&entry));
-        Some(entry)
+        entry.value.clone()
     }
 }
 

@@ -177,7 +177,7 @@ async fn the_number_of_lists_is_bounded() {
     for uri in &uris {
         revocations.at(std::slice::from_ref(uri), NOW).await;
     }
-    let kept = revocations.entries.lock().unwrap().len();
+    let kept = revocations.entries.all().len();
     assert_eq!(kept, MAX_CACHED);
 }
 

@@ -73,7 +73,7 @@ async fn the_number_of_answers_is_bounded() {
         let inquiry = OcspQuery::new(&certificate, &root, vec![]).unwrap();
         responders.ask(&[inquiry], NOW).await;
     }
-    assert_eq!(responders.entries.lock().unwrap().len(), MAX_ANSWERS);
+    assert_eq!(responders.entries.all().len(), MAX_ANSWERS);
     responders.ask(&[one], NOW).await;
-    assert_eq!(responders.entries.lock().unwrap().len(), MAX_ANSWERS);
+    assert_eq!(responders.entries.all().len(), MAX_ANSWERS);
 }
