@@ -10,7 +10,7 @@ use super::{
     copy_guard::CopyGuard,
     generation_guard::{self, GenerationGuard},
     liveness,
-    log::{LogCloser, LogStore, OpenedLog, StoredIdentity},
+    log::{LogStore, OpenedLog, StoredIdentity},
     machine::{LocalProposer, Raft, StateMachine},
     member_list::{KnownMembers, MemberList},
     office::Office,
@@ -90,6 +90,17 @@ fn new_runtime(name: &str, threads: usize) -> Result<Runtime, JoinError> {
 
 type Ready = oneshot::Sender<Result<(Arc<ReplicaContext>, Cluster), JoinError>>;
 
+/// Shuts runtimes down when it is dropped, with a time limit for their blocking tasks.
+struct RuntimeGuard(Vec<Runtime>);
+
+impl Drop for RuntimeGuard {
+    fn drop(&mut self) {
+        for runtime in self.0.drain(..) {
+            runtime.shutdown_timeout(Duration::from_secs(1));
+        }
+    }
+}
+
 /// Runs a member from start to shutdown.
 fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndSignals) {
     let for_pulses = config.links.is_some().then(|| new_runtime("pulse", 1));
@@ -148,16 +159,16 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
         .map_or(ProposeError::Closed, ProposeError::Failed);
     shared.queue.fail(&why);
     window.end(&why);
-    let mut end = Some(end);
-    if let Some(_listening) = listener {
-        end.take().into_iter().for_each(LogCloser::close);
+    let handle = runtime.handle().clone();
+    let runtimes = RuntimeGuard(for_pulses.into_iter().chain([runtime]).collect());
+    // A failed member keeps its runtimes for the listener, to go on making promises. Otherwise the
+    // runtimes end here, so that no task finds the log closed.
+    let promising = listener.map(move |listener| (listener, runtimes));
+    end.close();
+    if let Some((_listener, _runtimes)) = promising {
         let [abort, closed] = [&signals.abort, &signals.closed].map(|s| Box::pin(s.notified()));
-        runtime.block_on(select(abort, closed));
+        handle.block_on(select(abort, closed));
     }
-    for runtime in for_pulses.into_iter().chain([runtime]) {
-        runtime.shutdown_timeout(Duration::from_secs(1));
-    }
-    end.into_iter().for_each(LogCloser::close);
     shared.ended.send_replace(true);
     if let Some((ready, why)) = refused {
         // Report the error last, so that the caller can reopen the log.
