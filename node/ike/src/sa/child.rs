@@ -14,7 +14,7 @@ use super::{
 use crate::{
     crypto::{ChildKeys, EspSuite},
     policy::ChildConfig,
-    proposal,
+    proposal::{self, Chosen},
     record::{
         AgreedChild, AgreedSa, ChildRecord, ChildState, CloseReason, Established, FollowUp,
         RequestKind,
@@ -43,6 +43,24 @@ pub(super) struct ChildRequest<'a> {
     pub(super) in_auth: bool,
     /// Our inbound SPI of the Child SA that it replaces.
     pub(super) replaces: Option<u32>,
+}
+
+/// The payloads of a [`ChildRequest`] that each configuration is compared with.
+struct ParsedOffer<'a> {
+    proposals: &'a [wire::Proposal],
+    ke: Option<&'a KeyExchange>,
+    /// Our selectors, and the peer's.
+    selectors: (&'a [TrafficSelector], &'a [TrafficSelector]),
+    /// Whether the peer's selectors were replaced by its virtual address.
+    is_readdressed: bool,
+}
+
+/// The part of an offer that a configuration accepts.
+struct ChildTerms {
+    mode: Mode,
+    chosen: Chosen<EspSuite>,
+    local_ts: Vec<TrafficSelector>,
+    remote_ts: Vec<TrafficSelector>,
 }
 
 /// The negotiated parameters of a Child SA.
@@ -193,83 +211,131 @@ impl<'e> EstablishedContext<'_, 'e> {
         let ke = at_most_one!(request.payloads, Ke).map_err(Refused::syntax)?;
         let configs = self.exact_first(request, (ts_r, ts_i), configs.collect());
         let configs = self.first_for_packet(request, (ts_r, ts_i), configs);
-        let mut failure = None;
+        let offer = ParsedOffer {
+            proposals: offered,
+            ke,
+            selectors: (ts_r, ts_i),
+            is_readdressed: readdressed.is_some(),
+        };
+        let mut refusal = None;
         for &config in &configs {
-            let transport = self.grants_transport(config, request.payloads, (ts_r, ts_i));
-            let (mode, (local_ts, remote_ts)) = match transport {
-                Some((seen, sides)) => (Mode::Transport(seen), sides),
-                None => {
-                    let (local, remote) = self.allowed_in_place_of(config, request.replaces);
-                    (Mode::Tunnel, (narrow(ts_r, &local), narrow(ts_i, &remote)))
-                }
-            };
-            let (remote_ts, others) = self.without_foreign(remote_ts);
-            if let Some(address) = others {
-                let what = Failure::NotItsOwn(address);
-                failure = Some(Refused::new(NotifyType::TS_UNACCEPTABLE, what));
+            if let Some(terms) = self.match_child(config, request, &offer, &mut refusal) {
+                return self.grant_child(config, request, &offer, terms);
             }
-            if !are_usable(config, &local_ts, &remote_ts) {
-                continue;
-            }
-            let Ok(mode) = aggfrag::mode_with(config, request.payloads, mode) else {
-                let what = Failure::NoIptfs;
-                failure = Some(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, what));
-                continue;
-            };
-            let Some(mut chosen) = self.choose_esp(config, offered, ke, request.in_auth) else {
-                let what =
-                    Failure::NoChildProposal(Mismatch::proposals(offered, &config.esp_proposals));
-                failure = Some(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, what));
-                continue;
-            };
-            match wesp::granted(config, request.payloads) {
-                Ok(granted) => chosen.suite.wesp = granted,
-                Err(what) => {
-                    failure = Some(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, what));
-                    continue;
-                }
-            }
-            let Some(spi_out) = child_spi(&chosen.peer_spi) else {
-                return Err(Refused::syntax("invalid Child SA SPI"));
-            };
-            let per_cpu = self.grants_per_cpu(config, request, (&local_ts, &remote_ts))?;
-            let pair = self.answer_key_exchange(chosen.suite, ke)?;
-            let spi_in = self.env.spis.child(self.env.rng);
-            self.note_accepted(spi_in, readdressed.is_some(), (&local_ts, &remote_ts));
-            let (ke, secret) = pair.unzip();
-            let goal = AgreedChild {
-                name: config.name.clone(),
-                suite: chosen.suite,
-                spi_in,
-                spi_out,
-                mode,
-                local_ts: local_ts.clone(),
-                remote_ts: remote_ts.clone(),
-                nonce_i: request.nonce_i.to_vec(),
-                nonce_r: request.nonce_r.to_vec(),
-                replaces: request.replaces,
-                per_cpu,
-            };
-            let more = self.make_or_await(config, goal, secret);
-            let mut answer = vec![Payload::Sa(vec![proposal::answer_esp(&chosen, spi_in)])];
-            answer.extend(mode.is_transport().then(transport_mode::payload));
-            answer.extend(mode.is_iptfs().then(aggfrag::payload));
-            answer.extend(per_cpu.then(per_cpu::payload));
-            answer.extend((!request.in_auth).then(|| Payload::Nonce(request.nonce_r.to_vec())));
-            answer.extend(wesp::response(chosen.suite.wesp));
-            answer.extend(ke.map(Payload::Ke));
-            answer.extend([Payload::TsI(remote_ts), Payload::TsR(local_ts)]);
-            answer.extend(more);
-            if !request.in_auth {
-                self.compensate_missing_pfs(config, chosen.suite, true);
-                answer.extend(self.widen_window());
-            }
-            return Ok(answer);
         }
-        Err(failure.unwrap_or_else(|| {
+        Err(refusal.unwrap_or_else(|| {
             let mismatch = Mismatch::selectors((ts_r, ts_i), configured_selectors(configs));
             Refused::new(NotifyType::TS_UNACCEPTABLE, Failure::NoSelectors(mismatch))
         }))
+    }
+
+    /// Returns the terms on which a configuration accepts an offer. If the configuration declines
+    /// for a more specific reason than selectors that do not match, that is stored in `refusal`.
+    fn match_child(
+        &mut self,
+        config: &ChildConfig,
+        request: &ChildRequest<'_>,
+        offer: &ParsedOffer<'_>,
+        refusal: &mut Option<Refused>,
+    ) -> Option<ChildTerms> {
+        let (ts_r, ts_i) = offer.selectors;
+        let transport = self.grants_transport(config, request.payloads, offer.selectors);
+        let (mode, (local_ts, remote_ts)) = match transport {
+            Some((seen, sides)) => (Mode::Transport(seen), sides),
+            None => {
+                let (local, remote) = self.allowed_in_place_of(config, request.replaces);
+                (Mode::Tunnel, (narrow(ts_r, &local), narrow(ts_i, &remote)))
+            }
+        };
+        let (remote_ts, others) = self.without_foreign(remote_ts);
+        if let Some(address) = others {
+            let failure = Failure::NotItsOwn(address);
+            *refusal = Some(Refused::new(NotifyType::TS_UNACCEPTABLE, failure));
+        }
+        if !are_usable(config, &local_ts, &remote_ts) {
+            return None;
+        }
+        match self.choose_transforms(config, request, offer, mode) {
+            Ok((mode, chosen)) => Some(ChildTerms {
+                mode,
+                chosen,
+                local_ts,
+                remote_ts,
+            }),
+            Err(failure) => {
+                *refusal = Some(Refused::new(NotifyType::NO_PROPOSAL_CHOSEN, failure));
+                None
+            }
+        }
+    }
+
+    /// Negotiates IP-TFS, the ESP proposal and WESP.
+    fn choose_transforms(
+        &self,
+        config: &ChildConfig,
+        request: &ChildRequest<'_>,
+        offer: &ParsedOffer<'_>,
+        mode: Mode,
+    ) -> Result<(Mode, Chosen<EspSuite>), Failure> {
+        let mode = aggfrag::mode_with(config, request.payloads, mode).or(Err(Failure::NoIptfs))?;
+        let chosen = self.choose_esp(config, offer.proposals, offer.ke, request.in_auth);
+        let mut chosen = chosen.ok_or_else(|| {
+            Failure::NoChildProposal(Mismatch::proposals(offer.proposals, &config.esp_proposals))
+        })?;
+        chosen.suite.wesp = wesp::granted(config, request.payloads)?;
+        Ok((mode, chosen))
+    }
+
+    /// Creates the Child SA, or awaits its further key exchanges. Returns the response payloads.
+    fn grant_child(
+        &mut self,
+        config: &'e ChildConfig,
+        request: &ChildRequest<'_>,
+        offer: &ParsedOffer<'_>,
+        terms: ChildTerms,
+    ) -> Result<Vec<Payload>, Refused> {
+        let ChildTerms {
+            mode,
+            chosen,
+            local_ts,
+            remote_ts,
+        } = terms;
+        let Some(spi_out) = child_spi(&chosen.peer_spi) else {
+            return Err(Refused::syntax("invalid Child SA SPI"));
+        };
+        let per_cpu = self.grants_per_cpu(config, request, (&local_ts, &remote_ts))?;
+        let pair = self.answer_key_exchange(chosen.suite, offer.ke)?;
+        let spi_in = self.env.spis.child(self.env.rng);
+        self.note_accepted(spi_in, offer.is_readdressed, (&local_ts, &remote_ts));
+        let (ke, secret) = pair.unzip();
+        let goal = AgreedChild {
+            name: config.name.clone(),
+            suite: chosen.suite,
+            spi_in,
+            spi_out,
+            mode,
+            local_ts: local_ts.clone(),
+            remote_ts: remote_ts.clone(),
+            nonce_i: request.nonce_i.to_vec(),
+            nonce_r: request.nonce_r.to_vec(),
+            replaces: request.replaces,
+            per_cpu,
+        };
+        let more = self.make_or_await(config, goal, secret);
+        let mut answer = vec![Payload::Sa(vec![proposal::answer_esp(&chosen, spi_in)])];
+        answer.extend(mode.is_transport().then(transport_mode::payload));
+        answer.extend(mode.is_iptfs().then(aggfrag::payload));
+        answer.extend(per_cpu.then(per_cpu::payload));
+        answer.extend((!request.in_auth).then(|| Payload::Nonce(request.nonce_r.to_vec())));
+        answer.extend(wesp::response(chosen.suite.wesp));
+        answer.extend(ke.map(Payload::Ke));
+        answer.extend([Payload::TsI(remote_ts), Payload::TsR(local_ts)]);
+        answer.extend(more);
+        if !request.in_auth {
+            self.compensate_missing_pfs(config, chosen.suite, true);
+            answer.extend(self.widen_window());
+        }
+        Ok(answer)
     }
 
     /// Moves to the front the configurations with just the selectors that the peer asks for. A
