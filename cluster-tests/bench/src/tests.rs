@@ -7,18 +7,16 @@ use super::{
 use clap::Parser;
 use evergate_ike::{
     env::Entropy,
-    policy::{
-        ChildConfig, ChildMode, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation,
-        IkeVolume, Policy, RedirectPolicy, SharedSecret, StartAction, Unique, Volume,
-    },
+    policy::{ChildConfig, Connection, Policy, SharedSecret, Unique},
     proposal::{default_esp, default_ike},
     sa::{
         CookieSecrets, Effect, Env, IkeSa, InitAnswer, Input, IvCounter, MemoryTickets,
         RecordChange, SpiSource, answer_init,
     },
+    samples,
     wire::Header,
 };
-use evergate_model::{Endpoints, GatewayId, HeaderPolicy, HwOffload, Marks, SaId, Secret};
+use evergate_model::{Endpoints, GatewayId, SaId, Secret};
 use serde_json::Value;
 use std::{
     collections::HashMap,
@@ -80,34 +78,13 @@ fn bind() -> UdpSocket {
 
 fn child_config(quirks: Quirks) -> ChildConfig {
     ChildConfig {
-        name: "net".into(),
         local_ts: vec!["10.1.0.0/16".parse().unwrap()],
         remote_ts: vec!["10.9.0.0/16".parse().unwrap()],
-        mode: ChildMode::Tunnel,
         esp_proposals: match quirks.other_esp {
             true => vec!["chacha20poly1305".parse().unwrap()],
             false => default_esp(),
         },
-        rekey_time: Duration::ZERO,
-        life_time: Duration::ZERO,
-        is_life_time_strict: false,
-        rand_time: Duration::ZERO,
-        bytes: Volume::default(),
-        packets: Volume::default(),
-        start_action: StartAction::None,
-        close_action: StartAction::None,
-        dpd_action: StartAction::None,
-        replay_window: 1024,
-        headers: HeaderPolicy::default(),
-        marks: Marks::default(),
-        interface: None,
-        priority: 0,
-        wesp: evergate_ike::policy::Wesp::No,
-        per_cpu_sas: false,
-        max_per_cpu_sas: 64,
-        hw_offload: HwOffload::No,
-        inactivity: Duration::ZERO,
-        updown: None,
+        ..samples::child_config()
     }
 }
 
@@ -116,43 +93,13 @@ impl Responder {
         let child = child_config(quirks);
         let connection = Connection {
             name: "all".into(),
-            local_addrs: vec![],
-            remote_addrs: vec![],
-            remote_names: vec![],
-            remote_port: 500,
             proposals: default_ike(),
             local_id: Some("b.test".parse().unwrap()),
             remote_id: "*.test".parse().unwrap(),
-            auth: evergate_ike::policy::Authentication::default(),
             encap: quirks.encap,
-            vips: vec![],
-            pools: vec![],
-            rekey_time: Duration::ZERO,
-            reauth_time: Duration::ZERO,
-            over_time: Duration::ZERO,
-            rand_time: Duration::ZERO,
-            bytes: IkeVolume::default(),
-            packets: IkeVolume::default(),
-            dpd_delay: Duration::ZERO,
-            accounting: None,
-            crash_detection: Default::default(),
-            message_id_sync: false,
-            window_size: 1,
-            keyingtries: 0,
-            enable_tcp: EnableTcp::No,
-            tcp_remote_port: 4500,
-            mobike: false,
-            return_routability: true,
-            redirect: RedirectPolicy::No,
-            redirect_in_auth: false,
-            follow_redirects: true,
-            childless: Childless::Allow,
             unique: Unique::Never,
-            max_devices: 0,
-            fragmentation: Fragmentation::Yes,
-            fragment_size: FRAGMENT_SIZE,
-            session_resumption: false,
             children: vec![child],
+            ..samples::connection()
         };
         Self {
             ike: bind(),

@@ -17,5 +17,7 @@ pub mod policy;
 pub mod proposal;
 pub mod record;
 pub mod sa;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
 pub mod signature;
 pub mod wire;

@@ -25,17 +25,17 @@ mod widening;
 
 use crate::{Command, Entry, LeaseTerms, Outcome, SecretPurpose, State};
 use evergate_ike::{
-    crypto::{Encryption, EspSuite, Group, IkeKeys, IkeSuite, Prf},
+    crypto::{IkeKeys, IkeSuite},
     identity::Identity,
     policy::{Policy, Pool},
     record::{
-        CachedResponse, ChildOffer, ChildRecord, ChildState, CloseReason, Established,
-        InboundWindow, OutboundWindow, Path, PendingRequest, Phase, Record, RequestKind, Role,
-        Tombstone,
+        ChildOffer, ChildRecord, CloseReason, Established, OutboundWindow, PendingRequest, Phase,
+        Record, RequestKind, Tombstone,
     },
     sa::Displaced,
+    samples,
 };
-use evergate_model::{GatewayId, Mode, SaId, Secret, Transport, UnixMillis};
+use evergate_model::{GatewayId, SaId, Secret, UnixMillis};
 use std::{net::IpAddr, sync::Arc};
 
 const GW: GatewayId = GatewayId(1);
@@ -95,55 +95,17 @@ fn identity(name: &str) -> Identity {
 }
 
 fn child(spi_in: u32, esn: bool) -> ChildRecord {
-    ChildRecord {
-        name: "net".into(),
-        spi_in,
-        spi_out: !spi_in,
-        suite: EspSuite {
-            encryption: Encryption::ChaCha20Poly1305,
-            integrity: None,
-            additional: Default::default(),
-            group: None,
-            esn,
-            wesp: false,
-        },
-        key_in: Secret::new(vec![1; 36]),
-        key_out: Secret::new(vec![2; 36]),
-        mode: Mode::Tunnel,
-        interface: None,
-        local_ts: vec![],
-        remote_ts: vec![],
-        created: UnixMillis(0),
-        rekey_at: None,
-        expires_at: None,
-        initiated: false,
-        deadline: None,
-        lowest_nonce: vec![3; 32],
-        per_cpu: None,
-        replaces: None,
-        state: ChildState::Live,
-    }
+    let mut child = samples::child(spi_in);
+    child.suite.esn = esn;
+    child
 }
 
 fn suite() -> IkeSuite {
-    IkeSuite {
-        encryption: Encryption::AesGcm16 { key_bits: 256 },
-        integrity: None,
-        additional: Default::default(),
-        prf: Prf::HmacSha256,
-        group: Group::Curve25519,
-    }
+    samples::established(vec![]).suite
 }
 
 fn keys() -> IkeKeys {
-    let key = |n| Secret::new(vec![n; 36]);
-    IkeKeys {
-        d: key(1),
-        ei: key(2),
-        er: key(3),
-        pi: key(4),
-        pr: key(5),
-    }
+    samples::established(vec![]).keys
 }
 
 fn established(
@@ -154,40 +116,9 @@ fn established(
     peer_vips: Vec<IpAddr>,
 ) -> Record {
     let phase = Phase::Established(Box::new(Established {
-        suite: suite(),
-        keys: keys(),
-        local_id: identity("us.example"),
         remote_id: identity(who),
-        initial_contact: false,
-        authenticated: UnixMillis(0),
-        full_transcript: false,
-        initiated: false,
-        reauth_at: None,
-        successor: None,
-        rekey_at: None,
-        expires_at: None,
         peer_vips,
-        has_dhcp_lease: false,
-        our_vips: vec![],
-        our_dns: None,
-        message_id_sync: false,
-        replay_counter_sync: false,
-        children,
-        follow_ups: Vec::new(),
-        collision: None,
-        sync_request: None,
-        sync_answer: None,
-        mobike: None,
-        qcd: Default::default(),
-        replaced_by: None,
-        rekeys_paid_at: UnixMillis::default(),
-        deadline: None,
-        child_due: None,
-        owed_deletes: Vec::new(),
-        login: None,
-        proof: Default::default(),
-        resumed: None,
-        resumption: None,
+        ..samples::established(children)
     }));
     record(id, revision, phase)
 }
@@ -215,33 +146,9 @@ fn closed(id: u64, revision: u64) -> Record {
 
 fn record(id: u64, revision: u64, phase: Phase) -> Record {
     Record {
-        id: SaId(id),
         gateway: GW,
         revision,
-        role: Role::Responder,
-        remote_spi: 7,
-        connection: "c".into(),
-        path: Path {
-            transport: Transport::Udp,
-            local: "192.0.2.1:500".parse().unwrap(),
-            remote: "192.0.2.2:500".parse().unwrap(),
-            nat_local: false,
-            nat_remote: false,
-        },
-        fragmentation: false,
-        created: UnixMillis(0),
-        inbound: InboundWindow {
-            next: 2,
-            size: 1,
-            answered: vec![CachedResponse {
-                id: 1,
-                response: vec![vec![9; 80]],
-            }],
-        },
-        outbound: OutboundWindow::default(),
-        succeeds: None,
-        redirect: Default::default(),
-        phase,
+        ..samples::record(id, phase)
     }
 }
 

@@ -3,56 +3,17 @@
 use super::{rules::refused, *};
 use crate::{Refusal, State};
 use evergate_ike::{
-    identity::IdPattern,
-    policy::{
-        Authentication, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation, IkeVolume,
-        RedirectPolicy, RemoteAuth, Unique,
-    },
+    policy::{Connection, RemoteAuth, Unique},
     record::{HalfOpen, Negotiated, ReauthState, RedirectSupport},
     sa::Displaced,
+    samples,
 };
-use std::time::Duration;
 
 pub(super) fn connection(unique: Unique) -> Connection {
     Connection {
-        name: "c".into(),
-        local_addrs: vec![],
-        remote_addrs: vec![],
-        remote_port: 500,
-        enable_tcp: EnableTcp::No,
-        tcp_remote_port: 4500,
-        proposals: vec![],
-        local_id: None,
-        remote_id: IdPattern::Any,
-        auth: Authentication::default(),
-        encap: false,
-        vips: vec![],
         pools: vec!["p".into()],
-        rekey_time: Duration::ZERO,
-        reauth_time: Duration::ZERO,
-        over_time: Duration::ZERO,
-        rand_time: Duration::ZERO,
-        bytes: IkeVolume::default(),
-        packets: IkeVolume::default(),
-        dpd_delay: Duration::ZERO,
-        accounting: None,
-        crash_detection: Default::default(),
-        message_id_sync: false,
-        window_size: 1,
-        keyingtries: 0,
-        mobike: false,
-        return_routability: true,
-        redirect: RedirectPolicy::No,
-        redirect_in_auth: false,
-        follow_redirects: true,
-        remote_names: vec![],
-        childless: Childless::Allow,
         unique,
-        max_devices: 0,
-        fragmentation: Fragmentation::Yes,
-        fragment_size: FRAGMENT_SIZE,
-        session_resumption: false,
-        children: vec![],
+        ..samples::connection()
     }
 }
 

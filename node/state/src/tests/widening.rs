@@ -5,13 +5,13 @@ use crate::Bar;
 use evergate_ike::{
     identity::IdPattern,
     policy::{
-        ChildConfig, Connection, EapMethod, EapServer, RemoteAuth, RemoteEap, StartAction, Unique,
-        User, user_identity,
+        ChildConfig, Connection, EapMethod, EapServer, RemoteAuth, RemoteEap, Unique, User,
+        user_identity,
     },
+    samples,
 };
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use proptest::{collection::vec, prelude::*};
-use std::time::Duration;
 
 /// The first is a user of the policy, the second one of the API.
 const USERS: [&str; 2] = ["judy", "kim"];
@@ -55,30 +55,7 @@ fn child(networks: u8) -> ChildConfig {
     };
     ChildConfig {
         local_ts: bits(networks).map(network).collect(),
-        name: "net".into(),
-        remote_ts: vec![],
-        mode: Default::default(),
-        esp_proposals: vec![],
-        rekey_time: Duration::ZERO,
-        life_time: Duration::ZERO,
-        is_life_time_strict: false,
-        rand_time: Duration::ZERO,
-        bytes: Default::default(),
-        packets: Default::default(),
-        start_action: StartAction::None,
-        close_action: StartAction::None,
-        dpd_action: StartAction::None,
-        replay_window: 0,
-        headers: Default::default(),
-        marks: Default::default(),
-        interface: None,
-        priority: 0,
-        wesp: Default::default(),
-        per_cpu_sas: false,
-        max_per_cpu_sas: 0,
-        hw_offload: evergate_model::HwOffload::No,
-        inactivity: Duration::ZERO,
-        updown: None,
+        ..samples::child_config()
     }
 }
 

@@ -11,14 +11,12 @@ use evergate_cluster::{
     raft::{JoinError, RaftConfig, testing::purged},
 };
 use evergate_ike::{
-    crypto::{Encryption, EspSuite, Group, IkeKeys, IkeSuite, Prf},
+    crypto::IkeKeys,
     identity::Identity,
-    record::{
-        CachedResponse, ChildRecord, ChildState, Established, InboundWindow, OutboundWindow, Path,
-        Phase, Record, Role,
-    },
+    record::{ChildRecord, Established, Phase, Record},
+    samples,
 };
-use evergate_model::{GatewayId, Mode, SaId, Secret, Transport, UnixMillis};
+use evergate_model::{GatewayId, Secret, UnixMillis};
 use evergate_state::{Command, Outcome};
 use evergate_store::{ClusterKey, Disk, Storage};
 use std::{
@@ -92,13 +90,6 @@ fn sa(id: u32, secret: &[u8]) -> Record {
     let secret = || Secret::new(secret.to_vec());
     let child = child(id, secret);
     let established = Established {
-        suite: IkeSuite {
-            encryption: Encryption::AesGcm16 { key_bits: 256 },
-            integrity: None,
-            additional: Default::default(),
-            prf: Prf::HmacSha256,
-            group: Group::Curve25519,
-        },
         keys: IkeKeys {
             d: secret(),
             ei: secret(),
@@ -108,96 +99,20 @@ fn sa(id: u32, secret: &[u8]) -> Record {
         },
         local_id: Identity::Fqdn("us".into()),
         remote_id: Identity::Fqdn("peer".into()),
-        initial_contact: false,
-        authenticated: UnixMillis(0),
-        full_transcript: false,
-        initiated: false,
-        reauth_at: None,
-        successor: None,
-        rekey_at: None,
-        expires_at: None,
-        peer_vips: vec![],
-        has_dhcp_lease: false,
-        our_vips: vec![],
-        our_dns: None,
-        message_id_sync: false,
-        replay_counter_sync: false,
-        children: vec![child],
-        follow_ups: Vec::new(),
-        collision: None,
-        sync_request: None,
-        sync_answer: None,
-        mobike: None,
-        qcd: Default::default(),
-        replaced_by: None,
-        rekeys_paid_at: UnixMillis::default(),
-        deadline: None,
-        child_due: None,
-        owed_deletes: Vec::new(),
-        login: None,
-        proof: Default::default(),
-        resumed: None,
-        resumption: None,
+        ..samples::established(vec![child])
     };
     Record {
-        id: SaId(id.into()),
         gateway: GW,
-        revision: 1,
-        role: Role::Responder,
-        remote_spi: 7,
-        connection: "c".into(),
-        path: Path {
-            transport: Transport::Udp,
-            local: "192.0.2.1:500".parse().unwrap(),
-            remote: "192.0.2.2:500".parse().unwrap(),
-            nat_local: false,
-            nat_remote: false,
-        },
-        fragmentation: false,
-        created: UnixMillis(0),
-        inbound: InboundWindow {
-            next: 2,
-            size: 1,
-            answered: vec![CachedResponse {
-                id: 1,
-                response: vec![vec![9; 80]],
-            }],
-        },
-        outbound: OutboundWindow::default(),
-        succeeds: None,
-        redirect: Default::default(),
-        phase: Phase::Established(Box::new(established)),
+        ..samples::record(id.into(), Phase::Established(Box::new(established)))
     }
 }
 
 fn child(id: u32, secret: impl Fn() -> Secret) -> ChildRecord {
     ChildRecord {
-        name: "net".into(),
-        spi_in: 1000 + id,
         spi_out: 1,
-        suite: EspSuite {
-            encryption: Encryption::ChaCha20Poly1305,
-            integrity: None,
-            additional: Default::default(),
-            group: None,
-            esn: true,
-            wesp: false,
-        },
         key_in: secret(),
         key_out: secret(),
-        mode: Mode::Tunnel,
-        interface: None,
-        local_ts: vec![],
-        remote_ts: vec![],
-        created: UnixMillis(0),
-        rekey_at: None,
-        expires_at: None,
-        initiated: false,
-        deadline: None,
-        lowest_nonce: vec![3; 32],
-        per_cpu: None,
-        replaces: None,
-        state: ChildState::Live,
+        ..samples::child(1000 + id)
     }
 }
 

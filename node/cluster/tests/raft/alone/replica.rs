@@ -3,6 +3,7 @@ use evergate_cluster::{
     ProposeError,
     raft::testing::{TypeConfig, WIDTH},
 };
+use evergate_model::SaId;
 use evergate_state::{Counters, Refusal};
 use futures::FutureExt as _;
 use openraft::{EntryPayload, alias::EntryOf};

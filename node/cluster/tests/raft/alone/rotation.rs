@@ -1,6 +1,7 @@
 //! Cluster key rotation on a running member.
 
 use super::*;
+use evergate_model::SaId;
 use evergate_state::{KeyId, MemberKeys};
 use evergate_store::KeyRing;
 use std::path::Path as FsPath;

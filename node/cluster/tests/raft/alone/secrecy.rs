@@ -1,6 +1,7 @@
 //! No key in the clear at rest.
 
 use super::*;
+use evergate_model::SaId;
 use std::{fs, path::Path as FsPath};
 
 fn files(dir: &FsPath, found: &mut Vec<(String, Vec<u8>)>) {
