@@ -128,11 +128,7 @@ impl Nat {
     fn transaction(&self, forwardings: &[Forwarding], owned: bool) -> Transaction {
         let (family, table) = (NftFamily::Inet, self.table.as_str());
         let mut transaction = Transaction::default();
-        transaction.remove_table(family, table);
-        match owned {
-            true => transaction.add_persistent_table(family, table),
-            false => transaction.add_table(family, table),
-        }
+        transaction.replace_table(family, table, owned);
         for (chain, hook) in [ARRIVE, LEAVE] {
             transaction.add_nat_chain(table, chain, hook);
         }

@@ -349,9 +349,18 @@ impl Transaction {
         self.push(family, NEW_TABLE, CREATE, body);
     }
 
+    /// Replaces a table by an empty one. If it is `owned`, other programs cannot change it.
+    pub(crate) fn replace_table(&mut self, family: NftFamily, table: &str, owned: bool) {
+        self.remove_table(family, table);
+        match owned {
+            true => self.add_persistent_table(family, table),
+            false => self.add_table(family, table),
+        }
+    }
+
     /// Adds a table that only this socket can change or remove while it is open, and that persists
     /// afterwards (since Linux 6.9).
-    pub(crate) fn add_persistent_table(&mut self, family: NftFamily, table: &str) {
+    fn add_persistent_table(&mut self, family: NftFamily, table: &str) {
         let body = Attributes::default()
             .string(1, table)
             .number(2, TABLE_OWNER | TABLE_PERSIST);

@@ -110,11 +110,7 @@ impl PoolRules {
     fn transaction(&self, wanted: &PoolTreatment, owned: bool) -> Transaction {
         let (family, table) = (NftFamily::Inet, self.table.as_str());
         let mut transaction = Transaction::default();
-        transaction.remove_table(family, table);
-        match owned {
-            true => transaction.add_persistent_table(family, table),
-            false => transaction.add_table(family, table),
-        }
+        transaction.replace_table(family, table, owned);
         add_sets(&mut transaction, table, POOLS, &wanted.pools);
         if !wanted.isolated.is_empty() {
             add_sets(&mut transaction, table, ISOLATED, &wanted.isolated);

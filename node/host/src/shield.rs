@@ -131,11 +131,7 @@ impl Shield {
     fn make_table_for(&mut self, has_xfrm: bool) -> io::Result<()> {
         let (family, table) = (NftFamily::Inet, &self.table);
         let mut transaction = Transaction::default();
-        transaction.remove_table(family, table);
-        match self.owned {
-            true => transaction.add_persistent_table(family, table),
-            false => transaction.add_table(family, table),
-        }
+        transaction.replace_table(family, table, self.owned);
         for (i, key) in [NftKeyType::V4, NftKeyType::V6].into_iter().enumerate() {
             transaction.add_interval_set(family, table, NETS[i], key);
             transaction.add_set(family, table, HOSTS[i], key, false);

@@ -263,11 +263,7 @@ impl DeadMan {
         let table = &self.config.table;
         let mut transaction = Transaction::default();
         for &family in &self.families {
-            transaction.remove_table(family, table);
-            match self.owned {
-                true => transaction.add_persistent_table(family, table),
-                false => transaction.add_table(family, table),
-            }
+            transaction.replace_table(family, table, self.owned);
             let (hook, devices) = match family {
                 NftFamily::Inet => (3, &[][..]),
                 NftFamily::Arp => (1, &[][..]),

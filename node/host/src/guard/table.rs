@@ -66,11 +66,7 @@ impl GuardTable<'_> {
     pub(super) fn transaction(&self, owned: bool, so_far: GuardDrops) -> Transaction {
         let (family, table) = (NftFamily::Inet, self.name);
         let mut all = Transaction::default();
-        all.remove_table(family, table);
-        match owned {
-            true => all.add_persistent_table(family, table),
-            false => all.add_table(family, table),
-        }
+        all.replace_table(family, table, owned);
         all.add_counter(family, table, MEMBER_PORT, so_far.member_port);
         all.add_counter(family, table, LINK_LOCAL, so_far.link_local);
         let port_sets = self.add_sets(&mut all);

@@ -71,11 +71,7 @@ impl Backstop {
     fn transaction(&self, wanted: &[InterfaceSpec], owned: bool) -> Transaction {
         let (family, table) = (NftFamily::Inet, self.table.as_str());
         let mut transaction = Transaction::default();
-        transaction.remove_table(family, table);
-        match owned {
-            true => transaction.add_persistent_table(family, table),
-            false => transaction.add_table(family, table),
-        }
+        transaction.replace_table(family, table, owned);
         let exclusive = wanted.iter().filter(|spec| spec.exclusive);
         let networks = exclusive.flat_map(|spec| spec.routes.iter().chain(&spec.blackholes));
         let networks: Vec<IpNet> = networks.copied().collect();
