@@ -320,6 +320,32 @@ impl Pair {
         self.wire.push_back(packet);
     }
 
+    /// Delivers packets until the victim has sent `after` of those that `counts`, and then replaces
+    /// the victim by a successor. Its next such packet is delivered if `sent`; all later ones are
+    /// lost with its process.
+    pub(super) fn kill_after(
+        &mut self,
+        victim_is_b: bool,
+        after: usize,
+        sent: bool,
+        counts: impl Fn(&Packet) -> bool,
+    ) {
+        let mut n = 0;
+        while let Some(packet) = self.wire.pop_front() {
+            n += usize::from(packet.to_b != victim_is_b && counts(&packet));
+            if n > after {
+                self.wire.retain(|p| p.to_b == victim_is_b);
+                if sent {
+                    self.deliver(&packet);
+                }
+                let now = self.now;
+                self.end(victim_is_b).take_over(now);
+                return;
+            }
+            self.deliver(&packet);
+        }
+    }
+
     /// Delivers one message and lets the receiver act on it.
     pub(super) fn deliver(&mut self, packet: &Packet) {
         let now = self.now;

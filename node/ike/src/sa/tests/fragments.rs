@@ -182,19 +182,7 @@ fn a_successor_sends_the_same_fragments() {
             pair.connect();
             let spi = pair.end(by_b).children()[0].spi_in;
             pair.command(by_b, SaCommand::RekeyChild(spi));
-            let mut n = 0;
-            while let Some(packet) = pair.wire.pop_front() {
-                if packet.to_b != victim_is_b {
-                    n += 1;
-                    if n > after {
-                        pair.wire.retain(|p| p.to_b == victim_is_b);
-                        let now = pair.now;
-                        pair.end(victim_is_b).take_over(now);
-                        break;
-                    }
-                }
-                pair.deliver(&packet);
-            }
+            pair.kill_after(victim_is_b, after, false, |_| true);
             pair.settle();
             pair.pass(Duration::from_secs(60));
             pair.check_agreement();

@@ -226,21 +226,7 @@ fn a_kill_at_any_moment_of_a_move_leaves_both_ends_agreed() {
             for sent in [false, true] {
                 let mut pair = pair();
                 roam(&mut pair, NEW);
-                let mut n = 0;
-                while let Some(packet) = pair.wire.pop_front() {
-                    let from_victim = packet.to_b != victim_is_b;
-                    n += usize::from(from_victim);
-                    if from_victim && n > after {
-                        pair.wire.retain(|p| p.to_b == victim_is_b);
-                        if sent {
-                            pair.deliver(&packet);
-                        }
-                        let now = pair.now;
-                        pair.end(victim_is_b).take_over(now);
-                        break;
-                    }
-                    pair.deliver(&packet);
-                }
+                pair.kill_after(victim_is_b, after, sent, |_| true);
                 pair.settle();
                 pair.pass(Duration::from_secs(60));
                 moved(&pair, NEW);

@@ -1,6 +1,6 @@
 //! Make-before-break reauthentication (RFC 7296 §2.8.3, RFC 4478).
 
-use super::bench::{Packet, Pair};
+use super::bench::Pair;
 use crate::{
     policy::{Childless, Connection},
     record::{CloseReason, Phase},
@@ -289,22 +289,7 @@ fn whoever_dies_in_the_middle_of_it() {
                 pair.connect();
                 let old: SaId = pair.a.established().id;
                 begin(&mut pair);
-                let mut n = 0;
-                while let Some(packet) = pair.wire.pop_front() {
-                    if packet.to_b != victim_is_b {
-                        n += 1;
-                        if n > after {
-                            pair.wire.retain(|p: &Packet| p.to_b == victim_is_b);
-                            if sent {
-                                pair.deliver(&packet);
-                            }
-                            let now = pair.now;
-                            pair.end(victim_is_b).take_over(now);
-                            break;
-                        }
-                    }
-                    pair.deliver(&packet);
-                }
+                pair.kill_after(victim_is_b, after, sent, |_| true);
                 pair.settle();
                 pair.pass(secs(60));
                 pair.check_agreement();

@@ -272,23 +272,9 @@ fn a_successor_goes_on_in_the_middle_of_any_round() {
 fn killed(plan: Plan<'_>, victim_is_b: bool, after: usize, sent: bool) {
     let mut pair = pair(plan);
     pair.start();
-    let mut n = 0;
-    while let Some(packet) = pair.wire.pop_front() {
-        if packet.to_b != victim_is_b && packet.exchange() == ExchangeType::IKE_AUTH {
-            n += 1;
-            if n > after {
-                // This message went out as the last one, or was lost with the process.
-                pair.wire.retain(|p: &Packet| p.to_b == victim_is_b);
-                if sent {
-                    pair.deliver(&packet);
-                }
-                let now = pair.now;
-                pair.end(victim_is_b).take_over(now);
-                break;
-            }
-        }
-        pair.deliver(&packet);
-    }
+    pair.kill_after(victim_is_b, after, sent, |packet| {
+        packet.exchange() == ExchangeType::IKE_AUTH
+    });
     pair.settle();
     pair.pass(Duration::from_secs(60));
     pair.check_agreement();

@@ -27,25 +27,7 @@ pub(super) fn kill_everywhere_in(
                 pair.connect();
                 let spi = pair.a.children()[0].spi_in;
                 scenario(&mut pair);
-                let mut n = 0;
-                while let Some(packet) = pair.wire.pop_front() {
-                    let from_victim = packet.to_b != victim_is_b;
-                    if from_victim {
-                        n += 1;
-                        if n > after {
-                            // Killed: this message went out as the last one, or was lost with the
-                            // process.
-                            pair.wire.retain(|p: &Packet| p.to_b == victim_is_b);
-                            if sent {
-                                pair.deliver(&packet);
-                            }
-                            let now = pair.now;
-                            pair.end(victim_is_b).take_over(now);
-                            break;
-                        }
-                    }
-                    pair.deliver(&packet);
-                }
+                pair.kill_after(victim_is_b, after, sent, |_| true);
                 pair.settle();
                 pair.pass(Duration::from_secs(60));
                 pair.check_agreement();
