@@ -4,7 +4,10 @@
 //! they are durable and applied, and reads the state. It is backed by [`raft`], even on a
 //! standalone member.
 
+mod config;
+mod context;
 mod entry;
+mod failure;
 mod group_commit;
 mod log_events;
 mod owners;
@@ -12,21 +15,7 @@ mod queue;
 pub mod raft;
 mod replica;
 
+pub use config::{ApplyEntry, ReplicaConfig};
 pub use owners::Owners;
 pub use queue::ProposeError;
-pub use replica::{ApplyEntry, Replica, ReplicaConfig, Stats};
-
-/// Links between members.
-pub use evergate_links::{dnssec, names, pki};
-/// Ownership of virtual gateways.
-pub use evergate_ownership::{Promise, balance, leadership, lease, paths, placement};
-/// A member's on-disk data and the keys that seal it.
-pub use evergate_store::{
-    Backup, BackupError, ClusterKey, ClusterKeyError, Generation, Histogram, KeyRing, Latencies,
-    ParseGenerationError, RingError,
-};
-
-/// Storage for a member's log and snapshots.
-pub mod store {
-    pub use evergate_store::{Disk, Storage, StoreError, WritePhase};
-}
+pub use replica::{Replica, Stats};

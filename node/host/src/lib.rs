@@ -23,6 +23,7 @@ pub mod nat;
 pub mod netlink;
 pub mod nftables;
 pub mod pool_rules;
+mod protected_prefix;
 pub mod protection;
 pub mod proxy;
 pub mod realtime;

@@ -8,6 +8,7 @@ pub mod certificate;
 pub mod crypto;
 pub mod eap;
 pub mod env;
+mod fingerprint;
 pub mod identity;
 pub mod ipseckey;
 #[cfg(test)]
@@ -17,5 +18,7 @@ pub mod proposal;
 pub mod protected_prefixes;
 pub mod record;
 pub mod sa;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
 pub mod signature;
 pub mod wire;

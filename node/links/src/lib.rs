@@ -1,24 +1,24 @@
 //! Connections and authentication between members.
 //!
-//! A member is resolved by name ([`names`]) and reached over any byte stream ([`Links`]). Both ends
-//! present certificates from the cluster's own CA ([`tls`], [`pki`]), and handshakes from unknown
-//! sources are limited ([`handshakes`]). New members need a [`JoinToken`]. A fencer needs no
-//! credentials to deliver a [`DeathCertificate`]. The protocols on top belong to other crates.
+//! A member is reached over any byte stream ([`Links`]). Both ends present certificates from the
+//! cluster's own CA ([`tls`]), and handshakes from unknown sources are limited ([`handshakes`]).
+//! New members need a [`JoinToken`]. A fencer needs no credentials to deliver a
+//! [`DeathCertificate`]. The protocols on top belong to other crates.
 
 mod address_book;
 mod death;
-pub mod dnssec;
 pub mod handshakes;
 mod links;
-pub mod names;
 mod path_length;
-pub mod pki;
 mod revocation;
 pub mod tls;
+mod tls_error;
 mod token;
+mod until_revoked;
 
 pub use death::{DeathCertificate, Preamble};
 pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, adopt, connect};
-pub use revocation::UntilRevoked;
-pub use tls::{TlsCredentials, TlsError};
+pub use tls::TlsCredentials;
+pub use tls_error::TlsError;
 pub use token::{JoinToken, TokenError};
+pub use until_revoked::UntilRevoked;

@@ -1,11 +1,11 @@
 //! Reloads files that may change at run time: the cluster keys and the member's TLS credentials.
 
-use crate::{cluster::Coordinator, keys};
+use crate::{certificate_periods::CertificatePeriods, cluster::Coordinator, keys};
 use anyhow::Context;
-use evergate_catalog::log;
-use evergate_cluster::{Replica, raft::TlsCredentials};
+use evergate_cluster::Replica;
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_ike::certificate::Certificate;
+use evergate_links::TlsCredentials;
 use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
@@ -142,15 +142,6 @@ fn renew(replica: &Replica, coordinator: Option<&Coordinator>, config: &ClusterC
     }
 }
 
-/// The beginning and end of the validity of a member's certificates; `None` where unknown.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct CertificatePeriods {
-    /// That of its own.
-    pub own: Option<(UnixMillis, UnixMillis)>,
-    /// That of the CA certificate that expires first.
-    pub authority: Option<(UnixMillis, UnixMillis)>,
-}
-
 /// Records the validity periods for diagnostics.
 fn note_expiry(coordinator: &Coordinator, config: &ClusterConfig) {
     let of = |path: &Path| fs::read(path).map(|pem| periods(&pem)).unwrap_or_default();
@@ -170,7 +161,7 @@ fn periods(pem: &[u8]) -> Vec<(UnixMillis, UnixMillis)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_cluster::pki;
+    use evergate_provision::pki;
 
     #[test]
     fn a_file_that_is_replaced_or_written_is_seen_once() {

@@ -1,29 +1,29 @@
 //! The lifecycle of a Raft member.
 
 use super::{
-    Cluster, ElectionTiming, JoinError, Leader, RaftConfig,
+    Cluster, JoinError, Leader, RaftConfig,
     admission::JoinAdmission,
-    arbiter::{self, is_arbiter},
+    arbiter,
     bootstrap::{StartPlan, ask_to_join, decide, ensure_no_cluster, random, start_when_safe},
     cluster::ClusterInner,
     config::LinkSource,
     copy_guard::CopyGuard,
     generation_guard::{self, GenerationGuard},
     liveness,
-    log::{LogCloser, LogStore, OpenedLog, StoredIdentity},
-    machine::{LocalProposer, StateMachine},
+    log::{LogStore, OpenedLog, StoredIdentity},
+    machine::{LocalProposer, Raft, StateMachine},
     member_list::{KnownMembers, MemberList},
     office::Office,
     proposer::{Forwarder, gather},
     pulse::Pulses,
     reconciler, reseal, rollback,
     transport::{MemberClients, RpcHandler, Services, serve},
-    types::{NodeId, Raft},
+    types::{NodeId, is_arbiter},
     window::ProposalWindow,
 };
-use crate::{queue::ProposeError, replica::ReplicaContext};
-use evergate_catalog::log;
+use crate::{context::ReplicaContext, queue::ProposeError};
 use evergate_links::{Links, TcpLinks, tls::Tls};
+use evergate_ownership::election::ElectionTiming;
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
 use futures::future::{select, try_join};
 use openraft::async_runtime::WatchReceiver as _;
@@ -90,6 +90,17 @@ fn new_runtime(name: &str, threads: usize) -> Result<Runtime, JoinError> {
 
 type Ready = oneshot::Sender<Result<(Arc<ReplicaContext>, Cluster), JoinError>>;
 
+/// Shuts runtimes down when it is dropped, with a time limit for their blocking tasks.
+struct RuntimeGuard(Vec<Runtime>);
+
+impl Drop for RuntimeGuard {
+    fn drop(&mut self) {
+        for runtime in self.0.drain(..) {
+            runtime.shutdown_timeout(Duration::from_secs(1));
+        }
+    }
+}
+
 /// Runs a member from start to shutdown.
 fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndSignals) {
     let for_pulses = config.links.is_some().then(|| new_runtime("pulse", 1));
@@ -148,16 +159,16 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
         .map_or(ProposeError::Closed, ProposeError::Failed);
     shared.queue.fail(&why);
     window.end(&why);
-    let mut end = Some(end);
-    if let Some(_listening) = listener {
-        end.take().into_iter().for_each(LogCloser::close);
+    let handle = runtime.handle().clone();
+    let runtimes = RuntimeGuard(for_pulses.into_iter().chain([runtime]).collect());
+    // A failed member keeps its runtimes for the listener, to go on making promises. Otherwise the
+    // runtimes end here, so that no task finds the log closed.
+    let promising = listener.map(move |listener| (listener, runtimes));
+    end.close();
+    if let Some((_listener, _runtimes)) = promising {
         let [abort, closed] = [&signals.abort, &signals.closed].map(|s| Box::pin(s.notified()));
-        runtime.block_on(select(abort, closed));
+        handle.block_on(select(abort, closed));
     }
-    for runtime in for_pulses.into_iter().chain([runtime]) {
-        runtime.shutdown_timeout(Duration::from_secs(1));
-    }
-    end.into_iter().for_each(LogCloser::close);
     shared.ended.send_replace(true);
     if let Some((ready, why)) = refused {
         // Report the error last, so that the caller can reopen the log.

@@ -65,7 +65,6 @@ mod types;
 mod window;
 mod writer;
 
-pub use arbiter::is_arbiter;
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
 pub use config::{JoinConfig, JoinError, LinkSource, RaftConfig};
 pub use copies::CopyKind;
@@ -75,13 +74,6 @@ pub use recovery::{NewGeneration, OfflineStore};
 pub use transport::{
     DeathHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler,
 };
-
-/// Member links and credentials.
-pub use evergate_links::{
-    Accepted, BoxStream, DeathCertificate, JoinToken, LinkStream, Links, TlsCredentials, TlsError,
-    TokenError, connect,
-};
-/// Election participants and timing.
-pub use evergate_ownership::election::{ElectionTiming, MAX_VOTERS, NodeId, RaftNode};
+pub use types::is_arbiter;
 
 pub(crate) use member::{EndSignals, start};

@@ -11,8 +11,7 @@ use super::{
     machine::ProposerProgress,
     types::{Incarnation, NodeId},
 };
-use crate::replica::FailureSignal;
-use evergate_catalog::log;
+use crate::failure::FailureSignal;
 use evergate_store::{Meta, OpenedStore, Storage, StoreError};
 use std::{
     collections::BTreeMap,

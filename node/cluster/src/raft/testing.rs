@@ -2,7 +2,7 @@
 //! member's Raft state, and calls from non-members.
 
 use super::{
-    Cluster, ElectionTiming, JoinError, NewGeneration, OfflineStore, RaftNode,
+    Cluster, JoinError, NewGeneration, OfflineStore,
     generation_guard::OwnGeneration,
     machine::LocalProposer,
     measurements::Measurements,
@@ -10,12 +10,10 @@ use super::{
     transport::MemberClients,
     window::{self, ProposalWindow},
 };
-use crate::{
-    ReplicaConfig, entry,
-    replica::{FailureSignal, ReplicaContext},
-};
+use crate::{ReplicaConfig, context::ReplicaContext, entry, failure::FailureSignal};
 use evergate_links::{TcpLinks, TlsCredentials};
 use evergate_model::UnixMillis;
+use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_proto::{
     cluster::{HelloReply, HelloRequest},
     forward::{CallReply, CallRequest},

@@ -1,12 +1,6 @@
 //! Fragments of TLS flights (RFC 5216 §2.1.5, §3.1).
 
-use crate::EapError;
-
-evergate_catalog::limits! {
-    /// Length of one flight of EAP-TLS, in bytes. Enough for a long chain, and little memory for an
-    /// unauthenticated peer to tie up.
-    pub const MAX_TLS_MESSAGE: usize = 32_768;
-}
+use crate::{EapError, limits::MAX_TLS_MESSAGE};
 
 /// TLS bytes in one packet. With the headers of EAP and IKE it fits the IPv6 minimum MTU.
 const FRAGMENT_LEN: usize = 1024;

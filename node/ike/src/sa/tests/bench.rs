@@ -6,21 +6,16 @@ use crate::{
     certificate::{Crl, RevocationData},
     env::Entropy,
     identity::{IdPattern, Identity},
-    policy::{
-        ChildConfig, ChildMode, Childless, Connection, EnableTcp, FRAGMENT_SIZE, Fragmentation,
-        IkeVolume, Policy, RedirectPolicy, SharedSecret, StartAction, Unique, Volume,
-    },
+    policy::{ChildConfig, Connection, Policy, SharedSecret},
     record::{ChildRecord, Path, Phase, Record, ReplayEdge, RequestKind},
     sa::{
         CookieSecrets, Effect, Env, Failure, IkeEvent, IkeSa, InitAnswer, Input, IvCounter,
         MemoryTickets, Question, RecordChange, SaCommand, SpiSource, answer_init, initiate,
     },
+    samples,
     wire::{ExchangeType, GatewayIdentity, Header, Message},
 };
-use evergate_model::{
-    Endpoints, GatewayId, HeaderPolicy, HwOffload, Marks, SaId, Secret, TcpEnd, Transport,
-    UnixMillis,
-};
+use evergate_model::{Endpoints, GatewayId, SaId, Secret, TcpEnd, Transport, UnixMillis};
 use rcgen::{KeyPair, SigningKey};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -325,6 +320,32 @@ impl Pair {
         self.wire.push_back(packet);
     }
 
+    /// Delivers packets until the victim has sent `after` of those that `counts`, and then replaces
+    /// the victim by a successor. Its next such packet is delivered if `sent`; all later ones are
+    /// lost with its process.
+    pub(super) fn kill_after(
+        &mut self,
+        victim_is_b: bool,
+        after: usize,
+        sent: bool,
+        counts: impl Fn(&Packet) -> bool,
+    ) {
+        let mut n = 0;
+        while let Some(packet) = self.wire.pop_front() {
+            n += usize::from(packet.to_b != victim_is_b && counts(&packet));
+            if n > after {
+                self.wire.retain(|p| p.to_b == victim_is_b);
+                if sent {
+                    self.deliver(&packet);
+                }
+                let now = self.now;
+                self.end(victim_is_b).take_over(now);
+                return;
+            }
+            self.deliver(&packet);
+        }
+    }
+
     /// Delivers one message and lets the receiver act on it.
     pub(super) fn deliver(&mut self, packet: &Packet) {
         let now = self.now;
@@ -530,70 +551,19 @@ pub(super) fn policy(local: &str, remote: &str, n: u8) -> Policy {
     let ts = |n: u8| vec![format!("10.{n}.0.0/16").parse().unwrap()];
     Policy {
         connections: vec![Connection {
-            name: "c".into(),
             local_addrs: vec![format!("192.0.2.{n}/32").parse().unwrap()],
             remote_addrs: vec![format!("192.0.2.{other}/32").parse().unwrap()],
-            remote_names: vec![],
-            remote_port: 500,
             proposals: vec!["aes256gcm16-prfsha384-x25519-ecp256".parse().unwrap()],
             local_id: Some(local.parse::<Identity>().unwrap()),
             remote_id: IdPattern::Exact(remote.parse().unwrap()),
-            auth: crate::policy::Authentication::default(),
-            encap: false,
-            vips: vec![],
-            pools: vec![],
-            rekey_time: Duration::ZERO,
-            reauth_time: Duration::ZERO,
             over_time: Duration::from_secs(60),
-            rand_time: Duration::ZERO,
-            bytes: IkeVolume::default(),
-            packets: IkeVolume::default(),
-            dpd_delay: Duration::ZERO,
-            accounting: None,
-            crash_detection: Default::default(),
-            message_id_sync: false,
-            window_size: 1,
-            keyingtries: 0,
-            enable_tcp: EnableTcp::No,
-            tcp_remote_port: 4500,
-            mobike: false,
-            return_routability: true,
-            redirect: RedirectPolicy::No,
-            redirect_in_auth: false,
-            follow_redirects: true,
-            childless: Childless::Allow,
-            unique: Unique::No,
-            max_devices: 0,
-            fragmentation: Fragmentation::Yes,
-            fragment_size: FRAGMENT_SIZE,
-            session_resumption: false,
             children: vec![ChildConfig {
-                name: "net".into(),
                 local_ts: ts(n),
                 remote_ts: ts(other),
-                mode: ChildMode::Tunnel,
                 esp_proposals: vec!["aes256gcm16-x25519".parse().unwrap()],
-                rekey_time: Duration::ZERO,
-                life_time: Duration::ZERO,
-                is_life_time_strict: false,
-                rand_time: Duration::ZERO,
-                bytes: Volume::default(),
-                packets: Volume::default(),
-                start_action: StartAction::None,
-                close_action: StartAction::None,
-                dpd_action: StartAction::None,
-                replay_window: 1024,
-                headers: HeaderPolicy::default(),
-                marks: Marks::default(),
-                interface: None,
-                priority: 0,
-                wesp: crate::policy::Wesp::No,
-                per_cpu_sas: false,
-                max_per_cpu_sas: 64,
-                hw_offload: HwOffload::No,
-                inactivity: Duration::ZERO,
-                updown: None,
+                ..samples::child_config()
             }],
+            ..samples::connection()
         }],
         secrets: vec![SharedSecret {
             name: "s".into(),

@@ -9,12 +9,12 @@ use crate::cluster::{
 };
 use evergate_catalog::log;
 use evergate_cluster::Replica;
-use evergate_cluster::leadership::HandOver;
 use evergate_gateway::{
     accounting::supervision::last_report, children::uninstall, lifetimes::terminations,
     service::GatewayService,
 };
 use evergate_model::GatewayId;
+use evergate_ownership::leadership::HandOver;
 use evergate_state::{Command, Outcome};
 use std::{
     pin::pin,
