@@ -1,5 +1,6 @@
 //! Everything that crosses the internet segment, captured on its bridge.
 
+use crate::Verdict;
 use crate::checker::{Checker, Findings};
 use crate::lab::Lab;
 use crate::packet::{Body, IkeHeader, Packet};

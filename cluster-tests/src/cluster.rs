@@ -19,6 +19,7 @@ pub use conditions::{Conditions, Strained};
 pub(crate) use setup::{configure, wire};
 pub use sites::TwoSites;
 
+use crate::Verdict;
 use crate::capture::Capture;
 use crate::checker::Findings;
 use crate::connection::{Connection, Plane};

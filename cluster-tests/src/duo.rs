@@ -1,6 +1,7 @@
 //! The usual drill: one member as gateway, one strongSwan peer, everything on
 //! the wire captured.
 
+use crate::Verdict;
 use crate::capture::Capture;
 use crate::checker::Findings;
 use crate::connection::{Auth, Connection};

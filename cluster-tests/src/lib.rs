@@ -47,7 +47,8 @@ pub mod secrets;
 pub mod strongswan;
 pub mod wire;
 
-pub use evergate_testkit::{checker, packet, promise, streams};
+pub use evergate_observer::{checker, packet, streams};
+pub use evergate_testkit::{promise, verdict::Verdict};
 
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,7 @@
 
 use crate::Result;
 use crate::promise::Promise;
-pub use evergate_testkit::sa::{ChildSa, IkeSa};
+pub use evergate_observer::sa::{ChildSa, IkeSa};
 use std::collections::BTreeSet;
 
 /// A gateway that a drill can drive.

@@ -7,7 +7,7 @@ use crate::process::{Process, output};
 use crate::sa::{Endpoint, IkeSa};
 use crate::{Result, patience, secs, until};
 use anyhow::{Context, bail};
-use evergate_testkit::strongswan::sas;
+use evergate_observer::strongswan::sas;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,6 @@
 //! Peer-side detection of IV reuse in received IKE messages and ESP packets.
 
-use evergate_testkit::{
+use evergate_observer::{
     packet::IkeHeader,
     seen::{Seen, Sight},
 };

@@ -12,8 +12,8 @@ use evergate_ike::{
     wire::{ExchangeType, Header, Message, NotifyType, Payload},
 };
 use evergate_model::SaId;
+use evergate_observer::seen::{Seen, Sight};
 use evergate_state::State;
-use evergate_testkit::seen::{Seen, Sight};
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::IpAddr,

@@ -1,5 +1,6 @@
 //! Virtual addresses, and peers whose requests overlap.
 
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::Capture;
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};

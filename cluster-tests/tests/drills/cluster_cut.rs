@@ -3,6 +3,7 @@
 //! interfere.
 
 use crate::cluster_takeover::start_with_packet_sockets;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, OneWay, Pace, Trio, host};
 use evergate_cluster_tests::flow::Report;

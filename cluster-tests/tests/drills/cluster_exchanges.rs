@@ -2,6 +2,7 @@
 //! flows, and neither reauthenticates. As in every drill, no IV is reused.
 
 use crate::liveness::{ASKERS, moments};
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::connection::{Auth, Connection};

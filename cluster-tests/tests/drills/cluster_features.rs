@@ -4,6 +4,7 @@
 use crate::cluster_exchanges::{By, During, armed, at_failpoint_with};
 use crate::flood::first_message;
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::connection::{Auth, Connection};

@@ -2,6 +2,7 @@
 //! bring a takeover about, and only the fencer can have silenced the dead member's kernel.
 
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Trio, host, place};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};

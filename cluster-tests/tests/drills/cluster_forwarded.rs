@@ -5,6 +5,7 @@
 //! ```
 
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Trio, host};
 use evergate_cluster_tests::connection::Connection;

@@ -4,6 +4,7 @@
 
 use crate::cluster_operators::is_told;
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Trio, host};
 use evergate_cluster_tests::connection::Plane::{Kernel, Userspace};

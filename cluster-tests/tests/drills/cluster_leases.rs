@@ -2,6 +2,7 @@
 //! change of the lease.
 
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::crowd::Crowd;

@@ -2,6 +2,7 @@
 //! the leader. The survivors' gateways are unaffected, and the dead member's are spread over both.
 
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::connection::Connection;

@@ -1,6 +1,7 @@
 //! Loss of the majority: temporary, permanent, and with only a backup left.
 
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;

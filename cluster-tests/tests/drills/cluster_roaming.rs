@@ -3,6 +3,7 @@
 //! a move).
 
 use crate::mobike::{at, relocate};
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::lab::Family::V4;

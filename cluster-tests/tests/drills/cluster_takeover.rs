@@ -2,6 +2,7 @@
 //! reauthentication, and no IV reuse (which every drill checks).
 
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, place};
 use evergate_cluster_tests::connection::Plane;

@@ -2,6 +2,7 @@
 //! between members.
 
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::connection::Connection;

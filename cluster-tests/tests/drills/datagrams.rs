@@ -1,6 +1,7 @@
 //! Garbage and real messages truncated at every length, from an attacker's address and the peer's
 //! own: they get no response, and the tunnel keeps working.
 
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::packets;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::{Family::V4, Lab};

@@ -4,6 +4,7 @@
 use crate::addresses::{Crowd, pools, roaming};
 use crate::mobike::{at, relocate};
 use crate::refusals::told;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};

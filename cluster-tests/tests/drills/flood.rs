@@ -2,6 +2,7 @@
 //! return it are admitted (RFC 7296 §2.6).
 
 use anyhow::Context;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, packets};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::Family::V4;

@@ -3,6 +3,7 @@
 
 use crate::establish::both_families;
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::connection::Connection;

@@ -1,6 +1,7 @@
 //! Liveness checks from both sides just before a kill. Harmless exchanges are not committed before
 //! the reply, yet the SAs survive.
 
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};

@@ -4,6 +4,7 @@
 //! right after it moved. Between two members the Child SAs keep their SPIs, too.
 
 use anyhow::Context;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};

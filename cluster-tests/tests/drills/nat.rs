@@ -1,6 +1,7 @@
 //! A peer behind a NAT: other ports, UDP encapsulation, and a kill.
 
 use crate::establish::both_families;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};

@@ -1,6 +1,7 @@
 //! The tunnel survives temporary path outages, at a start or takeover and later. A member's
 //! reaction to unanswered liveness checks must not end an IKE SA that is merely waiting.
 
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::connection::Connection;

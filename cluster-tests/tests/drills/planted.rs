@@ -1,6 +1,7 @@
 //! Faults planted in the lab itself, for promises that no member can be made to break.
 //! `cluster-tests/run` runs them to verify that they are detected.
 
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};

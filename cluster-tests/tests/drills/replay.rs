@@ -1,6 +1,7 @@
 //! Recorded ESP sent again by an attacker, before and after a kill.
 
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::packets;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::Family::V4;

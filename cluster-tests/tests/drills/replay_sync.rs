@@ -1,6 +1,7 @@
 //! Replay counter synchronisation (RFC 6311 §5.2), with Evergate at both ends.
 
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, packets};
 use evergate_cluster_tests::cluster::{TwoSites, active};
 use evergate_cluster_tests::connection::{Connection, Plane};

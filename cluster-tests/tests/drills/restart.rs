@@ -2,6 +2,7 @@
 //! reuse (which every drill checks).
 
 use anyhow::Context as _;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{now, packets};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::Family::{V4, V6};

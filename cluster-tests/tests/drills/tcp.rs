@@ -1,6 +1,7 @@
 //! IKE and ESP in TCP (RFC 9329), between two members: strongSwan has no TCP.
 
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::Capture;
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::decrypt::{decode, dissect};

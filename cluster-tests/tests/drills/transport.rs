@@ -1,6 +1,7 @@
 //! Transport mode, between two members, and with strongSwan whose ESP is the kernel's (its
 //! user-space ESP has tunnels only).
 
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, now};
 use evergate_cluster_tests::checker::Findings;
 use evergate_cluster_tests::connection::Connection;

@@ -2,6 +2,7 @@
 //! of a cloud's VPN, or two customers with the same network.
 
 use evergate_cluster_tests::Result;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::Capture;
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::lab::{Family::V4, Lab};

@@ -1,5 +1,4 @@
-//! The `evergate` binary. Its commands talk to a member, start one, or read its files. The demo
-//! comes from the lab crate.
+//! The `evergate` binary. Its commands start a member, talk to one, read its files, or run a demo.
 
 mod arbiter;
 mod check;
@@ -19,7 +18,6 @@ mod recovery;
 mod run;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use evergate_lab::demo;
 use std::{
     io::{self, Write},
     process::ExitCode,
@@ -48,7 +46,7 @@ enum CliCommand {
     /// Administer a running member
     Ctl(Box<ctl::CtlArgs>),
     /// Demonstrate on this machine that tunnels survive a killed member
-    Demo(demo::Args),
+    Demo(evergate_demo::Args),
     /// Generate a cluster key
     Keygen(keygen::KeygenArgs),
     /// Recover a cluster that has permanently lost its majority from one member, which must be
@@ -73,7 +71,7 @@ fn main() -> ExitCode {
         CliCommand::Import(arguments) => import::run(arguments).unwrap_or_else(|e| finish(Err(e))),
         CliCommand::Ipseckey(arguments) => finish(ipseckey::run(&arguments)),
         CliCommand::Ctl(arguments) => ctl::run(&arguments),
-        CliCommand::Demo(arguments) => finish(demo::run(arguments)),
+        CliCommand::Demo(arguments) => finish(evergate_demo::run(arguments)),
         CliCommand::Keygen(arguments) => keygen::run(&arguments),
         CliCommand::Recover(arguments) => finish(recovery::recover(&arguments)),
         CliCommand::Restore(arguments) => finish(recovery::restore(&arguments)),

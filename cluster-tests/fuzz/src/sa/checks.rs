@@ -7,7 +7,7 @@ use evergate_ike::{
     wire::{ExchangeType, Header, Message},
 };
 use evergate_model::{SaId, UnixMillis};
-use evergate_testkit::seen::{Seen, Sight};
+use evergate_observer::seen::{Seen, Sight};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Sampling interval of the serialisation check, which would otherwise take a third of the run

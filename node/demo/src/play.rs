@@ -1,6 +1,6 @@
 //! The demo scenario.
 
-use super::{
+use crate::{
     Args,
     capture::Capture,
     gateway::{self, Gateway},
@@ -62,7 +62,7 @@ struct Active {
 }
 
 /// Runs the scenario, with all files in `root`.
-pub(super) async fn play(args: &Args, root: &Path) -> Result<Report> {
+pub(crate) async fn play(args: &Args, root: &Path) -> Result<Report> {
     let began = Instant::now();
     let topology = Topology::new(args.members, args.peers);
     let mut stage = Stage::set(args, &topology, root)?;

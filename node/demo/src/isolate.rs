@@ -26,7 +26,7 @@ use tokio::{
 };
 
 /// The argument that marks the re-executed inner process.
-pub(super) const INSIDE: &str = "--inside";
+pub(crate) const INSIDE: &str = "--inside";
 /// The conventional shell exit status after an interrupt.
 const INTERRUPTED: i32 = 130;
 /// Candidate mount points for the tmpfs. One that contains this executable is skipped.
@@ -42,7 +42,7 @@ const HELP: &str = "the kernel does not let this user make namespaces. Run the d
 ///
 /// # Errors
 /// If namespaces cannot be created.
-pub(super) fn run_inside() -> Result<()> {
+pub(crate) fn run_inside() -> Result<()> {
     check_tun()?;
     separate()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -123,7 +123,7 @@ async fn supervise() -> Result<i32> {
 
 /// Sets up the inner process and returns the directory for files: `keep` if given, otherwise a
 /// tmpfs.
-pub(super) fn settle(keep: Option<&Path>) -> Result<PathBuf> {
+pub(crate) fn settle(keep: Option<&Path>) -> Result<PathBuf> {
     ensure!(getpid().as_raw() == 1, "{INSIDE} is for internal use");
     thread::Builder::new().spawn(end_with_the_pipe)?;
     let nothing = None::<&str>;

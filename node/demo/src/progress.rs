@@ -1,6 +1,6 @@
 //! Progress output on standard error: one line per event, and a live status line on a terminal.
 
-use super::traffic::Traffic;
+use crate::traffic::Traffic;
 use std::{
     io::{self, IsTerminal, Write},
     time::{Duration, Instant},
@@ -12,21 +12,21 @@ const INTERVAL: Duration = Duration::from_millis(80);
 const SILENCE: Duration = Duration::from_millis(20);
 
 /// The progress display.
-pub(super) struct Progress {
+pub(crate) struct Progress {
     terminal: bool,
     drawn: Option<Instant>,
 }
 
 /// Contents of the status line.
-pub(super) struct StatusLine<'a> {
+pub(crate) struct StatusLine<'a> {
     /// The active member and its epoch, if any.
-    pub(super) active: Option<(&'a str, u32)>,
+    pub(crate) active: Option<(&'a str, u32)>,
     /// Kills so far, and the planned total.
-    pub(super) kills: (usize, usize),
+    pub(crate) kills: (usize, usize),
     /// The gap of the last kill.
-    pub(super) gap: Option<Duration>,
+    pub(crate) gap: Option<Duration>,
     /// The traffic, once there is some.
-    pub(super) traffic: Option<&'a Traffic>,
+    pub(crate) traffic: Option<&'a Traffic>,
 }
 
 impl StatusLine<'_> {
@@ -51,7 +51,7 @@ impl StatusLine<'_> {
 }
 
 impl Progress {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             terminal: io::stderr().is_terminal(),
             drawn: None,
@@ -59,13 +59,13 @@ impl Progress {
     }
 
     /// Prints an event.
-    pub(super) fn event(&mut self, text: &str) {
+    pub(crate) fn event(&mut self, text: &str) {
         self.clear();
         let _ = writeln!(io::stderr(), "{text}");
     }
 
     /// Redraws the status line if it is due.
-    pub(super) fn tick(&mut self, scene: &StatusLine<'_>) {
+    pub(crate) fn tick(&mut self, scene: &StatusLine<'_>) {
         if !self.terminal || self.drawn.is_some_and(|d| d.elapsed() < INTERVAL) {
             return;
         }
@@ -76,7 +76,7 @@ impl Progress {
     }
 
     /// Removes the status line.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if self.drawn.take().is_some() {
             let _ = write!(io::stderr(), "\r\x1b[2K");
         }

@@ -1,6 +1,6 @@
 //! A peer of the cluster: our own initiator, or strongSwan.
 
-use super::{
+use crate::{
     charon::{Charon, Programs},
     gateway::{Gateway, Sa, make_key},
     network::{NetNs, Network},
@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// The program that the peers run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// Our own initiator
     Evergate,
     /// The installed strongSwan (charon-systemd and swanctl) with ESP in user space, which it
@@ -20,7 +20,7 @@ pub(super) enum Kind {
 }
 
 /// A peer, acting as initiator.
-pub(super) enum Peer {
+pub(crate) enum Peer {
     /// Our own initiator.
     Evergate(Gateway),
     /// strongSwan.
@@ -29,7 +29,7 @@ pub(super) enum Peer {
 
 impl Peer {
     /// Starts its process.
-    pub(super) fn start(&mut self) -> Result<()> {
+    pub(crate) fn start(&mut self) -> Result<()> {
         match self {
             Self::Evergate(gateway) => gateway.start(),
             Self::Strongswan(charon) => charon.start(),
@@ -37,7 +37,7 @@ impl Peer {
     }
 
     /// Makes a started peer initiate its connection.
-    pub(super) async fn initiate(&mut self) -> Result<()> {
+    pub(crate) async fn initiate(&mut self) -> Result<()> {
         match self {
             // It is configured to initiate at startup.
             Self::Evergate(_) => Ok(()),
@@ -46,7 +46,7 @@ impl Peer {
     }
 
     /// Whether it was started.
-    pub(super) fn is_started(&self) -> bool {
+    pub(crate) fn is_started(&self) -> bool {
         match self {
             Self::Evergate(gateway) => gateway.is_started(),
             Self::Strongswan(charon) => charon.is_started(),
@@ -57,7 +57,7 @@ impl Peer {
     ///
     /// # Errors
     /// If it exited unexpectedly.
-    pub(super) fn check(&mut self) -> Result<()> {
+    pub(crate) fn check(&mut self) -> Result<()> {
         match self {
             Self::Evergate(gateway) => gateway.check(),
             Self::Strongswan(charon) => charon.check(),
@@ -65,7 +65,7 @@ impl Peer {
     }
 
     /// The end of its log.
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         match self {
             Self::Evergate(gateway) => gateway.log(),
             Self::Strongswan(charon) => charon.log(),
@@ -73,7 +73,7 @@ impl Peer {
     }
 
     /// Its established SAs.
-    pub(super) async fn sas(&self) -> Result<Vec<Sa>> {
+    pub(crate) async fn sas(&self) -> Result<Vec<Sa>> {
         match self {
             Self::Evergate(gateway) => gateway.sas().await,
             Self::Strongswan(charon) => charon.sas().await,
@@ -84,7 +84,7 @@ impl Peer {
     ///
     /// # Errors
     /// If the cluster does not answer, or refuses.
-    pub(super) async fn rekey(&self) -> Result<u64> {
+    pub(crate) async fn rekey(&self) -> Result<u64> {
         match self {
             Self::Evergate(gateway) => gateway.rekey().await,
             Self::Strongswan(charon) => charon.rekey().await,
@@ -93,7 +93,7 @@ impl Peer {
 }
 
 /// Creates the peers without starting them. Also returns their program's name and version.
-pub(super) fn make(
+pub(crate) fn make(
     kind: Kind,
     topology: &Topology,
     network: &Network,

@@ -1,8 +1,8 @@
 //! A thread that gives every frame of the internet segment to the checker.
 
-use super::network::NetNs;
+use crate::network::NetNs;
 use anyhow::{Context, Result, anyhow};
-use evergate_testkit::checker::{Checker, Findings};
+use evergate_observer::checker::{Checker, Findings};
 use nix::{
     errno::Errno,
     sys::socket::{
@@ -34,7 +34,7 @@ const BUFFER: usize = 16 << 20;
 const PATIENCE: Duration = Duration::from_millis(50);
 
 /// A running capture.
-pub(super) struct Capture {
+pub(crate) struct Capture {
     shared: Arc<CaptureContext>,
     thread: Option<JoinHandle<Result<()>>>,
 }
@@ -47,7 +47,7 @@ struct CaptureContext {
 
 impl Capture {
     /// Captures incoming frames on all devices of a namespace.
-    pub(super) fn start(ns: &NetNs) -> Result<Self> {
+    pub(crate) fn start(ns: &NetNs) -> Result<Self> {
         let socket = ns.run(open)?;
         let shared = Arc::new(CaptureContext {
             checker: Mutex::default(),
@@ -65,7 +65,7 @@ impl Capture {
     }
 
     /// Returns the findings so far.
-    pub(super) fn findings(&self) -> Findings {
+    pub(crate) fn findings(&self) -> Findings {
         let checker = self.shared.checker.lock();
         checker.unwrap_or_else(PoisonError::into_inner).findings()
     }
@@ -75,7 +75,7 @@ impl Capture {
     ///
     /// # Errors
     /// If the capture itself failed.
-    pub(super) fn finish(mut self) -> Result<(Findings, u32)> {
+    pub(crate) fn finish(mut self) -> Result<(Findings, u32)> {
         self.shared.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             let result = thread.join();

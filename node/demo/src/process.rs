@@ -1,6 +1,6 @@
 //! A process in a namespace of its own, with a directory for its files.
 
-use super::network::NetNs;
+use crate::network::NetNs;
 use anyhow::{Context, Result, bail};
 use std::{
     fs::{self, OpenOptions},
@@ -13,7 +13,7 @@ use std::{
 const LOG_LINES: usize = 12;
 
 /// A process that is started, and may be killed and started again. Dropping it kills it.
-pub(super) struct Process {
+pub(crate) struct Process {
     name: String,
     ns: NetNs,
     dir: PathBuf,
@@ -23,7 +23,7 @@ pub(super) struct Process {
 
 impl Process {
     /// Creates the directory `name` in `root`. The process's output goes to the file `log` there.
-    pub(super) fn new(name: &str, ns: &NetNs, root: &Path, log: &'static str) -> Result<Self> {
+    pub(crate) fn new(name: &str, ns: &NetNs, root: &Path, log: &'static str) -> Result<Self> {
         let dir = root.join(name);
         fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         Ok(Self {
@@ -36,18 +36,18 @@ impl Process {
     }
 
     /// Its name.
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// A file in its directory.
-    pub(super) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
     /// Starts the process in its namespace, in its own process group so that terminal signals do
     /// not reach it.
-    pub(super) fn start(&mut self, command: &mut Command) -> Result<()> {
+    pub(crate) fn start(&mut self, command: &mut Command) -> Result<()> {
         let log = OpenOptions::new()
             .create(true)
             .append(true)
@@ -60,7 +60,7 @@ impl Process {
     }
 
     /// Kills the process with SIGKILL and waits for it to exit.
-    pub(super) fn kill(&mut self) -> Result<()> {
+    pub(crate) fn kill(&mut self) -> Result<()> {
         let mut child = self.child.take().context("it does not run")?;
         child.kill()?;
         child.wait()?;
@@ -68,7 +68,7 @@ impl Process {
     }
 
     /// Whether it was started, and not killed since.
-    pub(super) fn is_started(&self) -> bool {
+    pub(crate) fn is_started(&self) -> bool {
         self.child.is_some()
     }
 
@@ -76,7 +76,7 @@ impl Process {
     ///
     /// # Errors
     /// If it exited unexpectedly.
-    pub(super) fn check(&mut self) -> Result<()> {
+    pub(crate) fn check(&mut self) -> Result<()> {
         if let Some(child) = &mut self.child
             && let Some(status) = child.try_wait()?
         {
@@ -87,7 +87,7 @@ impl Process {
     }
 
     /// The end of its log.
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         let text = fs::read(self.path(self.log)).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let lines: Vec<&str> = text.lines().collect();

@@ -9,78 +9,78 @@
 //! The members are also connected by a network of their own. 192.0.2.1 and 10.1.0.1 are the
 //! addresses of the virtual gateway; a single member holds them permanently.
 
-use super::network::{INNER_DEVICE, OUTER_DEVICE};
+use crate::network::{INNER_DEVICE, OUTER_DEVICE};
 use std::{fmt::Write, net::Ipv4Addr, path::Path};
 
 /// Outer address of every gateway's default router. Unprotected packets go there, so the capture
 /// sees them.
-pub(super) const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
+pub(crate) const ROUTER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
 /// Prefix length of the internet segment.
-pub(super) const INTERNET_PREFIX: u8 = 24;
+pub(crate) const INTERNET_PREFIX: u8 = 24;
 /// The protected host behind the members.
-pub(super) const OFFICE: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 10);
+pub(crate) const OFFICE: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 10);
 /// Prefix length of the network behind the members.
-pub(super) const OFFICE_PREFIX: u8 = 16;
+pub(crate) const OFFICE_PREFIX: u8 = 16;
 /// Prefix length of the network behind a peer.
-pub(super) const PEER_PREFIX: u8 = 24;
+pub(crate) const PEER_PREFIX: u8 = 24;
 /// Maximum number of peers, limited by addresses and CPU time.
-pub(super) const MAX_PEERS: u8 = 32;
+pub(crate) const MAX_PEERS: u8 = 32;
 /// Maximum number of members; more would demonstrate nothing new.
-pub(super) const MAX_MEMBERS: u8 = 7;
+pub(crate) const MAX_MEMBERS: u8 = 7;
 /// Prefix length of the network between members.
-pub(super) const CLUSTER_PREFIX: u8 = 24;
+pub(crate) const CLUSTER_PREFIX: u8 = 24;
 /// Subdirectory for the files that all members share.
-pub(super) const CLUSTER_DIR: &str = "cluster";
+pub(crate) const CLUSTER_DIR: &str = "cluster";
 /// Name of the cluster key file.
-pub(super) const KEY_FILE: &str = "cluster.key";
+pub(crate) const KEY_FILE: &str = "cluster.key";
 /// Name of a gateway's state subdirectory.
-pub(super) const STATE_DIR: &str = "state";
+pub(crate) const STATE_DIR: &str = "state";
 
 /// Port on which members listen for each other.
 const CLUSTER_PORT: u16 = 4510;
 
 /// Outer address of the virtual gateway, and the next hop of the office.
-pub(super) const GATEWAY: (Ipv4Addr, Ipv4Addr) =
+pub(crate) const GATEWAY: (Ipv4Addr, Ipv4Addr) =
     (Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(10, 1, 0, 1));
 
 /// All hosts.
 #[derive(Clone, Debug)]
-pub(super) struct Topology {
+pub(crate) struct Topology {
     /// The members of the cluster.
-    pub(super) members: Vec<Site>,
+    pub(crate) members: Vec<Site>,
     /// Its peers.
-    pub(super) peers: Vec<Site>,
+    pub(crate) peers: Vec<Site>,
 }
 
 /// A gateway between a protected network and the internet segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Site {
+pub(crate) struct Site {
     /// Its name.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// Its address on the internet segment.
-    pub(super) outer: Ipv4Addr,
+    pub(crate) outer: Ipv4Addr,
     /// Its address in the protected network, the next hop of the host there.
-    pub(super) inner: Ipv4Addr,
+    pub(crate) inner: Ipv4Addr,
     /// The host that it protects.
-    pub(super) host: Ipv4Addr,
+    pub(crate) host: Ipv4Addr,
     /// Prefix length of the protected network.
-    pub(super) prefix: u8,
+    pub(crate) prefix: u8,
     /// Its address in the network between members, if there are others.
-    pub(super) cluster: Option<Ipv4Addr>,
+    pub(crate) cluster: Option<Ipv4Addr>,
 }
 
 /// Settings shared by both ends of a connection.
 #[derive(Clone, Debug)]
-pub(super) struct Agreement {
+pub(crate) struct Agreement {
     /// Forces UDP encapsulation, although there is no NAT.
-    pub(super) encap: bool,
+    pub(crate) encap: bool,
     /// The pre-shared key of each peer, as hexadecimal digits.
-    pub(super) secrets: Vec<String>,
+    pub(crate) secrets: Vec<String>,
 }
 
 impl Topology {
     /// Creates a topology with the given numbers of members and peers.
-    pub(super) fn new(members: u8, peers: u8) -> Self {
+    pub(crate) fn new(members: u8, peers: u8) -> Self {
         let alone = members == 1;
         let member = |n: u8| Site {
             name: format!("m{n}"),
@@ -113,12 +113,12 @@ impl Topology {
     }
 
     /// Whether there is a cluster of several members.
-    pub(super) fn is_cluster(&self) -> bool {
+    pub(crate) fn is_cluster(&self) -> bool {
         self.members.len() > 1
     }
 
     /// The configuration file of a member. All files are in `root`.
-    pub(super) fn member_config(
+    pub(crate) fn member_config(
         &self,
         member: &Site,
         agreement: &Agreement,
@@ -177,7 +177,7 @@ inner = ["{inner}/{OFFICE_PREFIX}"]
     }
 
     /// The configuration file of a peer, which initiates. All files are in `root`.
-    pub(super) fn peer_config(&self, index: usize, agreement: &Agreement, root: &Path) -> String {
+    pub(crate) fn peer_config(&self, index: usize, agreement: &Agreement, root: &Path) -> String {
         let peer = &self.peers[index];
         let mut text = local_part(&peer.name, root, &root.join(&peer.name));
         let connection = Connection {
@@ -192,7 +192,7 @@ inner = ["{inner}/{OFFICE_PREFIX}"]
 
     /// The swanctl.conf of a strongSwan peer. It uses AEADs, whose IVs the checker can find on the
     /// wire.
-    pub(super) fn swanctl_config(&self, index: usize, agreement: &Agreement) -> String {
+    pub(crate) fn swanctl_config(&self, index: usize, agreement: &Agreement) -> String {
         let peer = &self.peers[index];
         format!(
             r"connections {{

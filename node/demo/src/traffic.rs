@@ -1,8 +1,8 @@
 //! Numbered packets between protected hosts, and their delivery statistics.
 
-use super::network::NetNs;
+use crate::network::NetNs;
 use anyhow::{Result, ensure};
-use evergate_testkit::checker::MARKER;
+use evergate_observer::checker::MARKER;
 use std::{
     collections::HashSet,
     io::ErrorKind,
@@ -16,7 +16,7 @@ use std::{
 };
 
 /// Interval between packets in each direction.
-pub(super) const INTERVAL: Duration = Duration::from_millis(1);
+pub(crate) const INTERVAL: Duration = Duration::from_millis(1);
 /// Payload length in bytes.
 const LENGTH: usize = 128;
 /// The port of the first flow.
@@ -26,11 +26,11 @@ const PATIENCE: Duration = Duration::from_millis(50);
 
 /// An endpoint of a flow.
 #[derive(Clone, Debug)]
-pub(super) struct Host {
+pub(crate) struct Host {
     /// Its namespace.
-    pub(super) ns: NetNs,
+    pub(crate) ns: NetNs,
     /// Its address.
-    pub(super) address: Ipv4Addr,
+    pub(crate) address: Ipv4Addr,
 }
 
 /// Nanoseconds since the traffic began.
@@ -53,7 +53,7 @@ struct Direction {
 }
 
 /// All flows.
-pub(super) struct Traffic {
+pub(crate) struct Traffic {
     begin: Instant,
     directions: Vec<Arc<Direction>>,
     senders: Switch,
@@ -69,17 +69,17 @@ struct Switch {
 
 /// Packet counts over all flows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Totals {
-    pub(super) sent: u64,
-    pub(super) lost: u64,
-    pub(super) duplicated: u64,
+pub(crate) struct Totals {
+    pub(crate) sent: u64,
+    pub(crate) lost: u64,
+    pub(crate) duplicated: u64,
     /// Packets that arrived with altered contents.
-    pub(super) damaged: u64,
+    pub(crate) damaged: u64,
 }
 
 impl Traffic {
     /// Starts a flow both ways for each pair of hosts.
-    pub(super) fn start(pairs: &[(Host, Host)]) -> Result<Self> {
+    pub(crate) fn start(pairs: &[(Host, Host)]) -> Result<Self> {
         let mut traffic = Self {
             begin: Instant::now(),
             directions: Vec::new(),
@@ -117,12 +117,12 @@ impl Traffic {
     }
 
     /// Returns the current time on the clock that all traffic timestamps use.
-    pub(super) fn now(&self) -> Nanos {
+    pub(crate) fn now(&self) -> Nanos {
         nanos(self.begin)
     }
 
     /// Packets sent, and packets that arrived, until now.
-    pub(super) fn counts(&self) -> (u64, u64) {
+    pub(crate) fn counts(&self) -> (u64, u64) {
         let count =
             |d: &Arc<Direction>| (d.sent.load(Ordering::Relaxed), d.arrivals().len() as u64);
         let all = self.directions.iter().map(count);
@@ -130,14 +130,14 @@ impl Traffic {
     }
 
     /// Returns the longest ongoing silence of any direction.
-    pub(super) fn silence(&self) -> Duration {
+    pub(crate) fn silence(&self) -> Duration {
         let last = |d: &Arc<Direction>| d.arrivals().last().map_or(0, |a| a.at);
         let oldest = self.directions.iter().map(last).min().unwrap_or(0);
         Duration::from_nanos(self.now().saturating_sub(oldest))
     }
 
     /// Whether, in each direction, at least `packets` packets sent after `since` have arrived.
-    pub(super) fn flows(&self, since: Nanos, packets: usize) -> bool {
+    pub(crate) fn flows(&self, since: Nanos, packets: usize) -> bool {
         self.directions.iter().all(|d| {
             let arrivals = d.arrivals();
             let recent = arrivals.iter().rev().take_while(|a| a.at >= since);
@@ -146,7 +146,7 @@ impl Traffic {
     }
 
     /// Returns the time by which every direction had received a packet sent after `since`.
-    pub(super) fn first_packets(&self, since: Nanos) -> Option<Nanos> {
+    pub(crate) fn first_packets(&self, since: Nanos) -> Option<Nanos> {
         let first = |d: &Arc<Direction>| first_after(&d.arrivals(), since);
         self.directions
             .iter()
@@ -157,18 +157,18 @@ impl Traffic {
     }
 
     /// The longest time without a packet in some direction, from `since` on.
-    pub(super) fn longest_gap(&self, since: Nanos) -> Duration {
+    pub(crate) fn longest_gap(&self, since: Nanos) -> Duration {
         let gap = |d: &Arc<Direction>| longest_gap(&d.arrivals(), since);
         Duration::from_nanos(self.directions.iter().map(gap).max().unwrap_or(0))
     }
 
     /// Stops sending. Packets in flight still arrive.
-    pub(super) fn stop_sending(&mut self) -> Result<()> {
+    pub(crate) fn stop_sending(&mut self) -> Result<()> {
         self.senders.end()
     }
 
     /// Stops the traffic and returns the totals.
-    pub(super) fn finish(mut self) -> Result<Totals> {
+    pub(crate) fn finish(mut self) -> Result<Totals> {
         self.senders.end()?;
         self.receivers.end()?;
         let mut totals = Totals::default();

@@ -1,106 +1,106 @@
 //! The demo's report, as JSON or text.
 
-use super::traffic::Totals;
-use evergate_testkit::checker::Findings;
+use crate::traffic::Totals;
+use evergate_observer::checker::Findings;
 use serde::Serialize;
 use std::time::Duration;
 
 /// The result of a demo. Times are milliseconds.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     /// Whether all checks passed.
-    pub(super) ok: bool,
+    pub(crate) ok: bool,
     /// The failed checks, one sentence each.
-    pub(super) failures: Vec<String>,
-    pub(super) members: usize,
-    pub(super) peers: usize,
+    pub(crate) failures: Vec<String>,
+    pub(crate) members: usize,
+    pub(crate) peers: usize,
     /// Name and version of the peers' program.
-    pub(super) peer: String,
+    pub(crate) peer: String,
     /// Kills of the active member after which traffic flowed again.
-    pub(super) kills: usize,
+    pub(crate) kills: usize,
     /// The longest time without a packet in some direction, for each kill.
-    pub(super) gaps_ms: Vec<f64>,
-    pub(super) gap_ms_max: f64,
-    pub(super) gap_ms_median: f64,
+    pub(crate) gaps_ms: Vec<f64>,
+    pub(crate) gap_ms_max: f64,
+    pub(crate) gap_ms_median: f64,
     /// The longest gap that was allowed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) gap_ms_limit: Option<f64>,
+    pub(crate) gap_ms_limit: Option<f64>,
     /// The killed member and its successor, for each kill; with several members only.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(super) takeovers: Vec<Takeover>,
+    pub(crate) takeovers: Vec<Takeover>,
     /// Time from the start of a new process until packets sent after it had arrived in every
     /// direction; with a single member only.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) restart_to_first_packet_ms_max: Option<f64>,
+    pub(crate) restart_to_first_packet_ms_max: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) restart_to_first_packet_ms_median: Option<f64>,
-    pub(super) packets_sent: u64,
-    pub(super) packets_lost: u64,
-    pub(super) packets_duplicated: u64,
+    pub(crate) restart_to_first_packet_ms_median: Option<f64>,
+    pub(crate) packets_sent: u64,
+    pub(crate) packets_lost: u64,
+    pub(crate) packets_duplicated: u64,
     /// Packets that arrived with altered contents.
-    pub(super) packets_damaged: u64,
+    pub(crate) packets_damaged: u64,
     /// IKE SAs and Child SAs of the members, before the first kill and at the end.
-    pub(super) sas_before: usize,
-    pub(super) sas_after: usize,
+    pub(crate) sas_before: usize,
+    pub(crate) sas_after: usize,
     /// Their SPIs, a line for each IKE SA.
-    pub(super) spis_before: Vec<String>,
-    pub(super) spis_after: Vec<String>,
+    pub(crate) spis_before: Vec<String>,
+    pub(crate) spis_after: Vec<String>,
     /// Whether members and peers still have their original SAs and agree on them.
-    pub(super) same_spis: bool,
+    pub(crate) same_spis: bool,
     /// IKE SAs that were set up again, according to the capture and to members and peers.
-    pub(super) reauthentications: u64,
+    pub(crate) reauthentications: u64,
     /// Child SAs rekeyed by either side after the measurements above, which shows that the IKE SAs
     /// still work too.
-    pub(super) rekeyed_after: u64,
+    pub(crate) rekeyed_after: u64,
     /// Different ciphertexts under one key and IV.
-    pub(super) iv_reuse: usize,
+    pub(crate) iv_reuse: usize,
     /// Frames with inner addresses or contents.
-    pub(super) in_clear: usize,
+    pub(crate) in_clear: usize,
     /// Frames that could not be classified.
-    pub(super) unexplained: u64,
-    pub(super) frames_checked: u64,
+    pub(crate) unexplained: u64,
+    pub(crate) frames_checked: u64,
     /// Frames that the machine was too busy to check.
-    pub(super) frames_missed: u32,
+    pub(crate) frames_missed: u32,
     /// Protected packets among the checked frames.
-    pub(super) esp_checked: u64,
-    pub(super) ike_checked: u64,
+    pub(crate) esp_checked: u64,
+    pub(crate) ike_checked: u64,
     /// Duration of the demo.
-    pub(super) seconds: f64,
+    pub(crate) seconds: f64,
 }
 
 /// A takeover by another member.
 #[derive(Debug, Serialize)]
-pub(super) struct Takeover {
+pub(crate) struct Takeover {
     /// The killed member.
-    pub(super) killed: String,
+    pub(crate) killed: String,
     /// Whether it was the leader of the cluster, too.
-    pub(super) leader: bool,
+    pub(crate) leader: bool,
     /// The member that took over.
-    pub(super) successor: String,
+    pub(crate) successor: String,
     /// The new epoch.
-    pub(super) epoch: u32,
+    pub(crate) epoch: u32,
     /// The longest time without a packet in some direction, until the next kill.
-    pub(super) gap_ms: f64,
+    pub(crate) gap_ms: f64,
     /// Time from the killed member's restart until it rejoined the cluster.
-    pub(super) rejoin_ms: f64,
+    pub(crate) rejoin_ms: f64,
 }
 
 /// The outcome of a kill.
 #[derive(Clone, Debug)]
-pub(super) struct Kill {
+pub(crate) struct Kill {
     /// Time of the kill, on the traffic's clock.
-    pub(super) at: u64,
+    pub(crate) at: u64,
     /// The killed member.
-    pub(super) member: String,
+    pub(crate) member: String,
     /// The longest time without a packet in some direction, until the next kill.
-    pub(super) gap: Duration,
+    pub(crate) gap: Duration,
     /// The kind of recovery.
-    pub(super) restart: Restart,
+    pub(crate) restart: Restart,
 }
 
 /// The recovery after a kill.
 #[derive(Clone, Debug)]
-pub(super) enum Restart {
+pub(crate) enum Restart {
     /// The only member was restarted.
     Alone {
         /// Time from the start of the new process until packets sent after it had arrived.
@@ -120,38 +120,38 @@ pub(super) enum Restart {
 }
 
 /// Number and descriptions of the SAs, before or after the kills.
-pub(super) struct Sas {
-    pub(super) count: usize,
-    pub(super) spis: Vec<String>,
+pub(crate) struct Sas {
+    pub(crate) count: usize,
+    pub(crate) spis: Vec<String>,
 }
 
 /// The inputs of a report.
-pub(super) struct Facts {
-    pub(super) members: usize,
-    pub(super) peers: usize,
+pub(crate) struct Facts {
+    pub(crate) members: usize,
+    pub(crate) peers: usize,
     /// Name and version of the peers' program.
-    pub(super) peer: String,
+    pub(crate) peer: String,
     /// The kills after which traffic resumed.
-    pub(super) kills: Vec<Kill>,
+    pub(crate) kills: Vec<Kill>,
     /// The longest gap that is allowed.
-    pub(super) gap_limit: Option<Duration>,
+    pub(crate) gap_limit: Option<Duration>,
     /// The error that ended the demo early, if any.
-    pub(super) trouble: Option<String>,
-    pub(super) totals: Totals,
-    pub(super) before: Sas,
-    pub(super) after: Sas,
-    pub(super) same_spis: bool,
-    pub(super) reauthentications: u64,
+    pub(crate) trouble: Option<String>,
+    pub(crate) totals: Totals,
+    pub(crate) before: Sas,
+    pub(crate) after: Sas,
+    pub(crate) same_spis: bool,
+    pub(crate) reauthentications: u64,
     /// Child SAs that could be rekeyed afterwards, by either side.
-    pub(super) rekeyed: u64,
-    pub(super) wire: Findings,
-    pub(super) frames_missed: u32,
-    pub(super) took: Duration,
+    pub(crate) rekeyed: u64,
+    pub(crate) wire: Findings,
+    pub(crate) frames_missed: u32,
+    pub(crate) took: Duration,
 }
 
 impl Report {
     /// Evaluates the facts.
-    pub(super) fn new(facts: Facts) -> Self {
+    pub(crate) fn new(facts: Facts) -> Self {
         let gaps: Vec<f64> = facts.kills.iter().map(|k| ms(k.gap)).collect();
         let (takeovers, restarts) = split(&facts.kills);
         let failures = failures(&facts);
@@ -199,7 +199,7 @@ impl Report {
     }
 
     /// Renders a short text summary.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let verdict = match self.failures.as_slice() {
             [] => "Everything held.".to_owned(),
             failures => format!("This did not hold:\n  {}", failures.join("\n  ")),

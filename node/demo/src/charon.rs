@@ -4,13 +4,13 @@
 //! Its kernel-libipsec plugin handles ESP in user space, as we do, so it works in user namespaces
 //! and on any kernel.
 
-use super::{
+use crate::{
     gateway::{ANSWER, Sa},
     network::NetNs,
     process::Process,
 };
 use anyhow::{Context, Result, bail, ensure};
-use evergate_testkit::strongswan::sas;
+use evergate_observer::strongswan::sas;
 use std::{
     env, fs,
     os::unix::fs::PermissionsExt,
@@ -36,7 +36,7 @@ const GLANCE: Duration = Duration::from_millis(10);
 
 /// The installed strongSwan.
 #[derive(Clone, Debug)]
-pub(super) struct Programs {
+pub(crate) struct Programs {
     charon: PathBuf,
     swanctl: PathBuf,
 }
@@ -46,7 +46,7 @@ impl Programs {
     ///
     /// # Errors
     /// If one is missing; the error names the packages to install.
-    pub(super) fn find() -> Result<Self> {
+    pub(crate) fn find() -> Result<Self> {
         let path = env::var_os("PATH").unwrap_or_default();
         let places = env::split_paths(&path).chain(SYSTEM.iter().map(PathBuf::from));
         Self::among(&places.collect::<Vec<_>>())
@@ -67,7 +67,7 @@ impl Programs {
 
     /// Copies both programs into a directory. Distributions use path-based AppArmor profiles to
     /// confine the installed ones to files in /etc.
-    pub(super) fn copy(&self, dir: &Path) -> Result<Self> {
+    pub(crate) fn copy(&self, dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
         let copy = |from: &Path, name: &str| {
             let to = dir.join(name);
@@ -82,7 +82,7 @@ impl Programs {
     }
 
     /// Its name and version.
-    pub(super) fn version(&self) -> String {
+    pub(crate) fn version(&self) -> String {
         // swanctl prints its version even if it cannot reach a daemon.
         let said = Command::new(&self.swanctl).arg("--version").output();
         let said = said.map_or_else(|_| Vec::new(), |o| [o.stdout, o.stderr].concat());
@@ -107,14 +107,14 @@ fn is_program(file: &Path) -> bool {
 }
 
 /// A peer running charon.
-pub(super) struct Charon {
+pub(crate) struct Charon {
     process: Process,
     programs: Programs,
 }
 
 impl Charon {
     /// Writes charon's files to the directory `name` in `root`. `config` is its swanctl.conf.
-    pub(super) fn new(
+    pub(crate) fn new(
         name: &str,
         ns: &NetNs,
         root: &Path,
@@ -132,7 +132,7 @@ impl Charon {
     }
 
     /// Starts charon, which stays idle until [`Charon::load`].
-    pub(super) fn start(&mut self) -> Result<()> {
+    pub(crate) fn start(&mut self) -> Result<()> {
         let mut command = Command::new(&self.programs.charon);
         command.env("STRONGSWAN_CONF", self.settings());
         self.process.start(&mut command)
@@ -142,7 +142,7 @@ impl Charon {
     ///
     /// # Errors
     /// If it does not start, or refuses its configuration.
-    pub(super) async fn load(&mut self) -> Result<()> {
+    pub(crate) async fn load(&mut self) -> Result<()> {
         let end = Instant::now() + PATIENCE;
         while !self.process.path("vici.sock").exists() {
             let running = self.process.check();
@@ -156,7 +156,7 @@ impl Charon {
     }
 
     /// Whether it was started.
-    pub(super) fn is_started(&self) -> bool {
+    pub(crate) fn is_started(&self) -> bool {
         self.process.is_started()
     }
 
@@ -164,17 +164,17 @@ impl Charon {
     ///
     /// # Errors
     /// If it exited unexpectedly.
-    pub(super) fn check(&mut self) -> Result<()> {
+    pub(crate) fn check(&mut self) -> Result<()> {
         self.process.check()
     }
 
     /// The end of its log.
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         self.process.log()
     }
 
     /// Its established SAs, with the Child SAs that are installed.
-    pub(super) async fn sas(&self) -> Result<Vec<Sa>> {
+    pub(crate) async fn sas(&self) -> Result<Vec<Sa>> {
         let all = sas(&self.swanctl(&["--list-sas", "--raw"]).await?)?;
         let established = all.iter().filter(|sa| sa.established);
         let seen = established.map(|sa| {
@@ -189,7 +189,7 @@ impl Charon {
     ///
     /// # Errors
     /// If the cluster does not answer, or refuses.
-    pub(super) async fn rekey(&self) -> Result<u64> {
+    pub(crate) async fn rekey(&self) -> Result<u64> {
         let children = |sas: Vec<Sa>| sas.into_iter().flat_map(|sa| sa.children);
         let before: Vec<_> = children(self.sas().await?).collect();
         self.swanctl(&["--rekey", "--child", "net"]).await?;

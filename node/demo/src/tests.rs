@@ -1,6 +1,6 @@
 //! Tests the demo's measurements and leak detection, using plain routing instead of gateways.
 
-use super::{
+use crate::{
     capture::Capture,
     network::Network,
     topology::{OFFICE, Topology},

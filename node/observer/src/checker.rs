@@ -7,10 +7,8 @@
 //! sequence number, which is checked for every packet anyway.
 
 use crate::packet::{Body, Exchange, IkeHeader, Kind, Packet, Parser};
-use crate::promise::Promise;
 use crate::seen::{Seen, Sight};
 use crate::streams::{Streams, TCP};
-use anyhow::Result;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -246,24 +244,6 @@ impl Checker {
 }
 
 impl Findings {
-    /// Fails unless the capture is non-empty and every invariant held.
-    ///
-    /// # Errors
-    /// Describes the violation. The invariants are promises, so breaking one is a final failure.
-    pub fn verdict(&self) -> Result<()> {
-        for (promise, seen) in [
-            (Promise::Ivs, &self.iv_reuse),
-            (Promise::Ivs, &self.sequence_reuse),
-            (Promise::Answers, &self.changed_retransmissions),
-            (Promise::Secrecy, &self.leaks),
-        ] {
-            promise.kept(seen.is_empty(), format_args!("{:?}", first(seen)))?;
-        }
-        anyhow::ensure!(self.frames_checked > 0, "the capture is empty");
-        anyhow::ensure!(self.malformed == 0, "{} malformed messages", self.malformed);
-        Ok(())
-    }
-
     /// Counts the matching messages that `from` sent, including retransmissions.
     #[must_use]
     pub fn count(&self, from: &str, exchange: Exchange, kind: Kind) -> u64 {
@@ -282,19 +262,6 @@ impl Findings {
         };
         let key = (from, exchange as u8, kind == Kind::Response);
         self.ike_fragments.get(&key).copied().unwrap_or(0)
-    }
-
-    /// Reports a broken promise if any IKE_SA_INIT or IKE_AUTH message was sent after `at`
-    /// (microseconds of Unix time), which means that an IKE SA was set up again.
-    ///
-    /// # Errors
-    /// If there were such messages; the error gives their number.
-    pub fn nobody_authenticated_after(&self, at: u64) -> Result<()> {
-        let anew = self.authentications_after(at);
-        Promise::Sas.kept(
-            anew == 0,
-            format_args!("{anew} messages authenticate again"),
-        )
     }
 
     /// Counts the IKE_SA_INIT and IKE_AUTH messages from any sender after `at`.
@@ -317,10 +284,6 @@ impl Findings {
             .filter(|((src, _, _), _)| Some(*src) == from);
         sent.map(|(_, count)| count).sum()
     }
-}
-
-fn first(list: &[String]) -> &[String] {
-    &list[..list.len().min(5)]
 }
 
 fn is_inner(address: IpAddr) -> bool {

@@ -1,6 +1,6 @@
 //! Network namespaces, links between them, addresses and routes, over netlink.
 
-use super::topology::{
+use crate::topology::{
     CLUSTER_PREFIX, GATEWAY, INTERNET_PREFIX, OFFICE, OFFICE_PREFIX, PEER_PREFIX, ROUTER, Site,
     Topology,
 };
@@ -20,9 +20,9 @@ use std::{
 };
 
 /// The device of a gateway on the internet segment.
-pub(super) const OUTER_DEVICE: &str = "wan0";
+pub(crate) const OUTER_DEVICE: &str = "wan0";
 /// The device of a gateway in its protected network.
-pub(super) const INNER_DEVICE: &str = "lan0";
+pub(crate) const INNER_DEVICE: &str = "lan0";
 /// The device of a member in the network between members.
 const CLUSTER_DEVICE: &str = "cluster0";
 /// The bridge of a segment, and the device of a protected host.
@@ -32,11 +32,11 @@ const MTU: u32 = 1500;
 
 /// A network namespace. It is gone when the last copy is dropped and no process is left in it.
 #[derive(Clone, Debug)]
-pub(super) struct NetNs(Arc<File>);
+pub(crate) struct NetNs(Arc<File>);
 
 impl NetNs {
     /// Creates a namespace with its loopback device up.
-    pub(super) fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         let file = on_a_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET).context("no network namespace can be made")?;
             File::open("/proc/thread-self/ns/net").context("a network namespace cannot be opened")
@@ -47,12 +47,12 @@ impl NetNs {
     }
 
     /// Moves the calling thread into the namespace permanently.
-    pub(super) fn enter(&self) -> Result<()> {
+    pub(crate) fn enter(&self) -> Result<()> {
         setns(&*self.0, CloneFlags::CLONE_NEWNET).context("cannot enter a network namespace")
     }
 
     /// Runs `work` in the namespace. Sockets that it creates stay in that namespace.
-    pub(super) fn run<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
+    pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
         on_a_thread(|| {
             self.enter()?;
             work()
@@ -76,7 +76,7 @@ impl NetNs {
 
     /// Adds a route by hand.
     #[cfg(test)]
-    pub(super) fn route(&self, to: (Ipv4Addr, u8), gateway: Ipv4Addr) -> Result<()> {
+    pub(crate) fn route(&self, to: (Ipv4Addr, u8), gateway: Ipv4Addr) -> Result<()> {
         self.netlink(async |netlink| netlink.route(to, gateway).await)
     }
 
@@ -142,24 +142,24 @@ fn index(device: &str) -> Result<u32> {
 
 /// All namespaces.
 #[derive(Debug)]
-pub(super) struct Network {
+pub(crate) struct Network {
     /// The internet segment: every frame between gateways crosses its bridge.
-    pub(super) internet: NetNs,
+    pub(crate) internet: NetNs,
     /// The host behind the members.
-    pub(super) office: NetNs,
+    pub(crate) office: NetNs,
     /// The network between members. It exists as long as it is held.
     _cluster: Option<NetNs>,
     /// The members.
-    pub(super) members: Vec<NetNs>,
+    pub(crate) members: Vec<NetNs>,
     /// The peers.
-    pub(super) peers: Vec<NetNs>,
+    pub(crate) peers: Vec<NetNs>,
     /// The hosts behind them.
-    pub(super) peer_hosts: Vec<NetNs>,
+    pub(crate) peer_hosts: Vec<NetNs>,
 }
 
 impl Network {
     /// Creates the namespaces and the links between them.
-    pub(super) fn new(topology: &Topology) -> Result<Self> {
+    pub(crate) fn new(topology: &Topology) -> Result<Self> {
         let internet = segment(Some((ROUTER, INTERNET_PREFIX)))?;
         let office = segment(Some((OFFICE, OFFICE_PREFIX)))?;
         let cluster = topology.is_cluster().then(|| segment(None)).transpose()?;

@@ -1,6 +1,6 @@
 //! A gateway process that can be started, killed, and queried over its administration API.
 
-use super::{network::NetNs, process::Process, topology::KEY_FILE};
+use crate::{network::NetNs, process::Process, topology::KEY_FILE};
 use anyhow::{Context, Error, Result, ensure};
 use evergate_proto::admin::{
     ChildSa, ChildSaState, GetStatusRequest, GetStatusResponse, IkeSa, ListMembersRequest,
@@ -21,52 +21,52 @@ use tonic::transport::Channel;
 /// Timeout for administration API calls.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Timeout for a peer's response, allowing for retransmission.
-pub(super) const ANSWER: Duration = Duration::from_secs(20);
+pub(crate) const ANSWER: Duration = Duration::from_secs(20);
 /// Name of the configuration file.
 const CONFIG_FILE: &str = "evergate.toml";
 
 /// A member, or a peer running Evergate.
-pub(super) struct Gateway(Process);
+pub(crate) struct Gateway(Process);
 
 /// The SPIs of an IKE SA and its Child SAs, as one gateway sees them. They must survive a kill.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Sa {
+pub(crate) struct Sa {
     /// Initiator and responder SPI.
-    pub(super) ike: (u64, u64),
+    pub(crate) ike: (u64, u64),
     /// Time of authentication in milliseconds of Unix time, if the gateway knows it.
     /// Reauthentication changes the SPIs in any case (RFC 7296 §2.8.3).
-    pub(super) authenticated_ms: Option<u64>,
+    pub(crate) authenticated_ms: Option<u64>,
     /// SPIs of each ESP SA pair, smaller first, so that both ends' views compare equal.
-    pub(super) children: Vec<(u32, u32)>,
+    pub(crate) children: Vec<(u32, u32)>,
 }
 
 impl Gateway {
     /// Writes the gateway's files to the directory `name` in `root`.
-    pub(super) fn new(name: &str, ns: &NetNs, root: &Path, config: &str) -> Result<Self> {
+    pub(crate) fn new(name: &str, ns: &NetNs, root: &Path, config: &str) -> Result<Self> {
         let process = Process::new(name, ns, root, "evergate.log")?;
         fs::write(process.path(CONFIG_FILE), config)?;
         Ok(Self(process))
     }
 
     /// Its name.
-    pub(super) fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         self.0.name()
     }
 
     /// Starts the gateway, or restarts it with its previous state.
-    pub(super) fn start(&mut self) -> Result<()> {
+    pub(crate) fn start(&mut self) -> Result<()> {
         let config = self.0.path(CONFIG_FILE);
         let arguments = ["run".as_ref(), "--config".as_ref(), config.as_os_str()];
         self.0.start(&mut evergate(arguments))
     }
 
     /// Kills the gateway with SIGKILL and waits for it to exit.
-    pub(super) fn kill(&mut self) -> Result<()> {
+    pub(crate) fn kill(&mut self) -> Result<()> {
         self.0.kill()
     }
 
     /// Whether it was started, and not killed since.
-    pub(super) fn is_started(&self) -> bool {
+    pub(crate) fn is_started(&self) -> bool {
         self.0.is_started()
     }
 
@@ -74,22 +74,22 @@ impl Gateway {
     ///
     /// # Errors
     /// If it exited unexpectedly.
-    pub(super) fn check(&mut self) -> Result<()> {
+    pub(crate) fn check(&mut self) -> Result<()> {
         self.0.check()
     }
 
     /// The end of its log.
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         self.0.log()
     }
 
     /// Whether its administration API responds.
-    pub(super) async fn serves(&self) -> bool {
+    pub(crate) async fn serves(&self) -> bool {
         self.is_started() && matches!(timeout(PATIENCE, self.status()).await, Ok(Ok(_)))
     }
 
     /// The epoch in which it serves the virtual gateway, if it does.
-    pub(super) async fn active_in(&self) -> Option<u32> {
+    pub(crate) async fn active_in(&self) -> Option<u32> {
         if !self.is_started() {
             return None;
         }
@@ -105,7 +105,7 @@ impl Gateway {
     }
 
     /// Its established SAs.
-    pub(super) async fn sas(&self) -> Result<Vec<Sa>> {
+    pub(crate) async fn sas(&self) -> Result<Vec<Sa>> {
         let sas = timeout(PATIENCE, self.list_sas()).await;
         sas.with_context(|| format!("{} does not answer", self.name()))?
     }
@@ -127,7 +127,7 @@ impl Gateway {
     }
 
     /// Whether it leads the cluster.
-    pub(super) async fn leads(&self) -> Result<bool> {
+    pub(crate) async fn leads(&self) -> Result<bool> {
         let ask = async {
             let mut client = self.client().await?;
             let members = client.list_members(ListMembersRequest {}).await?;
@@ -142,7 +142,7 @@ impl Gateway {
     ///
     /// # Errors
     /// If a peer does not answer, or refuses.
-    pub(super) async fn rekey(&self) -> Result<u64> {
+    pub(crate) async fn rekey(&self) -> Result<u64> {
         let mut client = self.client().await?;
         let mut count = 0;
         for sa in self.established().await? {
@@ -174,7 +174,7 @@ fn is_live(child: &ChildSa) -> bool {
 
 impl Sa {
     /// Creates a value from the SPIs of an IKE SA and the SPI pairs of its Child SAs.
-    pub(super) fn new(
+    pub(crate) fn new(
         ike: (u64, u64),
         authenticated_ms: Option<u64>,
         pairs: impl IntoIterator<Item = (u32, u32)>,
@@ -201,7 +201,7 @@ impl Sa {
     }
 
     /// Returns a human-readable description.
-    pub(super) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let mut text = format!("ike {:016x}/{:016x}", self.ike.0, self.ike.1);
         for (a, b) in &self.children {
             text.push_str(&format!(" child {a:08x}/{b:08x}"));
@@ -210,13 +210,13 @@ impl Sa {
     }
 
     /// Only the SPIs.
-    pub(super) fn spis(&self) -> ((u64, u64), &[(u32, u32)]) {
+    pub(crate) fn spis(&self) -> ((u64, u64), &[(u32, u32)]) {
         (self.ike, &self.children)
     }
 }
 
 /// Makes a cluster key in a directory.
-pub(super) fn make_key(dir: &Path) -> Result<()> {
+pub(crate) fn make_key(dir: &Path) -> Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
     let key = dir.join(KEY_FILE);
     let made = evergate(["keygen".as_ref(), "--out".as_ref(), key.as_os_str()])

@@ -1,6 +1,6 @@
 //! Snapshots of the SAs that members and peers report.
 
-use super::{
+use crate::{
     gateway::{Gateway, Sa},
     peer::Peer,
     report::Sas,
@@ -9,7 +9,7 @@ use anyhow::Result;
 
 /// A snapshot of the SAs of all gateways.
 #[derive(Debug, Default)]
-pub(super) struct SaSnapshot {
+pub(crate) struct SaSnapshot {
     /// The members' SAs, deduplicated. If members disagree about an SA, each version is listed.
     members: Vec<Sa>,
     /// The peers' SAs.
@@ -21,7 +21,7 @@ impl SaSnapshot {
     ///
     /// # Errors
     /// If one does not respond.
-    pub(super) async fn take(members: &[Gateway], peers: &[Peer]) -> Result<Self> {
+    pub(crate) async fn take(members: &[Gateway], peers: &[Peer]) -> Result<Self> {
         let mut picture = Self::default();
         for member in members.iter().filter(|m| m.is_started()) {
             picture.members.extend(member.sas().await?);
@@ -36,7 +36,7 @@ impl SaSnapshot {
     }
 
     /// Whether each peer has a tunnel, and both ends agree on it.
-    pub(super) fn complete(&self, peers: usize) -> bool {
+    pub(crate) fn complete(&self, peers: usize) -> bool {
         self.members.len() == peers
             && self.members.iter().all(|sa| !sa.children.is_empty())
             && self
@@ -47,7 +47,7 @@ impl SaSnapshot {
     }
 
     /// Whether both ends have the same SPIs in both snapshots.
-    pub(super) fn same_spis(&self, after: &Self) -> bool {
+    pub(crate) fn same_spis(&self, after: &Self) -> bool {
         let spis = |sas: &'_ [Sa]| -> Vec<_> {
             sas.iter().map(|sa| (sa.ike, sa.children.clone())).collect()
         };
@@ -56,7 +56,7 @@ impl SaSnapshot {
     }
 
     /// Returns the number of IKE SAs authenticated since this snapshot.
-    pub(super) fn authenticated_again(&self, after: &Self) -> u64 {
+    pub(crate) fn authenticated_again(&self, after: &Self) -> u64 {
         let known = |sas: &[Sa], sa: &Sa| {
             sas.iter()
                 .any(|s| (s.ike, s.authenticated_ms) == (sa.ike, sa.authenticated_ms))
@@ -67,7 +67,7 @@ impl SaSnapshot {
         new(&self.members, &after.members).max(new(&self.peers, &after.peers))
     }
 
-    pub(super) fn summary(&self) -> Sas {
+    pub(crate) fn summary(&self) -> Sas {
         Sas {
             count: self.members.iter().map(|sa| 1 + sa.children.len()).sum(),
             spis: self.members.iter().map(Sa::describe).collect(),

@@ -58,6 +58,17 @@ fn check(frames: &[Vec<u8>]) -> Findings {
     checker.findings()
 }
 
+/// Whether frames were checked and nothing was found in them.
+fn is_clean(found: &Findings) -> bool {
+    let violations = [
+        &found.iv_reuse,
+        &found.sequence_reuse,
+        &found.changed_retransmissions,
+        &found.leaks,
+    ];
+    found.frames_checked > 0 && found.malformed == 0 && violations.iter().all(|v| v.is_empty())
+}
+
 #[test]
 fn a_planted_iv_reuse_in_esp_is_found() {
     let plain = |esp: &[u8]| ipv4(A, B, 50, 0, 0, esp);
@@ -68,10 +79,10 @@ fn a_planted_iv_reuse_in_esp_is_found() {
             wrap(&esp(2, 2, b"two")),
             wrap(&esp(1, 1, b"one")),
         ];
-        assert!(check(&good).verdict().is_ok());
+        assert!(is_clean(&check(&good)));
         let bad = [wrap(&esp(1, 1, b"one")), wrap(&esp(9, 1, b"two"))];
         assert_eq!(check(&bad).iv_reuse.len(), 1);
-        assert!(check(&bad).verdict().is_err());
+        assert!(!is_clean(&check(&bad)));
         let bad = [wrap(&esp(1, 1, b"one")), wrap(&esp(1, 2, b"one"))];
         assert_eq!(check(&bad).sequence_reuse.len(), 1);
     }
@@ -85,7 +96,7 @@ fn a_planted_iv_reuse_is_found_whatever_the_length_of_the_iv() {
         ipv4(A, B, 50, 0, 0, &esp(sequence, iv[0], &text))
     };
     let good = [cbc(1, [5, 6], b"one"), cbc(2, [7, 6], b"two")];
-    assert!(check(&good).verdict().is_ok());
+    assert!(is_clean(&check(&good)));
     let bad = [cbc(1, [5, 6], b"one"), cbc(2, [5, 6], b"two")];
     assert_eq!(check(&bad).iv_reuse.len(), 1);
     // Implicit: the sequence number is the IV, and what follows is ciphertext.
@@ -94,7 +105,7 @@ fn a_planted_iv_reuse_is_found_whatever_the_length_of_the_iv() {
         ipv4(A, B, 50, 0, 0, &[&head, data].concat())
     };
     let good = [implicit(1, b"first one"), implicit(2, b"second one")];
-    assert!(check(&good).verdict().is_ok());
+    assert!(is_clean(&check(&good)));
     let bad = [implicit(1, b"first one"), implicit(1, b"second one")];
     assert_eq!(check(&bad).sequence_reuse.len(), 1);
 }
@@ -103,7 +114,7 @@ fn a_planted_iv_reuse_is_found_whatever_the_length_of_the_iv() {
 fn directions_and_spis_have_their_own_ivs() {
     let there = ipv4(A, B, 50, 0, 0, &esp(1, 1, b"one"));
     let back = ipv4(B, A, 50, 0, 0, &esp(1, 1, b"two"));
-    assert!(check(&[there, back]).verdict().is_ok());
+    assert!(is_clean(&check(&[there, back])));
 }
 
 #[test]
@@ -114,7 +125,7 @@ fn a_planted_iv_reuse_in_ike_is_found() {
         ipv4(A, B, 17, 0, 0, &udp(4500, &data))
     };
     let first = ike(36, 0x08, 5, 33, 7, b"request");
-    assert!(check(&[send(&first), send(&first)]).verdict().is_ok());
+    assert!(is_clean(&check(&[send(&first), send(&first)])));
     let again = ike(36, 0x08, 6, 33, 7, b"another");
     assert_eq!(check(&[send(&first), send(&again)]).iv_reuse.len(), 1);
     let changed = ike(36, 0x08, 5, 33, 8, b"request");
@@ -132,7 +143,7 @@ fn an_empty_informational_may_be_sealed_afresh_but_not_under_an_old_iv() {
         send(&ike(37, 0x20, 5, 0, 7, b"tag-1")),
         send(&ike(37, 0x20, 5, 0, 8, b"tag-2")),
     ];
-    assert!(check(&fresh).verdict().is_ok());
+    assert!(is_clean(&check(&fresh)));
     let stale = [
         send(&ike(37, 0x20, 5, 0, 7, b"tag-1")),
         send(&ike(37, 0x20, 5, 0, 7, b"tag-2")),
@@ -267,5 +278,5 @@ fn hostile_hosts_are_left_aside() {
     let mut checker = Checker::new([IpAddr::from(A)]);
     checker.frame(0, &ipv4(A, B, 50, 0, 0, &esp(1, 1, b"one")));
     checker.frame(0, &ipv4(A, B, 50, 0, 0, &esp(1, 1, b"two")));
-    assert!(checker.findings().verdict().is_ok());
+    assert!(is_clean(&checker.findings()));
 }

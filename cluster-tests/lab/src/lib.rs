@@ -1,3 +1,0 @@
-//! The gateway's demonstration: `evergate demo`.
-
-pub mod demo;
