@@ -12,9 +12,6 @@ mod gate;
 mod headroom;
 mod hold;
 mod marks;
-#[cfg(test)]
-#[path = "../../host/src/namespace.rs"]
-mod namespace;
 mod random;
 mod sockets;
 mod stop;

@@ -12,12 +12,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Per-thread network namespaces need root, because a multithreaded process cannot create a user
-/// namespace.
-fn may_make_namespaces() -> bool {
-    nix::unistd::geteuid().is_root()
-}
-
 /// Waits for a condition, with a timeout long enough for a busy machine.
 fn eventually(what: &str, is_so: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
@@ -29,9 +23,10 @@ fn eventually(what: &str, is_so: impl Fn() -> bool) {
 
 #[test]
 fn unprotected_traffic_is_carried_and_found_in_the_clear() {
-    if !may_make_namespaces() {
-        return;
-    }
+    evergate_netns::privileged(carry_unprotected_traffic);
+}
+
+fn carry_unprotected_traffic() {
     let topology = Topology::new(1, 2);
     let network = Network::new(&topology).unwrap();
     let member = topology.members[0].outer;

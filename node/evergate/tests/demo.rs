@@ -138,16 +138,12 @@ fn a_killed_member_that_is_alone_goes_on_with_its_tunnels() {
     assert_eq!(processes_of(&keep), 0);
 }
 
-/// `cluster-tests/run` installs it; elsewhere it may not be there.
-fn has_strongswan() -> bool {
-    Path::new("/usr/sbin/charon-systemd").exists()
-}
-
 #[test]
+#[cfg_attr(
+    not(feature = "drills"),
+    ignore = "needs strongSwan: cluster-tests/run runs it"
+)]
 fn strongswan_keeps_its_tunnels_too() {
-    if !has_strongswan() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
     let (output, report) = Demo::with_peer("strongswan", &keep, 3, 2).finish();
@@ -160,10 +156,11 @@ fn strongswan_keeps_its_tunnels_too() {
 }
 
 #[test]
+#[cfg_attr(
+    not(feature = "drills"),
+    ignore = "needs strongSwan: cluster-tests/run runs it"
+)]
 fn an_interrupted_demo_takes_strongswan_along() {
-    if !has_strongswan() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
     let mut demo = Demo::with_peer("strongswan", &keep, 3, 100);
@@ -190,8 +187,11 @@ fn a_gap_that_is_too_long_fails_the_demo() {
 }
 
 /// The planted bug begins the IVs of IKE anew in each epoch.
-#[cfg(feature = "drills")]
 #[test]
+#[cfg_attr(
+    not(feature = "drills"),
+    ignore = "needs planted bugs: cluster-tests/run runs it"
+)]
 fn ivs_that_are_used_again_are_found() {
     let output = Command::new(env!("CARGO_BIN_EXE_evergate"))
         .args(["demo", "--json", "--members", "1", "--kills", "2"])

@@ -16,8 +16,6 @@ pub mod guard;
 pub mod hop;
 pub mod interfaces;
 mod local;
-#[cfg(test)]
-mod namespace;
 pub mod nat;
 pub mod netlink;
 pub mod nftables;

@@ -155,7 +155,7 @@ fn counts(address: &IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::namespace::in_namespace;
+    use evergate_netns::in_namespace;
     use std::process::Command;
 
     #[test]

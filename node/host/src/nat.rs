@@ -199,7 +199,7 @@ fn rules(forwarding: &Forwarding) -> [(&'static str, Vec<Expression<'static>>); 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::namespace::in_namespace;
+    use evergate_netns::in_namespace;
 
     #[test]
     fn the_table_is_there_while_it_is_needed() {

@@ -233,7 +233,7 @@ fn rules<'a>(tun: &'a str, wanted: &'a PoolTreatment) -> Vec<(&'static str, Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::namespace::in_namespace;
+    use evergate_netns::in_namespace;
 
     #[test]
     fn the_table_is_there_while_it_is_needed_and_its_loss_is_noticed() {

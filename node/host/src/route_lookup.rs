@@ -101,7 +101,7 @@ fn address(address: IpAddr) -> RouteAddress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::namespace::in_namespace;
+    use evergate_netns::in_namespace;
     use std::process::Command;
 
     #[test]

@@ -339,10 +339,8 @@ fn next(address: IpAddr) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        namespace::in_namespace,
-        nftables::{ForeignChange, NftMonitor},
-    };
+    use crate::nftables::{ForeignChange, NftMonitor};
+    use evergate_netns::in_namespace;
 
     fn map<T>(of: &[&str], yes: impl Fn(bool) -> T) -> PrefixMap<T> {
         let policy = |text: &&str| match text.strip_prefix('!') {

@@ -193,17 +193,17 @@ mod tests {
     }
 
     /// Both ends of a connection, whose listener has this mark.
-    async fn ends(mark: u32) -> Option<(TcpStream, TcpStream)> {
+    async fn ends(mark: u32) -> (TcpStream, TcpStream) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        if mark != 0 && SockRef::from(&listener).set_mark(mark).is_err() {
-            return None;
+        if mark != 0 {
+            SockRef::from(&listener).set_mark(mark).unwrap();
         }
         let tcp = TcpLinks::new(vec![listener]).unwrap();
         let address = tcp.listeners[0].local_addr().unwrap();
         let host = address.ip().to_string();
         let dialled = connect((&host, address.port()), tcp.mark, |s| set_mark(s, tcp.mark));
         let (dialled, accepted) = tokio::join!(dialled, tcp.listeners[0].accept());
-        Some((dialled.unwrap(), accepted.unwrap().0))
+        (dialled.unwrap(), accepted.unwrap().0)
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let runtime = || tokio::runtime::Runtime::new().unwrap();
         let (first, second) = (runtime(), runtime());
-        let (dialled, accepted) = first.block_on(ends(0)).unwrap();
+        let (dialled, accepted) = first.block_on(ends(0));
         let mut ends: [BoxStream; 2] = [Box::new(dialled), Box::new(accepted)];
         second.block_on(async { ends.iter_mut().try_for_each(adopt).unwrap() });
         drop(first);
@@ -226,15 +226,16 @@ mod tests {
         assert_eq!((host_of("a.test"), host_of("a.test:x")), (None, None));
     }
 
-    #[tokio::test]
-    async fn both_ends_of_a_connection_bear_the_mark_of_the_listener() {
-        let (dialled, accepted) = ends(0).await.unwrap();
-        assert_eq!((mark_of(&dialled), mark_of(&accepted)), (0, 0));
-        match ends(0xe6).await {
-            Some((dialled, accepted)) => {
-                assert_eq!((mark_of(&dialled), mark_of(&accepted)), (0xe6, 0xe6));
-            }
-            None => eprintln!("skipped: no right to set marks"),
-        }
+    #[test]
+    fn both_ends_of_a_connection_bear_the_mark_of_the_listener() {
+        evergate_netns::privileged(|| {
+            evergate_netns::Host::new().run(|| {
+                let runtime = tokio::runtime::Runtime::new().unwrap();
+                for mark in [0, 0xe6] {
+                    let (dialled, accepted) = runtime.block_on(ends(mark));
+                    assert_eq!((mark_of(&dialled), mark_of(&accepted)), (mark, mark));
+                }
+            });
+        });
     }
 }

@@ -200,7 +200,7 @@ impl Drop for Frames<'_> {
 #[cfg(test)]
 mod tests {
     use super::{super::bind_link, *};
-    use crate::namespace::in_namespace;
+    use evergate_netns::in_namespace;
     use socket2::{Domain, Socket, Type};
     use std::{
         net::UdpSocket,

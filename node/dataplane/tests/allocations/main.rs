@@ -3,8 +3,6 @@
 
 #[path = "../tunnel/gateways.rs"]
 mod gateways;
-#[path = "../../../host/tests/fence/hosts.rs"]
-mod hosts;
 
 use gateways::{Case, Pair, exchange};
 use std::{
@@ -66,7 +64,7 @@ const GROWTH: usize = 8;
 
 #[test]
 fn a_packet_takes_no_memory() {
-    hosts::privileged("a_packet_takes_no_memory", || {
+    evergate_netns::privileged(|| {
         for case in [Case::IN_UDP, Case::PLAIN] {
             let count = allocations(case);
             assert!(

@@ -1,12 +1,12 @@
 //! Two gateways with planes, and Child SAs between them.
 
-use crate::hosts::{Host, PATIENCE, wire};
 use evergate_dataplane::{
     ChildSa, ChildStats, Cipher, DataPlane, Encapsulation, Encryption, OuterEndpoints, PlaneConfig,
     PlaneEvent, Userspace,
 };
 use evergate_host::protection::ProtectedPrefix;
 use evergate_model::{HeaderPolicy, HwOffload, Marks, Mode, selector::TrafficSelector};
+use evergate_netns::{Host, PATIENCE, wire};
 use std::{
     io,
     net::{IpAddr, SocketAddr, UdpSocket},

@@ -1,9 +1,6 @@
 //! Limits on the destinations and sources of a peer, besides its selectors.
 
-use crate::{
-    gateways::{Case, Pair, eventually, exchange, range},
-    hosts::{Host, privileged},
-};
+use crate::gateways::{Case, Pair, eventually, exchange, range};
 use evergate_dataplane::{ChildSa, DataPlane, DropReason};
 use evergate_esp::icmp;
 use evergate_host::{
@@ -11,6 +8,7 @@ use evergate_host::{
     interfaces::InterfaceSpec,
 };
 use evergate_model::InterfaceId;
+use evergate_netns::{Host, privileged};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 
@@ -48,8 +46,7 @@ fn inject(host: &Host, packet: Vec<u8>) {
 
 #[test]
 fn only_a_site_may_send_errors_from_other_addresses() {
-    let name = "guard::only_a_site_may_send_errors_from_other_addresses";
-    privileged(name, || {
+    privileged(|| {
         for peer_is_client in [false, true] {
             let pair = Pair::new();
             // So that an error from the peer's own address needs the exception too.
@@ -106,7 +103,7 @@ fn has_dropped(pair: &Pair, reason: DropReason, count: u64) {
 
 #[test]
 fn fragments_do_not_hide_the_port_of_a_member() {
-    privileged("guard::fragments_do_not_hide_the_port_of_a_member", || {
+    privileged(|| {
         let pair = Pair::new();
         pair.connect(0x1000, Case::IN_UDP);
         pair.b.plane.guard(&member_at(["10.2.0.9", "fd02::9"]));
@@ -128,8 +125,7 @@ fn fragments_do_not_hide_the_port_of_a_member() {
 
 #[test]
 fn a_route_based_tunnel_reaches_the_link_local_addresses_of_its_interface_only() {
-    let name = "guard::a_route_based_tunnel_reaches_the_link_local_addresses_of_its_interface_only";
-    privileged(name, || {
+    privileged(|| {
         let pair = Pair::new();
         let everything = vec![range("0.0.0.0", "255.255.255.255"), range("::", "feff::")];
         for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {

@@ -1,13 +1,11 @@
 //! Packets that are held back, and go through later or elsewhere.
 
-use crate::{
-    gateways::{Case, Gateway, Pair, assert_silent, eventually, uninterrupted},
-    hosts::privileged,
-};
+use crate::gateways::{Case, Gateway, Pair, assert_silent, eventually, uninterrupted};
 use evergate_dataplane::{
     ChildSa, DataPlane, DatagramKind, DropReason, HeldPacket, Hold, OuterDatagram, PlaneEvent,
 };
 use evergate_model::Endpoints;
+use evergate_netns::privileged;
 use std::{
     net::{IpAddr, SocketAddr, UdpSocket},
     sync::Arc,
@@ -41,99 +39,93 @@ fn arrive(at: &UdpSocket, numbers: std::ops::Range<u8>) {
 
 #[test]
 fn what_is_held_back_goes_through_in_its_order_later() {
-    privileged(
-        "handover::what_is_held_back_goes_through_in_its_order_later",
-        || {
-            for (encapsulated, outer_v6) in [(true, false), (false, false), (false, true)] {
-                let pair = Pair::new();
-                let case = Case {
-                    encapsulated,
-                    outer_v6,
-                    ..Case::PLAIN
-                };
-                pair.connect(0x1000, case);
-                let (a, b) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
-                let (to_a, to_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
-                send(&a, to_b, 0..1);
-                arrive(&b, 0..1);
-                let edge = pair.b.stats(0x1001).replay_edge;
-                let hold = hold(&pair.b);
-                send(&a, to_b, 1..40);
-                send(&b, to_a, 1..40);
-                eventually("all was sent", || pair.a.stats(0x1000).packets_out == 40);
-                assert_silent(&b);
-                assert_silent(&a);
-                let stats = pair.b.stats(0x1001);
-                assert_eq!(stats.replay_edge, edge, "nothing was opened");
-                assert_eq!(stats.packets_out, 0, "nothing was sealed");
-                pair.b.plane.resume(&OUTER, &hold);
-                arrive(&b, 1..40);
-                arrive(&a, 1..40);
-                send(&a, to_b, 40..50);
-                arrive(&b, 40..50);
-                assert_eq!(pair.b.plane.totals().drops.total(), 0);
-                // A packet is counted after it is written to the kernel, so the application may see
-                // it first.
-                eventually("the count", || pair.b.stats(0x1001).packets_in == 50);
-            }
-        },
-    );
-}
-
-#[test]
-fn another_plane_goes_on_with_what_was_held_back() {
-    privileged(
-        "handover::another_plane_goes_on_with_what_was_held_back",
-        || {
+    privileged(|| {
+        for (encapsulated, outer_v6) in [(true, false), (false, false), (false, true)] {
             let pair = Pair::new();
-            let case = Case::IN_UDP;
+            let case = Case {
+                encapsulated,
+                outer_v6,
+                ..Case::PLAIN
+            };
             pair.connect(0x1000, case);
             let (a, b) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
             let (to_a, to_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
             send(&a, to_b, 0..1);
             arrive(&b, 0..1);
-            let hold = hold(&pair.b);
-            send(&a, to_b, 1..20);
-            send(&b, to_a, 1..20);
-            let mut held = Vec::new();
-            eventually("all is held back", || {
-                std::thread::sleep(Duration::from_millis(1));
-                pair.a.stats(0x1000).packets_out == 20
-            });
-            while held.len() < 38 {
-                held.extend(hold.take(100));
-                std::thread::yield_now();
-            }
-            // Simulate a successor with the same SAs, the previous replay edge and its own
-            // reservation.
             let edge = pair.b.stats(0x1001).replay_edge;
-            pair.b.plane.unhold(&OUTER, &hold);
-            pair.b.plane.remove(0x1001, Duration::ZERO).unwrap();
-            let successor = ChildSa {
-                replay_edge: Some(edge),
-                reservation: 1000..2000,
-                ..case.end(2, 0x1000)
-            };
-            pair.b.plane.install(successor).unwrap();
-            pair.b.plane.feed(held.clone());
-            arrive(&b, 1..20);
-            arrive(&a, 1..20);
-            assert_eq!(pair.b.stats(0x1001).next_sequence, Some(1019));
-            // Replayed copies do not get through.
-            let outer = |p: &HeldPacket| matches!(p, HeldPacket::Outer(_));
-            held.retain(outer);
-            pair.b.plane.feed(held);
-            eventually("copies are dropped", || {
-                pair.b.plane.totals().drops.get(DropReason::Replay) == 19
-            });
+            let hold = hold(&pair.b);
+            send(&a, to_b, 1..40);
+            send(&b, to_a, 1..40);
+            eventually("all was sent", || pair.a.stats(0x1000).packets_out == 40);
             assert_silent(&b);
-        },
-    );
+            assert_silent(&a);
+            let stats = pair.b.stats(0x1001);
+            assert_eq!(stats.replay_edge, edge, "nothing was opened");
+            assert_eq!(stats.packets_out, 0, "nothing was sealed");
+            pair.b.plane.resume(&OUTER, &hold);
+            arrive(&b, 1..40);
+            arrive(&a, 1..40);
+            send(&a, to_b, 40..50);
+            arrive(&b, 40..50);
+            assert_eq!(pair.b.plane.totals().drops.total(), 0);
+            // A packet is counted after it is written to the kernel, so the application may see
+            // it first.
+            eventually("the count", || pair.b.stats(0x1001).packets_in == 50);
+        }
+    });
+}
+
+#[test]
+fn another_plane_goes_on_with_what_was_held_back() {
+    privileged(|| {
+        let pair = Pair::new();
+        let case = Case::IN_UDP;
+        pair.connect(0x1000, case);
+        let (a, b) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let (to_a, to_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
+        send(&a, to_b, 0..1);
+        arrive(&b, 0..1);
+        let hold = hold(&pair.b);
+        send(&a, to_b, 1..20);
+        send(&b, to_a, 1..20);
+        let mut held = Vec::new();
+        eventually("all is held back", || {
+            std::thread::sleep(Duration::from_millis(1));
+            pair.a.stats(0x1000).packets_out == 20
+        });
+        while held.len() < 38 {
+            held.extend(hold.take(100));
+            std::thread::yield_now();
+        }
+        // Simulate a successor with the same SAs, the previous replay edge and its own
+        // reservation.
+        let edge = pair.b.stats(0x1001).replay_edge;
+        pair.b.plane.unhold(&OUTER, &hold);
+        pair.b.plane.remove(0x1001, Duration::ZERO).unwrap();
+        let successor = ChildSa {
+            replay_edge: Some(edge),
+            reservation: 1000..2000,
+            ..case.end(2, 0x1000)
+        };
+        pair.b.plane.install(successor).unwrap();
+        pair.b.plane.feed(held.clone());
+        arrive(&b, 1..20);
+        arrive(&a, 1..20);
+        assert_eq!(pair.b.stats(0x1001).next_sequence, Some(1019));
+        // Replayed copies do not get through.
+        let outer = |p: &HeldPacket| matches!(p, HeldPacket::Outer(_));
+        held.retain(outer);
+        pair.b.plane.feed(held);
+        eventually("copies are dropped", || {
+            pair.b.plane.totals().drops.get(DropReason::Replay) == 19
+        });
+        assert_silent(&b);
+    });
 }
 
 #[test]
 fn ike_is_held_back_and_fed_too() {
-    privileged("handover::ike_is_held_back_and_fed_too", || {
+    privileged(|| {
         let mut pair = Pair::new();
         let hold = hold(&pair.b);
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();

@@ -1,11 +1,9 @@
 //! Configurable copying of fields between inner and outer headers.
 
-use crate::{
-    gateways::{Case, Pair, uninterrupted},
-    hosts::privileged,
-};
+use crate::gateways::{Case, Pair, uninterrupted};
 use evergate_dataplane::{ChildSa, DataPlane};
 use evergate_model::HeaderPolicy;
+use evergate_netns::privileged;
 use std::time::Duration;
 
 /// Installs both ends of a Child SA with this policy of headers.
@@ -21,7 +19,7 @@ fn connect(pair: &Pair, case: Case, headers: HeaderPolicy) {
 
 #[test]
 fn ecn_stays_inside_and_dscp_comes_inwards() {
-    privileged("headers::ecn_stays_inside_and_dscp_comes_inwards", || {
+    privileged(|| {
         let pair = Pair::new();
         let headers = HeaderPolicy {
             dscp_in: true,
@@ -58,8 +56,7 @@ fn ecn_stays_inside_and_dscp_comes_inwards() {
 
 #[test]
 fn without_df_outside_the_first_packet_arrives_whole() {
-    let name = "headers::without_df_outside_the_first_packet_arrives_whole";
-    privileged(name, || {
+    privileged(|| {
         let headers = HeaderPolicy {
             df: false,
             ..HeaderPolicy::default()

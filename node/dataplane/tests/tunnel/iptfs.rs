@@ -2,11 +2,11 @@
 
 use crate::{
     gateways::{Case, Pair, assert_silent, eventually, exchange, range, uninterrupted},
-    hosts::privileged,
     sizes::{arrives, discover, send_until_refused},
 };
 use evergate_dataplane::{ChildSa, DataPlane, DropReason, HeldPacket};
 use evergate_model::{IptfsSettings, Mode};
+use evergate_netns::privileged;
 use std::{
     io::{Read, Write},
     net::{IpAddr, TcpListener, TcpStream, UdpSocket},
@@ -59,7 +59,7 @@ fn at_once(pair: &Pair, count: usize, send: impl FnOnce()) {
 
 #[test]
 fn packets_of_any_size_pass_a_narrow_tunnel() {
-    privileged("iptfs::packets_of_any_size_pass_a_narrow_tunnel", || {
+    privileged(|| {
         let narrow = IptfsSettings {
             packet_size: 400,
             ..IptfsSettings::default()
@@ -107,8 +107,7 @@ fn packets_of_any_size_pass_a_narrow_tunnel() {
 
 #[test]
 fn packets_share_an_outer_one_and_each_is_checked() {
-    let name = "iptfs::packets_share_an_outer_one_and_each_is_checked";
-    privileged(name, || {
+    privileged(|| {
         let (pair, usual) = (Pair::new(), IptfsSettings::default());
         pair.a.host.address("10.1.0.2/32", "lo");
         pair.a
@@ -144,7 +143,7 @@ fn packets_share_an_outer_one_and_each_is_checked() {
 
 #[test]
 fn without_fragmentation_the_sender_is_told() {
-    privileged("iptfs::without_fragmentation_the_sender_is_told", || {
+    privileged(|| {
         let pair = Pair::new();
         let whole = IptfsSettings {
             packet_size: 1000,
@@ -163,7 +162,7 @@ fn without_fragmentation_the_sender_is_told() {
 
 #[test]
 fn a_paced_tunnel_shows_one_size_and_rate() {
-    privileged("iptfs::a_paced_tunnel_shows_one_size_and_rate", || {
+    privileged(|| {
         let pair = Pair::new();
         let (wire, began) = (pair.a.host.capture("wire"), Instant::now());
         // A packet every 2 ms.
@@ -191,8 +190,7 @@ fn a_paced_tunnel_shows_one_size_and_rate() {
 
 #[test]
 fn what_waits_for_the_pacer_takes_the_next_child_sa() {
-    let name = "iptfs::what_waits_for_the_pacer_takes_the_next_child_sa";
-    privileged(name, || {
+    privileged(|| {
         let pair = Pair::new();
         // It has no sequence number, so all that it takes waits.
         let stuck = ChildSa {
@@ -223,7 +221,7 @@ fn what_waits_for_the_pacer_takes_the_next_child_sa() {
 
 #[test]
 fn the_modes_do_not_mix() {
-    privileged("iptfs::the_modes_do_not_mix", || {
+    privileged(|| {
         let pair = Pair::new();
         let iptfs = end(Case::PLAIN, 1, 0x1000, IptfsSettings::default());
         pair.a.plane.install(iptfs).unwrap();

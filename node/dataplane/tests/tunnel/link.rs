@@ -2,11 +2,11 @@
 
 use crate::{
     gateways::{Case, Gateway, Pair, eventually, exchange, protected},
-    hosts::{Host, privileged},
     sizes::{arrives, discover, send_until_refused},
 };
 use evergate_dataplane::{ChildSa, DataPlane, DropReason, PlaneConfig, PlaneEvent};
 use evergate_model::HeaderPolicy;
+use evergate_netns::{Host, privileged};
 use std::process::Command;
 
 fn config(devices: &[&str]) -> PlaneConfig {
@@ -61,42 +61,37 @@ fn acquaint(pair: &Pair) {
 
 #[test]
 fn packets_pass_both_ways_and_ip_does_not_see_them() {
-    privileged(
-        "link::packets_pass_both_ways_and_ip_does_not_see_them",
-        || {
-            for outer_v6 in [false, true] {
-                for workers in [1, 3] {
-                    let pair = Pair::with(PlaneConfig {
-                        workers,
-                        ..config(&["wire"])
-                    });
-                    pair.connect(
-                        0x1000,
-                        Case {
-                            outer_v6,
-                            ..Case::PLAIN
-                        },
-                    );
-                    acquaint(&pair);
-                    let drops = || (pair.a.stats(0x1000).drops, pair.b.stats(0x1001).drops);
-                    let before = drops();
-                    for (near, far) in
-                        [("10.1.0.1:0", "10.2.0.1:0"), ("[fd01::1]:0", "[fd02::1]:0")]
-                    {
-                        let (near, far) = (pair.a.host.udp(near), pair.b.host.udp(far));
-                        exchange(&near, &far, 100);
-                        exchange(&far, &near, 100);
-                    }
-                    assert_eq!(drops(), before);
+    privileged(|| {
+        for outer_v6 in [false, true] {
+            for workers in [1, 3] {
+                let pair = Pair::with(PlaneConfig {
+                    workers,
+                    ..config(&["wire"])
+                });
+                pair.connect(
+                    0x1000,
+                    Case {
+                        outer_v6,
+                        ..Case::PLAIN
+                    },
+                );
+                acquaint(&pair);
+                let drops = || (pair.a.stats(0x1000).drops, pair.b.stats(0x1001).drops);
+                let before = drops();
+                for (near, far) in [("10.1.0.1:0", "10.2.0.1:0"), ("[fd01::1]:0", "[fd02::1]:0")] {
+                    let (near, far) = (pair.a.host.udp(near), pair.b.host.udp(far));
+                    exchange(&near, &far, 100);
+                    exchange(&far, &near, 100);
                 }
+                assert_eq!(drops(), before);
             }
-        },
-    );
+        }
+    });
 }
 
 #[test]
 fn more_than_the_ring_holds_goes_through_it() {
-    privileged("link::more_than_the_ring_holds_goes_through_it", || {
+    privileged(|| {
         let pair = Pair::with(config(&["wire"]));
         pair.connect(0x1000, Case::PLAIN);
         acquaint(&pair);
@@ -108,7 +103,7 @@ fn more_than_the_ring_holds_goes_through_it() {
 
 #[test]
 fn packets_of_an_mtu_that_was_raised_come_too() {
-    privileged("link::packets_of_an_mtu_that_was_raised_come_too", || {
+    privileged(|| {
         let pair = Pair::with(PlaneConfig {
             tun_mtu: 3500,
             ..config(&["wire"])
@@ -130,7 +125,7 @@ fn packets_of_an_mtu_that_was_raised_come_too() {
 
 #[test]
 fn a_neighbour_with_another_address_is_followed() {
-    privileged("link::a_neighbour_with_another_address_is_followed", || {
+    privileged(|| {
         let pair = Pair::with(config(&["wire"]));
         pair.connect(0x1000, Case::PLAIN);
         acquaint(&pair);
@@ -155,7 +150,7 @@ fn a_neighbour_with_another_address_is_followed() {
 
 #[test]
 fn fragments_are_left_to_ip() {
-    privileged("link::fragments_are_left_to_ip", || {
+    privileged(|| {
         let pair = Pair::with(config(&["wire"]));
         for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {
             let end = ChildSa {
@@ -177,7 +172,7 @@ fn fragments_are_left_to_ip() {
 
 #[test]
 fn a_narrower_path_is_noticed() {
-    privileged("link::a_narrower_path_is_noticed", || {
+    privileged(|| {
         for outer_v6 in [false, true] {
             let pair = Pair::routed_with(1300, config(&["wire"]));
             let case = Case {
@@ -208,7 +203,7 @@ fn a_narrower_path_is_noticed() {
 
 #[test]
 fn esp_that_is_forwarded_is_not_taken() {
-    privileged("link::esp_that_is_forwarded_is_not_taken", || {
+    privileged(|| {
         let pair = Pair::routed(1500);
         pair.connect(0x1000, Case::PLAIN);
         let router = pair.router.as_ref().unwrap();
@@ -231,7 +226,7 @@ fn esp_that_is_forwarded_is_not_taken() {
 
 #[test]
 fn when_the_plane_ends_ip_has_its_packets_again() {
-    privileged("link::when_the_plane_ends_ip_has_its_packets_again", || {
+    privileged(|| {
         let Pair { a, b, .. } = {
             let pair = Pair::with(config(&["wire"]));
             pair.connect(0x1000, Case::PLAIN);

@@ -6,8 +6,6 @@ mod gateways;
 mod guard;
 mod handover;
 mod headers;
-#[path = "../../../host/tests/fence/hosts.rs"]
-mod hosts;
 mod iptfs;
 mod link;
 mod packets;

@@ -1,13 +1,11 @@
 //! Packets through the tunnel.
 
-use crate::{
-    gateways::{Case, Pair, assert_silent, eventually, exchange, range, uninterrupted},
-    hosts::privileged,
-};
+use crate::gateways::{Case, Pair, assert_silent, eventually, exchange, range, uninterrupted};
 use evergate_dataplane::{
     ChildSa, Cipher, DataPlane, DropReason, Encryption, Integrity, PlaneEvent,
 };
 use evergate_model::HeaderPolicy;
+use evergate_netns::privileged;
 use std::{
     net::UdpSocket,
     sync::atomic::{AtomicBool, Ordering},
@@ -19,49 +17,46 @@ const UDP: u8 = 17;
 
 #[test]
 fn every_kind_of_child_carries_both_families_both_ways() {
-    privileged(
-        "packets::every_kind_of_child_carries_both_families_both_ways",
-        || {
-            let pair = Pair::new();
-            let (a4, b4) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
-            let (a6, b6) = (
-                pair.a.host.udp("[fd01::1]:0"),
-                pair.b.host.udp("[fd02::1]:0"),
-            );
-            let mut spi = 0x1000;
-            for case in cases() {
-                pair.connect(spi, case);
-                for (from, to) in [(&a4, &b4), (&b4, &a4), (&a6, &b6), (&b6, &a6)] {
-                    exchange(from, to, 40);
-                }
-                for (gateway, spi) in [(&pair.a, spi), (&pair.b, spi + 1)] {
-                    // A packet is counted after it is written to the kernel, so the application may
-                    // see it first. Bytes are counted last.
-                    eventually("the count", || {
-                        let stats = gateway.stats(spi);
-                        let packets = stats.packets_in.min(stats.packets_out);
-                        packets >= 80 && stats.bytes_in == stats.bytes_out
-                    });
-                    let stats = gateway.stats(spi);
-                    let counts = (stats.packets_in, stats.packets_out);
-                    assert_eq!(counts, (80, 80), "{case:?}");
-                    assert_eq!(stats.drops.total(), 0, "{case:?}: {:?}", stats.drops);
-                    assert_eq!(stats.replay_edge, case.first + 79, "{case:?}");
-                    assert_eq!(stats.next_sequence, Some(case.first + 80), "{case:?}");
-                    assert_eq!(stats.bytes_in, stats.bytes_out);
-                    assert!(stats.last_inbound.is_some() && stats.last_outbound.is_some());
-                    gateway.plane.remove(spi, Duration::ZERO).unwrap();
-                    assert!(gateway.plane.stats(spi).is_none());
-                }
-                spi += 2;
+    privileged(|| {
+        let pair = Pair::new();
+        let (a4, b4) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let (a6, b6) = (
+            pair.a.host.udp("[fd01::1]:0"),
+            pair.b.host.udp("[fd02::1]:0"),
+        );
+        let mut spi = 0x1000;
+        for case in cases() {
+            pair.connect(spi, case);
+            for (from, to) in [(&a4, &b4), (&b4, &a4), (&a6, &b6), (&b6, &a6)] {
+                exchange(from, to, 40);
             }
-            // The plane's totals are updated after the Child SAs' counters.
-            eventually("the count of all", || {
-                pair.a.plane.totals().packets_in >= 80 * 40
-            });
-            assert_eq!(pair.a.plane.totals().packets_in, 80 * 40);
-        },
-    );
+            for (gateway, spi) in [(&pair.a, spi), (&pair.b, spi + 1)] {
+                // A packet is counted after it is written to the kernel, so the application may
+                // see it first. Bytes are counted last.
+                eventually("the count", || {
+                    let stats = gateway.stats(spi);
+                    let packets = stats.packets_in.min(stats.packets_out);
+                    packets >= 80 && stats.bytes_in == stats.bytes_out
+                });
+                let stats = gateway.stats(spi);
+                let counts = (stats.packets_in, stats.packets_out);
+                assert_eq!(counts, (80, 80), "{case:?}");
+                assert_eq!(stats.drops.total(), 0, "{case:?}: {:?}", stats.drops);
+                assert_eq!(stats.replay_edge, case.first + 79, "{case:?}");
+                assert_eq!(stats.next_sequence, Some(case.first + 80), "{case:?}");
+                assert_eq!(stats.bytes_in, stats.bytes_out);
+                assert!(stats.last_inbound.is_some() && stats.last_outbound.is_some());
+                gateway.plane.remove(spi, Duration::ZERO).unwrap();
+                assert!(gateway.plane.stats(spi).is_none());
+            }
+            spi += 2;
+        }
+        // The plane's totals are updated after the Child SAs' counters.
+        eventually("the count of all", || {
+            pair.a.plane.totals().packets_in >= 80 * 40
+        });
+        assert_eq!(pair.a.plane.totals().packets_in, 80 * 40);
+    });
 }
 
 fn cases() -> impl Iterator<Item = Case> {
@@ -95,7 +90,7 @@ fn outer(packet: &[u8], protocol: u8) -> bool {
 
 #[test]
 fn nothing_but_esp_is_on_the_wire() {
-    privileged("packets::nothing_but_esp_is_on_the_wire", || {
+    privileged(|| {
         for (case, protocol) in [(Case::PLAIN, ESP), (Case::IN_UDP, UDP)] {
             let pair = Pair::new();
             pair.connect(0x1000, case);
@@ -119,7 +114,7 @@ fn nothing_but_esp_is_on_the_wire() {
 
 #[test]
 fn copies_are_dropped() {
-    privileged("packets::copies_are_dropped", || {
+    privileged(|| {
         for (case, protocol) in [(Case::PLAIN, ESP), (Case::IN_UDP, UDP)] {
             let pair = Pair::new();
             pair.connect(0x1000, case);
@@ -168,7 +163,7 @@ fn copies_are_dropped() {
 
 #[test]
 fn traffic_class_crosses_the_tunnel() {
-    privileged("packets::traffic_class_crosses_the_tunnel", || {
+    privileged(|| {
         let pair = Pair::new();
         pair.connect(0x1000, Case::PLAIN);
         let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
@@ -216,93 +211,84 @@ fn set_tos(socket: &UdpSocket, tos: u32) {
 
 #[test]
 fn what_is_not_within_the_selectors_is_dropped() {
-    privileged(
-        "packets::what_is_not_within_the_selectors_is_dropped",
-        || {
-            let pair = Pair::new();
-            pair.a.plane.install(Case::IN_UDP.end(1, 0x1000)).unwrap();
-            let narrow = ChildSa {
-                remote_ts: vec![range("10.1.0.1", "10.1.0.1")],
-                ..Case::IN_UDP.end(2, 0x1000)
-            };
-            pair.b.plane.install(narrow).unwrap();
-            pair.a.host.address("10.1.0.9/32", "lo");
-            let to = pair.b.host.udp("10.2.0.1:0");
-            let stranger = pair.a.host.udp("10.1.0.9:0");
-            stranger.send_to(b"in", to.local_addr().unwrap()).unwrap();
-            let drops = || pair.b.stats(0x1001).drops;
-            eventually("a drop", || drops().get(DropReason::SelectorMismatch) == 1);
-            exchange(&pair.a.host.udp("10.1.0.1:0"), &to, 5);
-            assert_eq!(drops().total(), 1);
-        },
-    );
+    privileged(|| {
+        let pair = Pair::new();
+        pair.a.plane.install(Case::IN_UDP.end(1, 0x1000)).unwrap();
+        let narrow = ChildSa {
+            remote_ts: vec![range("10.1.0.1", "10.1.0.1")],
+            ..Case::IN_UDP.end(2, 0x1000)
+        };
+        pair.b.plane.install(narrow).unwrap();
+        pair.a.host.address("10.1.0.9/32", "lo");
+        let to = pair.b.host.udp("10.2.0.1:0");
+        let stranger = pair.a.host.udp("10.1.0.9:0");
+        stranger.send_to(b"in", to.local_addr().unwrap()).unwrap();
+        let drops = || pair.b.stats(0x1001).drops;
+        eventually("a drop", || drops().get(DropReason::SelectorMismatch) == 1);
+        exchange(&pair.a.host.udp("10.1.0.1:0"), &to, 5);
+        assert_eq!(drops().total(), 1);
+    });
 }
 
 #[test]
 fn later_fragments_pass_only_behind_a_first_one_for_the_port() {
-    privileged(
-        "packets::later_fragments_pass_only_behind_a_first_one_for_the_port",
-        || {
-            // The sender knows of no ports, and so sends fragments as they are.
-            let pair = Pair::new();
-            pair.a.plane.install(Case::IN_UDP.end(1, 0x1000)).unwrap();
-            let mut narrow = Case::IN_UDP.end(2, 0x1000);
-            for ts in &mut narrow.local_ts {
-                (ts.protocol, ts.start_port, ts.end_port) = (UDP, 5060, 5060);
-            }
-            pair.b.plane.install(narrow).unwrap();
-            for (from, to) in [("10.1.0.1", "10.2.0.1"), ("[fd01::1]", "[fd02::1]")] {
-                let from = pair.a.host.udp(&format!("{from}:0"));
-                let open = pair.b.host.udp(&format!("{to}:5060"));
-                from.send_to(&[1; 3500], format!("{to}:5061")).unwrap();
-                from.send_to(&[2; 3500], format!("{to}:5060")).unwrap();
-                let mut buffer = [0; 4000];
-                let len = uninterrupted(|| open.recv(&mut buffer)).unwrap();
-                assert_eq!(buffer[..len], [2; 3500]);
-            }
-            let stats = || pair.b.stats(0x1001);
-            eventually("two refusals", || {
-                stats().drops.get(DropReason::SelectorMismatch) == 2
-            });
-            eventually("three fragments each", || stats().packets_in == 6);
-        },
-    );
+    privileged(|| {
+        // The sender knows of no ports, and so sends fragments as they are.
+        let pair = Pair::new();
+        pair.a.plane.install(Case::IN_UDP.end(1, 0x1000)).unwrap();
+        let mut narrow = Case::IN_UDP.end(2, 0x1000);
+        for ts in &mut narrow.local_ts {
+            (ts.protocol, ts.start_port, ts.end_port) = (UDP, 5060, 5060);
+        }
+        pair.b.plane.install(narrow).unwrap();
+        for (from, to) in [("10.1.0.1", "10.2.0.1"), ("[fd01::1]", "[fd02::1]")] {
+            let from = pair.a.host.udp(&format!("{from}:0"));
+            let open = pair.b.host.udp(&format!("{to}:5060"));
+            from.send_to(&[1; 3500], format!("{to}:5061")).unwrap();
+            from.send_to(&[2; 3500], format!("{to}:5060")).unwrap();
+            let mut buffer = [0; 4000];
+            let len = uninterrupted(|| open.recv(&mut buffer)).unwrap();
+            assert_eq!(buffer[..len], [2; 3500]);
+        }
+        let stats = || pair.b.stats(0x1001);
+        eventually("two refusals", || {
+            stats().drops.get(DropReason::SelectorMismatch) == 2
+        });
+        eventually("three fragments each", || stats().packets_in == 6);
+    });
 }
 
 #[test]
 fn a_used_up_reservation_sends_nothing_until_it_is_extended() {
-    privileged(
-        "packets::a_used_up_reservation_sends_nothing_until_it_is_extended",
-        || {
-            let mut pair = Pair::new();
-            pair.b.plane.install(Case::PLAIN.end(2, 0x1000)).unwrap();
-            let short = ChildSa {
-                reservation: 1..11,
-                ..Case::PLAIN.end(1, 0x1000)
-            };
-            pair.a.plane.install(short).unwrap();
-            let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
-            exchange(&from, &to, 10);
-            for _ in 0..5 {
-                from.send_to(b"too many", to.local_addr().unwrap()).unwrap();
-            }
-            let drops = |pair: &Pair| pair.a.stats(0x1000).drops.get(DropReason::Exhausted);
-            eventually("five drops", || drops(&pair) == 5);
-            assert_silent(&to);
-            let stats = pair.a.stats(0x1000);
-            assert_eq!((stats.next_sequence, stats.remaining), (None, 0));
-            assert_eq!(low_reservations(&mut pair), 1);
+    privileged(|| {
+        let mut pair = Pair::new();
+        pair.b.plane.install(Case::PLAIN.end(2, 0x1000)).unwrap();
+        let short = ChildSa {
+            reservation: 1..11,
+            ..Case::PLAIN.end(1, 0x1000)
+        };
+        pair.a.plane.install(short).unwrap();
+        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        exchange(&from, &to, 10);
+        for _ in 0..5 {
+            from.send_to(b"too many", to.local_addr().unwrap()).unwrap();
+        }
+        let drops = |pair: &Pair| pair.a.stats(0x1000).drops.get(DropReason::Exhausted);
+        eventually("five drops", || drops(&pair) == 5);
+        assert_silent(&to);
+        let stats = pair.a.stats(0x1000);
+        assert_eq!((stats.next_sequence, stats.remaining), (None, 0));
+        assert_eq!(low_reservations(&mut pair), 1);
 
-            assert!(pair.a.plane.extend(0x1000, 10..20).is_err());
-            pair.a.plane.extend(0x1000, 21..41).unwrap();
-            exchange(&from, &to, 10);
-            assert_eq!(pair.b.stats(0x1001).replay_edge, 30);
-            assert_eq!(pair.a.stats(0x1000).next_sequence, Some(31));
-            assert_eq!(drops(&pair), 5);
-            exchange(&from, &to, 10);
-            assert_eq!(low_reservations(&mut pair), 1);
-        },
-    );
+        assert!(pair.a.plane.extend(0x1000, 10..20).is_err());
+        pair.a.plane.extend(0x1000, 21..41).unwrap();
+        exchange(&from, &to, 10);
+        assert_eq!(pair.b.stats(0x1001).replay_edge, 30);
+        assert_eq!(pair.a.stats(0x1000).next_sequence, Some(31));
+        assert_eq!(drops(&pair), 5);
+        exchange(&from, &to, 10);
+        assert_eq!(low_reservations(&mut pair), 1);
+    });
 }
 
 fn low_reservations(pair: &mut Pair) -> usize {
@@ -313,7 +299,7 @@ fn low_reservations(pair: &mut Pair) -> usize {
 
 #[test]
 fn a_rekey_loses_nothing() {
-    privileged("packets::a_rekey_loses_nothing", || {
+    privileged(|| {
         let pair = Pair::new();
         let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
         let grace = Duration::from_secs(10);
@@ -346,7 +332,7 @@ fn a_rekey_loses_nothing() {
 /// Packets in flight when their Child SA is removed use the next one.
 #[test]
 fn a_rekey_under_a_flood_loses_nothing() {
-    privileged("packets::a_rekey_under_a_flood_loses_nothing", || {
+    privileged(|| {
         let pair = Pair::new();
         let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
         let ample = |n, spi| ChildSa {

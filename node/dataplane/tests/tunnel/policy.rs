@@ -1,11 +1,9 @@
 //! Protection: routes, and what stays closed.
 
-use crate::{
-    gateways::{Case, Gateway, Pair, eventually, exchange, protected, range, uninterrupted},
-    hosts::privileged,
-};
+use crate::gateways::{Case, Gateway, Pair, eventually, exchange, protected, range, uninterrupted};
 use evergate_dataplane::{ChildSa, DataPlane, PlaneConfig};
 use evergate_host::{local_address_within, protection::ProtectedPrefix};
+use evergate_netns::privileged;
 use std::net::IpAddr;
 
 /// Whether a datagram to this address leaves in the clear.
@@ -25,7 +23,7 @@ fn leaks(gateway: &Gateway, from: &str, to: &str) -> bool {
 
 #[test]
 fn a_dead_process_leaves_everything_closed() {
-    privileged("policy::a_dead_process_leaves_everything_closed", || {
+    privileged(|| {
         let Pair { a, b, .. } = Pair::new();
         a.host.ip("route add default via 192.0.2.2");
         a.host.ip("-6 route add default via 2001:db8::2");
@@ -57,7 +55,7 @@ fn a_dead_process_leaves_everything_closed() {
 
 #[test]
 fn without_a_child_nothing_leaves() {
-    privileged("policy::without_a_child_nothing_leaves", || {
+    privileged(|| {
         let pair = Pair::new();
         let a = &pair.a;
         a.host.ip("route add default via 192.0.2.2");
@@ -78,39 +76,36 @@ fn without_a_child_nothing_leaves() {
 
 #[test]
 fn outer_packets_do_not_loop_when_the_peer_is_protected_itself() {
-    privileged(
-        "policy::outer_packets_do_not_loop_when_the_peer_is_protected_itself",
-        || {
-            let pair = Pair::new();
-            for (case, spi) in [(Case::PLAIN, 0x1000), (Case::IN_UDP, 0x2000)] {
-                for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {
-                    let host = |n| vec![range(&format!("192.0.2.{n}"), &format!("192.0.2.{n}"))];
-                    let end = ChildSa {
-                        local_ts: host(n),
-                        remote_ts: host(3 - n),
-                        source_hint: None,
-                        ..case.end(n, spi)
-                    };
-                    gateway.plane.install(end).unwrap();
-                    gateway.plane.protect(protected(&["0.0.0.0/0"])).unwrap();
-                }
-                let (a, b) = (
-                    pair.a.host.udp("192.0.2.1:0"),
-                    pair.b.host.udp("192.0.2.2:0"),
-                );
-                exchange(&a, &b, 10);
-                exchange(&b, &a, 10);
-                let spi_b = spi + 1;
-                eventually("the count", || pair.a.stats(spi).packets_in == 10);
-                eventually("the count", || pair.b.stats(spi_b).packets_in == 10);
+    privileged(|| {
+        let pair = Pair::new();
+        for (case, spi) in [(Case::PLAIN, 0x1000), (Case::IN_UDP, 0x2000)] {
+            for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {
+                let host = |n| vec![range(&format!("192.0.2.{n}"), &format!("192.0.2.{n}"))];
+                let end = ChildSa {
+                    local_ts: host(n),
+                    remote_ts: host(3 - n),
+                    source_hint: None,
+                    ..case.end(n, spi)
+                };
+                gateway.plane.install(end).unwrap();
+                gateway.plane.protect(protected(&["0.0.0.0/0"])).unwrap();
             }
-        },
-    );
+            let (a, b) = (
+                pair.a.host.udp("192.0.2.1:0"),
+                pair.b.host.udp("192.0.2.2:0"),
+            );
+            exchange(&a, &b, 10);
+            exchange(&b, &a, 10);
+            let spi_b = spi + 1;
+            eventually("the count", || pair.a.stats(spi).packets_in == 10);
+            eventually("the count", || pair.b.stats(spi_b).packets_in == 10);
+        }
+    });
 }
 
 #[test]
 fn own_packets_have_the_hinted_source() {
-    privileged("policy::own_packets_have_the_hinted_source", || {
+    privileged(|| {
         let pair = Pair::new();
         pair.connect(0x1000, Case::PLAIN);
         let ping = |expected: &str| {
@@ -170,8 +165,7 @@ fn said_of(from: &std::net::UdpSocket, to: &str, ttl: u32) -> Option<nix::errno:
 
 #[test]
 fn errors_of_routers_come_back_by_narrow_selectors() {
-    let name = "policy::errors_of_routers_come_back_by_narrow_selectors";
-    privileged(name, || {
+    privileged(|| {
         use nix::errno::Errno;
         let pair = Pair::new();
         let udp_only = |n: u8| {

@@ -1,10 +1,8 @@
 //! Packets that are too large for the path.
 
-use crate::{
-    gateways::{Case, Pair, uninterrupted},
-    hosts::{PATIENCE, privileged},
-};
+use crate::gateways::{Case, Pair, uninterrupted};
 use evergate_dataplane::DropReason;
+use evergate_netns::{PATIENCE, privileged};
 use std::{
     io,
     net::UdpSocket,
@@ -72,7 +70,7 @@ pub(crate) fn arrives(from: &UdpSocket, to: &UdpSocket, len: usize) -> io::Resul
 
 #[test]
 fn the_sender_learns_the_path_mtu_from_us() {
-    privileged("sizes::the_sender_learns_the_path_mtu_from_us", || {
+    privileged(|| {
         let pair = Pair::routed(1300);
         pair.connect(0x1000, Case::IN_UDP);
         let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
@@ -96,7 +94,7 @@ fn the_sender_learns_the_path_mtu_from_us() {
 
 #[test]
 fn what_may_be_fragmented_arrives_whole() {
-    privileged("sizes::what_may_be_fragmented_arrives_whole", || {
+    privileged(|| {
         for case in [Case::IN_UDP, Case::PLAIN] {
             let pair = Pair::routed(1300);
             pair.connect(0x1000, case);
@@ -113,7 +111,7 @@ fn what_may_be_fragmented_arrives_whole() {
 
 #[test]
 fn ipv6_inside_has_its_1280_bytes_on_any_path() {
-    privileged("sizes::ipv6_inside_has_its_1280_bytes_on_any_path", || {
+    privileged(|| {
         let outers = [
             Case::IN_UDP,
             Case::PLAIN,

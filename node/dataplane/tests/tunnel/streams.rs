@@ -1,10 +1,8 @@
 //! Streams: packets that are coalesced on the devices and separate on the wire.
 
-use crate::{
-    gateways::{Case, Gateway, Pair, eventually},
-    hosts::{PATIENCE, privileged},
-};
+use crate::gateways::{Case, Gateway, Pair, eventually};
 use evergate_dataplane::{ChildSa, DataPlane, DropReason, PlaneConfig};
+use evergate_netns::{PATIENCE, privileged};
 use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
@@ -72,7 +70,7 @@ fn stream(mut from: &TcpStream, mut to: &TcpStream) {
 
 #[test]
 fn streams_arrive_whole_in_few_large_packets() {
-    privileged("streams::streams_arrive_whole_in_few_large_packets", || {
+    privileged(|| {
         for (case, outer_v6) in [Case::PLAIN, Case::IN_UDP]
             .into_iter()
             .flat_map(|case| [(case, false), (case, true)])
@@ -113,7 +111,7 @@ fn streams_arrive_whole_in_few_large_packets() {
 
 #[test]
 fn several_streams_at_a_time_stay_apart() {
-    privileged("streams::several_streams_at_a_time_stay_apart", || {
+    privileged(|| {
         let pair = Pair::new();
         ample(&pair, 0x1000, Case::IN_UDP);
         let connections: Vec<_> = (0..6)
@@ -130,42 +128,37 @@ fn several_streams_at_a_time_stay_apart() {
 
 #[test]
 fn datagrams_that_leave_together_arrive_one_by_one() {
-    privileged(
-        "streams::datagrams_that_leave_together_arrive_one_by_one",
-        || {
-            for case in [Case::PLAIN, Case::IN_UDP] {
-                let pair = Pair::new();
-                ample(&pair, 0x1000, case);
-                for (a, b) in [("10.1.0.1:0", "10.2.0.1:0"), ("[fd01::1]:0", "[fd02::1]:0")] {
-                    let (from, to) = (pair.a.host.udp(a), pair.b.host.udp(b));
-                    let size = nix::sys::socket::sockopt::UdpGsoSegment;
-                    nix::sys::socket::setsockopt(&from.as_fd(), size, &1000).unwrap();
-                    let bytes: Vec<u8> = bytes().into_iter().take(9500).collect();
-                    for _ in 0..20 {
-                        from.send_to(&bytes, to.local_addr().unwrap()).unwrap();
-                        for part in bytes.chunks(1000) {
-                            let mut buffer = [0; 2000];
-                            let len =
-                                crate::gateways::uninterrupted(|| to.recv(&mut buffer)).unwrap();
-                            assert!(buffer[..len] == *part, "{case:?}");
-                        }
+    privileged(|| {
+        for case in [Case::PLAIN, Case::IN_UDP] {
+            let pair = Pair::new();
+            ample(&pair, 0x1000, case);
+            for (a, b) in [("10.1.0.1:0", "10.2.0.1:0"), ("[fd01::1]:0", "[fd02::1]:0")] {
+                let (from, to) = (pair.a.host.udp(a), pair.b.host.udp(b));
+                let size = nix::sys::socket::sockopt::UdpGsoSegment;
+                nix::sys::socket::setsockopt(&from.as_fd(), size, &1000).unwrap();
+                let bytes: Vec<u8> = bytes().into_iter().take(9500).collect();
+                for _ in 0..20 {
+                    from.send_to(&bytes, to.local_addr().unwrap()).unwrap();
+                    for part in bytes.chunks(1000) {
+                        let mut buffer = [0; 2000];
+                        let len = crate::gateways::uninterrupted(|| to.recv(&mut buffer)).unwrap();
+                        assert!(buffer[..len] == *part, "{case:?}");
                     }
                 }
-                // Packets arrive before their sender has counted them.
-                eventually("all is counted", || {
-                    pair.b.stats(0x1001).packets_in == 400
-                        && pair.a.stats(0x1000).packets_out == 400
-                });
             }
-        },
-    );
+            // Packets arrive before their sender has counted them.
+            eventually("all is counted", || {
+                pair.b.stats(0x1001).packets_in == 400 && pair.a.stats(0x1000).packets_out == 400
+            });
+        }
+    });
 }
 
 /// The device MTU exceeds the path MTU: senders are notified, and streams continue with smaller
 /// segments.
 #[test]
 fn streams_find_a_narrow_path() {
-    privileged("streams::streams_find_a_narrow_path", || {
+    privileged(|| {
         for case in [Case::PLAIN, Case::IN_UDP] {
             let pair = Pair::routed(1340);
             ample(&pair, 0x1000, case);
@@ -181,40 +174,37 @@ fn streams_find_a_narrow_path() {
 
 #[test]
 fn a_reservation_that_ends_within_a_large_packet_is_used_up_and_no_more() {
-    privileged(
-        "streams::a_reservation_that_ends_within_a_large_packet_is_used_up_and_no_more",
-        || {
-            let pair = Pair::with(PlaneConfig::default());
-            pair.a
-                .plane
-                .install(ChildSa {
-                    reservation: 1..100,
-                    ..Case::IN_UDP.end(1, 0x1000)
-                })
-                .unwrap();
-            pair.b.plane.install(Case::IN_UDP.end(2, 0x1000)).unwrap();
-            let (client, server) = connect(&pair.a, &pair.b, "10.1.0.1", "10.2.0.1");
-            let sender = thread::spawn(move || (&client).write_all(&bytes()).is_ok());
-            let receiver = thread::spawn(move || {
-                let mut received = vec![0; LENGTH];
-                (&server).read_exact(&mut received).unwrap();
-                received
-            });
-            eventually("all are used", || {
-                let stats = pair.a.stats(0x1000);
-                stats.remaining == 0 && stats.drops.get(DropReason::Exhausted) > 0
-            });
-            // Packets that got a sequence number may still be in flight.
-            eventually("all that has a number has arrived", || {
-                pair.a.stats(0x1000).packets_out == 99 && pair.b.stats(0x1001).replay_edge == 99
-            });
-            // Traffic continues after a jump in sequence numbers.
-            pair.a.plane.extend(0x1000, 5000..1_000_000).unwrap();
-            assert!(receiver.join().unwrap() == bytes() && sender.join().unwrap());
-            eventually("numbers go on behind the jump", || {
-                let stats = pair.a.stats(0x1000);
-                stats.next_sequence == Some(5000 + stats.packets_out - 99)
-            });
-        },
-    );
+    privileged(|| {
+        let pair = Pair::with(PlaneConfig::default());
+        pair.a
+            .plane
+            .install(ChildSa {
+                reservation: 1..100,
+                ..Case::IN_UDP.end(1, 0x1000)
+            })
+            .unwrap();
+        pair.b.plane.install(Case::IN_UDP.end(2, 0x1000)).unwrap();
+        let (client, server) = connect(&pair.a, &pair.b, "10.1.0.1", "10.2.0.1");
+        let sender = thread::spawn(move || (&client).write_all(&bytes()).is_ok());
+        let receiver = thread::spawn(move || {
+            let mut received = vec![0; LENGTH];
+            (&server).read_exact(&mut received).unwrap();
+            received
+        });
+        eventually("all are used", || {
+            let stats = pair.a.stats(0x1000);
+            stats.remaining == 0 && stats.drops.get(DropReason::Exhausted) > 0
+        });
+        // Packets that got a sequence number may still be in flight.
+        eventually("all that has a number has arrived", || {
+            pair.a.stats(0x1000).packets_out == 99 && pair.b.stats(0x1001).replay_edge == 99
+        });
+        // Traffic continues after a jump in sequence numbers.
+        pair.a.plane.extend(0x1000, 5000..1_000_000).unwrap();
+        assert!(receiver.join().unwrap() == bytes() && sender.join().unwrap());
+        eventually("numbers go on behind the jump", || {
+            let stats = pair.a.stats(0x1000);
+            stats.next_sequence == Some(5000 + stats.packets_out - 99)
+        });
+    });
 }

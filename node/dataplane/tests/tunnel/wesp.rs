@@ -2,10 +2,10 @@
 
 use crate::{
     gateways::{Case, Pair, assert_silent, eventually, exchange},
-    hosts::privileged,
     sizes::{arrives, discover, send_until_refused},
 };
 use evergate_dataplane::{ChildSa, DataPlane, DropReason, Encryption};
+use evergate_netns::privileged;
 use std::time::Duration;
 
 const ESP: u8 = 50;
@@ -26,40 +26,37 @@ fn connect(pair: &Pair, spi: u32, case: Case, wrapped: [bool; 2]) {
 
 #[test]
 fn every_carrier_carries_both_families_both_ways() {
-    privileged(
-        "wesp::every_carrier_carries_both_families_both_ways",
-        || {
-            let pair = Pair::new();
-            let (a, b) = (&pair.a.host, &pair.b.host);
-            let (a4, b4) = (a.udp("10.1.0.1:0"), b.udp("10.2.0.1:0"));
-            let (a6, b6) = (a.udp("[fd01::1]:0"), b.udp("[fd02::1]:0"));
-            for i in 0..8 {
-                let case = Case {
-                    outer_v6: i & 1 != 0,
-                    encapsulated: i & 2 != 0,
-                    ..if i & 4 != 0 {
-                        gmac(Case::PLAIN)
-                    } else {
-                        Case::PLAIN
-                    }
-                };
-                let spi = 0x1000 + 2 * i;
-                connect(&pair, spi, case, [true; 2]);
-                for (from, to) in [(&a4, &b4), (&b4, &a4), (&a6, &b6), (&b6, &a6)] {
-                    exchange(from, to, 40);
+    privileged(|| {
+        let pair = Pair::new();
+        let (a, b) = (&pair.a.host, &pair.b.host);
+        let (a4, b4) = (a.udp("10.1.0.1:0"), b.udp("10.2.0.1:0"));
+        let (a6, b6) = (a.udp("[fd01::1]:0"), b.udp("[fd02::1]:0"));
+        for i in 0..8 {
+            let case = Case {
+                outer_v6: i & 1 != 0,
+                encapsulated: i & 2 != 0,
+                ..if i & 4 != 0 {
+                    gmac(Case::PLAIN)
+                } else {
+                    Case::PLAIN
                 }
-                for (gateway, spi) in [(&pair.a, spi), (&pair.b, spi + 1)] {
-                    assert_eq!(gateway.stats(spi).drops.total(), 0, "{case:?}");
-                    gateway.plane.remove(spi, Duration::ZERO).unwrap();
-                }
+            };
+            let spi = 0x1000 + 2 * i;
+            connect(&pair, spi, case, [true; 2]);
+            for (from, to) in [(&a4, &b4), (&b4, &a4), (&a6, &b6), (&b6, &a6)] {
+                exchange(from, to, 40);
             }
-        },
-    );
+            for (gateway, spi) in [(&pair.a, spi), (&pair.b, spi + 1)] {
+                assert_eq!(gateway.stats(spi).drops.total(), 0, "{case:?}");
+                gateway.plane.remove(spi, Duration::ZERO).unwrap();
+            }
+        }
+    });
 }
 
 #[test]
 fn a_wrapper_that_misleads_is_refused() {
-    privileged("wesp::a_wrapper_that_misleads_is_refused", || {
+    privileged(|| {
         let pair = Pair::new();
         let case = gmac(Case::PLAIN);
         let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
@@ -95,7 +92,7 @@ fn a_wrapper_that_misleads_is_refused() {
 
 #[test]
 fn the_wrapper_counts_against_the_path_mtu() {
-    privileged("wesp::the_wrapper_counts_against_the_path_mtu", || {
+    privileged(|| {
         let plain_v6 = Case {
             outer_v6: true,
             ..Case::PLAIN

@@ -1,11 +1,9 @@
 //! Several workers: packets are spread over them, and none overtakes another of its flow.
 
-use crate::{
-    gateways::{Case, Gateway, Pair, eventually, exchange, range, uninterrupted},
-    hosts::privileged,
-};
+use crate::gateways::{Case, Gateway, Pair, eventually, exchange, range, uninterrupted};
 use evergate_dataplane::{ChildSa, DataPlane, DropReason, PlaneConfig};
 use evergate_model::PerCpu;
+use evergate_netns::privileged;
 use std::{collections::HashMap, net::UdpSocket, ops::Range, path::PathBuf, thread};
 
 const WORKERS: usize = 4;
@@ -99,7 +97,7 @@ fn next(socket: &UdpSocket) -> u32 {
 
 #[test]
 fn peers_are_spread_over_packet_sockets() {
-    privileged("workers::peers_are_spread_over_packet_sockets", || {
+    privileged(|| {
         let pair = Pair::with(PlaneConfig {
             workers: WORKERS,
             link_devices: vec!["wire".into()],
@@ -133,7 +131,7 @@ fn peers_are_spread_over_packet_sockets() {
 
 #[test]
 fn flows_are_spread_and_none_is_reordered() {
-    privileged("workers::flows_are_spread_and_none_is_reordered", || {
+    privileged(|| {
         for case in [Case::PLAIN, Case::IN_UDP] {
             let pair = several();
             // All flows share one Child SA with the smallest window, which detects any packet
@@ -159,50 +157,47 @@ fn flows_are_spread_and_none_is_reordered() {
 
 #[test]
 fn per_cpu_sas_put_one_peer_on_all_workers_in_order() {
-    privileged(
-        "workers::per_cpu_sas_put_one_peer_on_all_workers_in_order",
-        || {
-            for (case, link_devices) in [
-                (Case::PLAIN, vec![]),
-                (Case::IN_UDP, vec![]),
-                (Case::PLAIN, vec!["wire".into()]),
-            ] {
-                let pair = Pair::with(PlaneConfig {
-                    workers: WORKERS,
-                    link_devices,
-                    ..PlaneConfig::default()
-                });
-                let cpus = [None, Some(0), Some(1), Some(2), Some(3)];
-                let spis = [0x1000, 0x1002, 0x1004, 0x1006, 0x1008];
-                for (spi, cpu) in spis.into_iter().zip(cpus) {
-                    for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {
-                        let mut end = case.end(n, spi);
-                        end.per_cpu = Some(PerCpu { group: 7, cpu });
-                        (end.replay_window, end.reservation) = (64, 1..1_000_000);
-                        gateway.plane.install(end).unwrap();
-                    }
+    privileged(|| {
+        for (case, link_devices) in [
+            (Case::PLAIN, vec![]),
+            (Case::IN_UDP, vec![]),
+            (Case::PLAIN, vec!["wire".into()]),
+        ] {
+            let pair = Pair::with(PlaneConfig {
+                workers: WORKERS,
+                link_devices,
+                ..PlaneConfig::default()
+            });
+            let cpus = [None, Some(0), Some(1), Some(2), Some(3)];
+            let spis = [0x1000, 0x1002, 0x1004, 0x1006, 0x1008];
+            for (spi, cpu) in spis.into_iter().zip(cpus) {
+                for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {
+                    let mut end = case.end(n, spi);
+                    end.per_cpu = Some(PerCpu { group: 7, cpu });
+                    (end.replay_window, end.reservation) = (64, 1..1_000_000);
+                    gateway.plane.install(end).unwrap();
                 }
-                // Until the next hop is known, packets take another way than later ones.
-                exchange(
-                    &pair.a.host.udp("10.1.0.1:0"),
-                    &pair.b.host.udp("10.2.0.1:0"),
-                    100,
-                );
-                let before = worked_before(&pair, "evergate-in");
-                let carried = |spi: u32| pair.a.stats(spi).packets_out >= (BURSTS * BURST).into();
-                // The kernel's hash decides which worker gets a flow.
-                let all_carry = (0..8).any(|round| {
-                    talk_on_flows(&pair, round * FLOWS..(round + 1) * FLOWS);
-                    spis[1..].iter().copied().all(carried)
-                });
-                assert!(all_carry, "{case:?}");
-                assert_eq!(pair.a.stats(spis[0]).packets_out, 0, "the fallback");
-                assert_eq!(
-                    busy(&before, &worked(&pair, "evergate-in")),
-                    WORKERS,
-                    "{case:?}"
-                );
             }
-        },
-    );
+            // Until the next hop is known, packets take another way than later ones.
+            exchange(
+                &pair.a.host.udp("10.1.0.1:0"),
+                &pair.b.host.udp("10.2.0.1:0"),
+                100,
+            );
+            let before = worked_before(&pair, "evergate-in");
+            let carried = |spi: u32| pair.a.stats(spi).packets_out >= (BURSTS * BURST).into();
+            // The kernel's hash decides which worker gets a flow.
+            let all_carry = (0..8).any(|round| {
+                talk_on_flows(&pair, round * FLOWS..(round + 1) * FLOWS);
+                spis[1..].iter().copied().all(carried)
+            });
+            assert!(all_carry, "{case:?}");
+            assert_eq!(pair.a.stats(spis[0]).packets_out, 0, "the fallback");
+            assert_eq!(
+                busy(&before, &worked(&pair, "evergate-in")),
+                WORKERS,
+                "{case:?}"
+            );
+        }
+    });
 }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::namespace::in_namespace;
+use evergate_netns::in_namespace;
 
 const ADDRESS: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 100));
 const HOUR: Duration = Duration::from_secs(3600);
@@ -61,7 +61,8 @@ fn where_the_kernel_can_it_lets_nobody_else_touch_them() {
     in_namespace(|| {
         let switch = switch();
         if !switch.owned {
-            return eprintln!("skipped: this kernel does not keep tables");
+            // Before Linux 6.9 anyone may remove the tables, and the switch must know that.
+            return remove_tables().unwrap();
         }
         assert!(remove_tables().is_err() && !is_there());
         // The tables outlive the process, after which anyone can change them.

@@ -192,7 +192,7 @@ impl Guard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::namespace::in_namespace;
+    use evergate_netns::in_namespace;
 
     #[test]
     fn a_removed_table_is_made_again_and_its_counts_go_on() {

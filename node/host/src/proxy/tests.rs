@@ -1,5 +1,6 @@
 use super::*;
-use crate::{DeadMan, DeadManConfig, namespace::in_namespace};
+use crate::{DeadMan, DeadManConfig};
+use evergate_netns::in_namespace;
 use std::{process::Command, time::Duration};
 
 fn ip(arguments: &str) -> String {
@@ -30,9 +31,10 @@ fn nothing_is_said_for_a_peer_while_the_gateway_is_silenced() {
             devices: vec!["lan0".into()],
         };
         let mut switch = DeadMan::install(config, &guarded).unwrap();
-        if !switch.guards_packet_sockets() {
-            return eprintln!("skipped: this kernel has no egress hook");
-        }
+        assert!(
+            switch.guards_packet_sockets(),
+            "the test needs the egress hook of Linux 5.16"
+        );
         for peer in ["10.1.0.200", "fd01::200"].map(|a| a.parse::<IpAddr>().unwrap()) {
             let via = all.iter().find(|via| via.address.contains(&peer)).unwrap();
             let proxy = NeighbourProxy::open(peer.is_ipv4()).unwrap();

@@ -1,9 +1,6 @@
-use crate::{
-    Link,
-    hosts::{Host, PATIENCE, privileged},
-    ip, mac,
-};
+use crate::{Link, ip, mac};
 use evergate_host::{AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer};
+use evergate_netns::{Host, PATIENCE, privileged};
 use std::{
     net::UdpSocket,
     thread,
@@ -72,7 +69,7 @@ fn heard(server: &UdpSocket) -> bool {
 
 #[test]
 fn neighbours_follow_an_address_that_moves() {
-    privileged("addresses::neighbours_follow_an_address_that_moves", || {
+    privileged(|| {
         let link = Link::new();
         let [a, b] = &link.members;
         take(a, &[V4, V6]);
@@ -98,7 +95,7 @@ fn neighbours_follow_an_address_that_moves() {
 
 #[test]
 fn leftovers_go_and_what_is_not_ours_stays() {
-    privileged("addresses::leftovers_go_and_what_is_not_ours_stays", || {
+    privileged(|| {
         let link = Link::new();
         let host = &link.members[0];
         take(host, &[V4, V6]);
@@ -118,7 +115,7 @@ fn leftovers_go_and_what_is_not_ours_stays() {
 
 #[test]
 fn wanting_the_same_changes_nothing() {
-    privileged("addresses::wanting_the_same_changes_nothing", || {
+    privileged(|| {
         let link = Link::new();
         let host = &link.members[0];
         take(host, &[V4, V6]);
@@ -134,7 +131,7 @@ fn wanting_the_same_changes_nothing() {
 
 #[test]
 fn secondary_addresses_outlive_the_primary() {
-    privileged("addresses::secondary_addresses_outlive_the_primary", || {
+    privileged(|| {
         let host = Host::new();
         host.ip("link add wire type veth peer name other");
         host.ip("link set other up");
@@ -173,15 +170,12 @@ fn secondary_addresses_outlive_the_primary() {
 
 #[test]
 fn without_an_interface_there_is_an_error_and_no_address() {
-    privileged(
-        "addresses::without_an_interface_there_is_an_error_and_no_address",
-        || {
-            let link = Link::new();
-            let host = &link.members[0];
-            let changed = set(host, &["203.0.113.9/24", V4]);
-            assert_eq!(changed.errors.len(), 1);
-            assert_eq!(changed.added.len(), 1);
-            assert_eq!(changed.added[0].address.addr(), ip("192.0.2.100"));
-        },
-    );
+    privileged(|| {
+        let link = Link::new();
+        let host = &link.members[0];
+        let changed = set(host, &["203.0.113.9/24", V4]);
+        assert_eq!(changed.errors.len(), 1);
+        assert_eq!(changed.added.len(), 1);
+        assert_eq!(changed.added[0].address.addr(), ip("192.0.2.100"));
+    });
 }

@@ -1,11 +1,8 @@
-use crate::{
-    Link,
-    hosts::{Capture, Host, PATIENCE, privileged},
-    ip, mac,
-};
+use crate::{Link, ip, mac};
 use evergate_host::{
     Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan, DeadManConfig, HostError,
 };
+use evergate_netns::{Capture, Host, PATIENCE, privileged};
 use nix::sys::signal::{Signal, kill, raise};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
@@ -194,7 +191,7 @@ const EVERYTHING: [&str; 5] = ["advertisement", "arp", "esp", "udp", "udp6"];
 
 #[test]
 fn all_falls_silent_by_itself() {
-    privileged("deadman::all_falls_silent_by_itself", || {
+    privileged(|| {
         let (link, mut switch) = guarded();
         let _speaker = Speaker::on(&link.members[0]);
         let capture = link.neighbour.capture("wire");
@@ -258,23 +255,20 @@ fn resolves_within(link: &Link, address: &str, within: Duration) -> bool {
 
 #[test]
 fn the_kernel_answers_for_an_address_only_during_the_lease() {
-    privileged(
-        "deadman::the_kernel_answers_for_an_address_only_during_the_lease",
-        || {
-            let (link, mut switch) = guarded();
-            for address in [ADDRESS, ADDRESS6] {
-                assert!(is_silent(&link, address), "{address} without a lease");
-                refresh(&mut switch, 2 * PATIENCE);
-                assert!(resolves(&link, address), "{address} with a lease");
-                refresh(&mut switch, LEASE);
-                thread::sleep(LEASE + LEASE / 3);
-                assert!(is_silent(&link, address), "{address} after its lease");
-            }
-            // The member's own addresses are unaffected.
-            assert!(resolves(&link, "192.0.2.1"));
-            assert!(resolves(&link, "2001:db8::1"));
-        },
-    );
+    privileged(|| {
+        let (link, mut switch) = guarded();
+        for address in [ADDRESS, ADDRESS6] {
+            assert!(is_silent(&link, address), "{address} without a lease");
+            refresh(&mut switch, 2 * PATIENCE);
+            assert!(resolves(&link, address), "{address} with a lease");
+            refresh(&mut switch, LEASE);
+            thread::sleep(LEASE + LEASE / 3);
+            assert!(is_silent(&link, address), "{address} after its lease");
+        }
+        // The member's own addresses are unaffected.
+        assert!(resolves(&link, "192.0.2.1"));
+        assert!(resolves(&link, "2001:db8::1"));
+    });
 }
 
 /// The child process of [`a_stopped_process_is_silent_when_it_goes_on`]. It refreshes and sends.
@@ -309,117 +303,105 @@ const CHILD: &str = "FENCE_TEST_CHILD";
 
 #[test]
 fn a_stopped_process_is_silent_when_it_goes_on() {
-    privileged(
-        "deadman::a_stopped_process_is_silent_when_it_goes_on",
-        || {
-            let (link, switch) = guarded();
-            drop(switch);
-            let mut child = link.members[0].run(|| {
-                Command::new(std::env::current_exe().unwrap())
-                    .args(["deadman::child", "--exact", "--nocapture"])
-                    .env(CHILD, "1")
-                    .stdin(std::process::Stdio::piped())
-                    .stdout(std::process::Stdio::null())
-                    .spawn()
-                    .unwrap()
-            });
-            let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
-            let capture = link.neighbour.capture("wire");
-            let everything = BTreeSet::from(EVERYTHING);
-            let all = heard_all(&capture, &everything, || ());
-            // The end of its input tells it to stop.
-            drop(child.stdin.take());
-            let stopped = waitpid(pid, Some(WaitPidFlag::WUNTRACED)).unwrap();
-            assert_eq!(stopped, WaitStatus::Stopped(pid, Signal::SIGSTOP));
-            thread::sleep(LEASE * 2);
-            let unanswered = is_silent(&link, ADDRESS) && is_silent(&link, ADDRESS6);
-            let fresh = link.neighbour.capture("wire");
-            kill(pid, Signal::SIGCONT).unwrap();
-            let after = heard(&fresh, Duration::from_secs(1));
-            child.kill().unwrap();
-            child.wait().unwrap();
-            assert_eq!(all, everything, "before it was stopped");
-            assert!(unanswered, "while it was stopped");
-            assert_eq!(after, BTreeSet::new(), "after it was stopped");
-            // The tables outlive it, and the next process makes its own in their place.
-            let mut switch = install(&link.members[0]);
-            assert!(is_silent(&link, ADDRESS));
-            refresh(&mut switch, 2 * PATIENCE);
-            assert!(resolves(&link, ADDRESS));
-        },
-    );
+    privileged(|| {
+        let (link, switch) = guarded();
+        drop(switch);
+        let mut child = link.members[0].run(|| {
+            Command::new(std::env::current_exe().unwrap())
+                .args(["deadman::child", "--exact", "--nocapture"])
+                .env(CHILD, "1")
+                .stdin(std::process::Stdio::piped())
+                .stdout(std::process::Stdio::null())
+                .spawn()
+                .unwrap()
+        });
+        let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
+        let capture = link.neighbour.capture("wire");
+        let everything = BTreeSet::from(EVERYTHING);
+        let all = heard_all(&capture, &everything, || ());
+        // The end of its input tells it to stop.
+        drop(child.stdin.take());
+        let stopped = waitpid(pid, Some(WaitPidFlag::WUNTRACED)).unwrap();
+        assert_eq!(stopped, WaitStatus::Stopped(pid, Signal::SIGSTOP));
+        thread::sleep(LEASE * 2);
+        let unanswered = is_silent(&link, ADDRESS) && is_silent(&link, ADDRESS6);
+        let fresh = link.neighbour.capture("wire");
+        kill(pid, Signal::SIGCONT).unwrap();
+        let after = heard(&fresh, Duration::from_secs(1));
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert_eq!(all, everything, "before it was stopped");
+        assert!(unanswered, "while it was stopped");
+        assert_eq!(after, BTreeSet::new(), "after it was stopped");
+        // The tables outlive it, and the next process makes its own in their place.
+        let mut switch = install(&link.members[0]);
+        assert!(is_silent(&link, ADDRESS));
+        refresh(&mut switch, 2 * PATIENCE);
+        assert!(resolves(&link, ADDRESS));
+    });
 }
 
 #[test]
 fn addresses_are_guarded_while_they_should_be() {
-    privileged(
-        "deadman::addresses_are_guarded_while_they_should_be",
-        || {
-            let (link, mut switch) = guarded();
-            switch.release(&addresses()).unwrap();
-            switch.release(&addresses()).unwrap();
-            assert!(resolves(&link, ADDRESS) && resolves(&link, ADDRESS6));
-            switch.guard(&addresses()).unwrap();
-            switch.guard(&addresses()).unwrap();
-            assert!(is_silent(&link, ADDRESS) && is_silent(&link, ADDRESS6));
-            switch.remove().unwrap();
-            assert!(resolves(&link, ADDRESS) && resolves(&link, ADDRESS6));
-        },
-    );
+    privileged(|| {
+        let (link, mut switch) = guarded();
+        switch.release(&addresses()).unwrap();
+        switch.release(&addresses()).unwrap();
+        assert!(resolves(&link, ADDRESS) && resolves(&link, ADDRESS6));
+        switch.guard(&addresses()).unwrap();
+        switch.guard(&addresses()).unwrap();
+        assert!(is_silent(&link, ADDRESS) && is_silent(&link, ADDRESS6));
+        switch.remove().unwrap();
+        assert!(resolves(&link, ADDRESS) && resolves(&link, ADDRESS6));
+    });
 }
 
 /// A clean exit removes the switch, unless a guarded address remains.
 #[test]
 fn the_switch_goes_when_no_guarded_address_is_left() {
-    privileged(
-        "deadman::the_switch_goes_when_no_guarded_address_is_left",
-        || {
-            let (link, switch) = guarded();
-            let host = &link.members[0];
-            let remove = |switch: DeadMan| {
-                host.run(move || {
-                    let mut addresses = Addresses::open(AddressesConfig::default()).unwrap();
-                    switch.remove_after(&mut addresses).unwrap()
-                })
-            };
-            let left: BTreeSet<IpAddr> = remove(switch).into_iter().collect();
-            assert_eq!(left, addresses().into_iter().collect());
-            assert!(is_silent(&link, ADDRESS) && is_silent(&link, ADDRESS6));
-            host.ip("addr del 2001:db8::100/64 dev wire");
-            assert_eq!(remove(install(host)), [ip(ADDRESS)]);
-            assert!(is_silent(&link, ADDRESS));
-            host.ip("addr del 192.0.2.100/24 dev wire");
-            assert!(remove(install(host)).is_empty());
-            // Nothing guards them any more.
-            host.address("192.0.2.100/24", "wire");
-            host.address("2001:db8::100/64", "wire");
-            assert!(resolves(&link, ADDRESS) && resolves(&link, ADDRESS6));
-        },
-    );
+    privileged(|| {
+        let (link, switch) = guarded();
+        let host = &link.members[0];
+        let remove = |switch: DeadMan| {
+            host.run(move || {
+                let mut addresses = Addresses::open(AddressesConfig::default()).unwrap();
+                switch.remove_after(&mut addresses).unwrap()
+            })
+        };
+        let left: BTreeSet<IpAddr> = remove(switch).into_iter().collect();
+        assert_eq!(left, addresses().into_iter().collect());
+        assert!(is_silent(&link, ADDRESS) && is_silent(&link, ADDRESS6));
+        host.ip("addr del 2001:db8::100/64 dev wire");
+        assert_eq!(remove(install(host)), [ip(ADDRESS)]);
+        assert!(is_silent(&link, ADDRESS));
+        host.ip("addr del 192.0.2.100/24 dev wire");
+        assert!(remove(install(host)).is_empty());
+        // Nothing guards them any more.
+        host.address("192.0.2.100/24", "wire");
+        host.address("2001:db8::100/64", "wire");
+        assert!(resolves(&link, ADDRESS) && resolves(&link, ADDRESS6));
+    });
 }
 
 #[test]
 fn an_absent_interface_is_an_error_and_leaves_no_table() {
-    privileged(
-        "deadman::an_absent_interface_is_an_error_and_leaves_no_table",
-        || {
-            let host = Host::new();
-            let made = host.run(|| {
-                let config = DeadManConfig {
-                    table: "evergate-test".into(),
-                    devices: vec!["absent".into()],
-                };
-                DeadMan::install(config, &addresses()).map(|s| s.guards_packet_sockets())
-            });
-            assert!(made.is_err(), "{made:?}");
-        },
-    );
+    privileged(|| {
+        let host = Host::new();
+        let made = host.run(|| {
+            let config = DeadManConfig {
+                table: "evergate-test".into(),
+                devices: vec!["absent".into()],
+            };
+            DeadMan::install(config, &addresses()).map(|s| s.guards_packet_sockets())
+        });
+        assert!(made.is_err(), "{made:?}");
+    });
 }
 
 #[test]
 #[ignore = "a measurement: how long a refresh takes"]
 fn measure() {
-    privileged("deadman::measure", || {
+    privileged(|| {
         let (_link, mut switch) = guarded();
         let many: Vec<IpAddr> = (0..24u8).map(|n| IpAddr::from([198, 51, 100, n])).collect();
         switch.guard(&many).unwrap();
@@ -436,29 +418,26 @@ fn measure() {
 
 #[test]
 fn without_the_egress_hook_only_packet_sockets_escape() {
-    privileged(
-        "deadman::without_the_egress_hook_only_packet_sockets_escape",
-        || {
-            let (link, switch) = guarded();
-            switch.remove().unwrap();
-            let mut switch = link.members[0].run(|| {
-                let config = DeadManConfig {
-                    table: "evergate-test".into(),
-                    devices: vec![],
-                };
-                DeadMan::install(config, &addresses()).unwrap()
-            });
-            assert!(!switch.guards_packet_sockets());
-            assert!(is_silent(&link, ADDRESS) && is_silent(&link, ADDRESS6));
-            let speaker = Speaker::on(&link.members[0]);
-            let capture = link.neighbour.capture("wire");
-            let escaping = BTreeSet::from(["advertisement", "arp"]);
-            let mut all = heard_all(&capture, &escaping, || ());
-            all.extend(heard(&capture, LEASE));
-            assert_eq!(all, escaping);
-            drop(speaker);
-            refresh(&mut switch, 4 * PATIENCE);
-            assert!(resolves(&link, ADDRESS) && resolves(&link, ADDRESS6));
-        },
-    );
+    privileged(|| {
+        let (link, switch) = guarded();
+        switch.remove().unwrap();
+        let mut switch = link.members[0].run(|| {
+            let config = DeadManConfig {
+                table: "evergate-test".into(),
+                devices: vec![],
+            };
+            DeadMan::install(config, &addresses()).unwrap()
+        });
+        assert!(!switch.guards_packet_sockets());
+        assert!(is_silent(&link, ADDRESS) && is_silent(&link, ADDRESS6));
+        let speaker = Speaker::on(&link.members[0]);
+        let capture = link.neighbour.capture("wire");
+        let escaping = BTreeSet::from(["advertisement", "arp"]);
+        let mut all = heard_all(&capture, &escaping, || ());
+        all.extend(heard(&capture, LEASE));
+        assert_eq!(all, escaping);
+        drop(speaker);
+        refresh(&mut switch, 4 * PATIENCE);
+        assert!(resolves(&link, ADDRESS) && resolves(&link, ADDRESS6));
+    });
 }

@@ -3,10 +3,8 @@
 
 mod addresses;
 mod deadman;
-#[allow(dead_code)]
-mod hosts;
 
-use hosts::{Host, wire};
+use evergate_netns::{Host, wire};
 
 /// Two hosts and a neighbour on one link, each with addresses of its own: `192.0.2.N/24` and
 /// `2001:db8::N/64`.

@@ -1,7 +1,7 @@
 use super::*;
-use crate::namespace::in_namespace;
 use crate::xfrm::flows::{PolicyDirection, PolicyFlow};
 use evergate_model::Mark;
+use evergate_netns::in_namespace;
 
 const OURS: Tag = Tag {
     if_id: 0xe6,

@@ -13,16 +13,18 @@ use std::{
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Timeout for expected events, longer than any stall of a busy machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A host: a thread in a network namespace of its own, which lives as long as this.
-pub(crate) struct Host {
+pub struct Host {
     tid: i32,
     jobs: mpsc::Sender<Job>,
 }
 
 impl Host {
-    pub(crate) fn new() -> Self {
+    /// Starts a host whose loopback device is up.
+    #[expect(clippy::new_without_default, reason = "it starts a thread")]
+    pub fn new() -> Self {
         let (jobs, queue) = mpsc::channel::<Job>();
         let (ready, tid) = mpsc::channel();
         thread::spawn(move || {
@@ -40,7 +42,7 @@ impl Host {
     }
 
     /// Runs a closure in the host's namespace. Anything it opens belongs to the host.
-    pub(crate) fn run<T: Send + 'static>(&self, f: impl FnOnce() -> T + Send + 'static) -> T {
+    pub fn run<T: Send + 'static>(&self, f: impl FnOnce() -> T + Send + 'static) -> T {
         let (answer, result) = mpsc::channel();
         self.jobs
             .send(Box::new(move || {
@@ -51,7 +53,7 @@ impl Host {
     }
 
     /// Runs `ip` with these arguments.
-    pub(crate) fn ip(&self, arguments: &str) {
+    pub fn ip(&self, arguments: &str) {
         let arguments: Vec<String> = arguments.split(' ').map(Into::into).collect();
         self.run(move || {
             let output = Command::new("ip").args(&arguments).output();
@@ -62,7 +64,7 @@ impl Host {
     }
 
     /// Returns the output of `ip`.
-    pub(crate) fn ip_output(&self, arguments: &str) -> String {
+    pub fn ip_output(&self, arguments: &str) -> String {
         let arguments: Vec<String> = arguments.split(' ').map(Into::into).collect();
         self.run(move || {
             let output = Command::new("ip").args(&arguments).output();
@@ -71,19 +73,21 @@ impl Host {
         })
     }
 
-    pub(crate) fn sysctl(&self, name: &str, value: &str) {
+    /// Sets a value below `/proc/sys/net`.
+    pub fn sysctl(&self, name: &str, value: &str) {
         let path = format!("/proc/sys/net/{name}");
         let value = value.to_owned();
         self.run(move || std::fs::write(&path, value).expect("set a sysctl"));
     }
 
     /// Adds an address to the host, without duplicate address detection for IPv6.
-    pub(crate) fn address(&self, address: &str, device: &str) {
+    pub fn address(&self, address: &str, device: &str) {
         let nodad = if address.contains(':') { " nodad" } else { "" };
         self.ip(&format!("addr add {address} dev {device}{nodad}"));
     }
 
-    pub(crate) fn udp(&self, address: &str) -> UdpSocket {
+    /// Binds a socket whose reads wait for [`PATIENCE`].
+    pub fn udp(&self, address: &str) -> UdpSocket {
         let address: SocketAddr = address.parse().expect("an address");
         self.run(move || {
             let socket = UdpSocket::bind(address).expect("bind");
@@ -94,7 +98,7 @@ impl Host {
     }
 
     /// Starts capturing on one of the host's devices.
-    pub(crate) fn capture(&self, device: &'static str) -> Capture {
+    pub fn capture(&self, device: &'static str) -> Capture {
         self.run(move || {
             let all = i32::from(u16::try_from(libc::ETH_P_ALL).expect("16 bits").to_be());
             let socket = Socket::new(Domain::PACKET, Type::DGRAM, Some(Protocol::from(all)));
@@ -108,7 +112,7 @@ impl Host {
     }
 
     /// Sends a whole IPv4 packet as it is, but for the header checksum.
-    pub(crate) fn inject(&self, packet: &[u8]) {
+    pub fn inject(&self, packet: &[u8]) {
         let packet = packet.to_vec();
         self.run(move || {
             let raw = Protocol::from(libc::IPPROTO_RAW);
@@ -121,7 +125,7 @@ impl Host {
 }
 
 /// Wires two hosts.
-pub(crate) fn wire(a: &Host, a_device: &str, b: &Host, b_device: &str) {
+pub fn wire(a: &Host, a_device: &str, b: &Host, b_device: &str) {
     a.ip(&format!(
         "link add {a_device} type veth peer name {b_device} netns {}",
         b.tid
@@ -131,14 +135,14 @@ pub(crate) fn wire(a: &Host, a_device: &str, b: &Host, b_device: &str) {
 }
 
 /// IP packets that pass a device.
-pub(crate) struct Capture {
+pub struct Capture {
     socket: Socket,
     device: u32,
 }
 
 impl Capture {
     /// Collects packets until `enough` returns true or the timeout expires.
-    pub(crate) fn until(&self, enough: impl Fn(&[Vec<u8>]) -> bool) -> Vec<Vec<u8>> {
+    pub fn until(&self, enough: impl Fn(&[Vec<u8>]) -> bool) -> Vec<Vec<u8>> {
         use nix::sys::socket::{LinkAddr, recvfrom};
         let end = Instant::now() + PATIENCE;
         let mut packets = Vec::new();
@@ -156,35 +160,9 @@ impl Capture {
     }
 
     /// Returns the first matching packet.
-    pub(crate) fn first(&self, meant: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+    pub fn first(&self, meant: impl Fn(&[u8]) -> bool) -> Vec<u8> {
         let found = self.until(|packets| packets.last().is_some_and(|p| meant(p)));
         let last = found.into_iter().next_back().filter(|p| meant(p));
         last.expect("the packet passes")
     }
-}
-
-/// Runs a test with privileges: directly as root, or else again as root of a user namespace. If
-/// neither is possible, reports that and skips the test.
-pub(crate) fn privileged(test_name: &str, test: impl FnOnce()) {
-    const INSIDE: &str = "DATAPLANE_TEST_IN_NAMESPACE";
-    if nix::unistd::geteuid().is_root() || std::env::var_os(INSIDE).is_some() {
-        return test();
-    }
-    let unshare = || {
-        let mut command = Command::new("unshare");
-        command.args(["--user", "--map-root-user", "--net"]);
-        command
-    };
-    let possible = unshare().arg("true").output();
-    if !possible.is_ok_and(|o| o.status.success()) {
-        eprintln!("{test_name}: skipped: neither root nor user namespaces");
-        return;
-    }
-    let status = unshare()
-        .arg(std::env::current_exe().expect("a path"))
-        .args([test_name, "--exact", "--nocapture"])
-        .env(INSIDE, "1")
-        .status()
-        .expect("start again");
-    assert!(status.success(), "{test_name} in a user namespace");
 }
