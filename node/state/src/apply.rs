@@ -57,9 +57,15 @@ impl State {
         entry
             .commands
             .iter()
-            .map(|c| {
-                self.execute_in_term(c, term)
-                    .unwrap_or_else(Outcome::Refused)
+            .map(|command| {
+                let before = cfg!(debug_assertions).then(|| self.table_sizes());
+                let result = self.execute_in_term(command, term);
+                debug_assert!(
+                    result.is_ok() || before == Some(self.table_sizes()),
+                    "a refused command has changed the state"
+                );
+                self.assert_tables_agree();
+                result.unwrap_or_else(Outcome::Refused)
             })
             .collect()
     }
@@ -360,6 +366,7 @@ impl State {
             }
         }
         for record in batch.values() {
+            self.assert_stored(record, epoch);
             self.transfer_usage(record);
         }
         for (sa, deadline) in inherited {
@@ -565,6 +572,7 @@ impl State {
                 .get_mut(&spi)
                 .filter(|r| r.gateway() == gateway)
             {
+                debug_assert_eq!(r.epoch(), epoch, "the reservation is of another epoch");
                 added.push((spi, r.grow(count)));
             }
         }

@@ -206,12 +206,40 @@ impl Leases {
             return Err(Refusal::NoAddress(request.names.to_vec()));
         }
         for &address in &chosen {
+            debug_assert!(
+                !self.is_of_another_peer(request, address),
+                "{address} is leased twice (invariant 6)"
+            );
             self.make_pending(request, address, now + PENDING_LEASE);
             let granted = request.terms.dhcp.iter().filter(|l| l.address == address);
             self.dhcp
                 .extend(granted.map(|lease| (address, lease.clone())));
         }
         Ok(chosen)
+    }
+
+    /// Whether an address is leased, but neither to the identity of the request, nor to its SA, nor
+    /// to the SA that it resumes.
+    fn is_of_another_peer(&self, request: &LeaseRequest<'_>, address: IpAddr) -> bool {
+        self.of(address).is_some_and(|lease| {
+            let mut sas = lease.holders().chain(lease.pending.map(|p| p.sa));
+            let is_own = |sa| sa == request.sa || request.resumes.is_some_and(|s| s.sa == sa);
+            lease.identity != *request.identity && !sas.any(is_own)
+        })
+    }
+
+    /// Asserts in debug builds that the sizes of the indexes fit the number of leases.
+    pub(crate) fn assert_indexed(&self) {
+        let leases = self.by_address.len();
+        debug_assert_eq!(
+            self.index.by_identity.len(),
+            leases,
+            "a lease is not indexed"
+        );
+        debug_assert!(
+            self.index.expiries.len() <= leases,
+            "an expiry has outlived its lease"
+        );
     }
 
     /// Whether these records may have these addresses, given that `batch` are the SAs that are
@@ -300,6 +328,10 @@ impl Leases {
         for address in self.index.by_sa.get(&sa).cloned().unwrap_or_default() {
             self.release(sa, address);
         }
+        debug_assert!(
+            !self.index.by_sa.contains_key(&sa),
+            "IKE SA {sa} keeps an address"
+        );
     }
 
     /// Releases all addresses, but remembers each identity's last ones.

@@ -7,6 +7,7 @@
 
 mod api_tokens;
 mod apply;
+mod assertions;
 mod audit;
 mod capabilities;
 mod changes;

@@ -65,6 +65,11 @@ impl Reservation {
 
     /// Starts a new epoch with the numbers after all earlier reservations.
     pub(crate) fn take(&mut self, epoch: u32) {
+        debug_assert!(
+            epoch > self.epoch,
+            "epoch {epoch} follows epoch {}",
+            self.epoch
+        );
         self.epoch = epoch;
         self.range = self.range.end..self.range.end;
         self.grow(INITIAL);
@@ -76,6 +81,10 @@ impl Reservation {
         self.range.end = from
             .saturating_add(count.min(MAX_EXTENSION))
             .min(self.limit());
+        debug_assert!(
+            FIRST <= self.range.start && self.range.start <= from && from <= self.range.end,
+            "sequence numbers below {from} could be reserved again: {self:?}"
+        );
         from..self.range.end
     }
 

@@ -102,6 +102,11 @@ impl Grantor {
         let until = now.after(self.timing.with_drift(request.lease));
         let known = self.until.entry(request.owner.clone()).or_insert(until);
         *known = until.max(*known);
+        debug_assert!(
+            self.fenced.contains(&request.owner)
+                || self.silent_from(&request.owner) >= now.after(request.lease),
+            "the leader would reassign before the lease ends (invariant 2)"
+        );
         Ok(answer(gateways))
     }
 
@@ -171,6 +176,10 @@ impl Grantor {
     ) -> bool {
         let free = !self.stopped && owner.is_none_or(|o| now >= self.silent_from(o));
         if free {
+            debug_assert!(
+                owner.is_none_or(|owner| !self.is_live(owner, now)),
+                "a gateway is reassigned while its owner has a lease (invariant 2)"
+            );
             self.ending.insert((gateway, epoch));
         }
         free

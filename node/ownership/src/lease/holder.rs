@@ -66,6 +66,10 @@ impl Holder {
         }
         // A new leader takes its first grant to outlast all earlier ones.
         let lease = self.timing.grant.max(now.until(self.requested_until));
+        debug_assert!(
+            now.after(lease) >= self.requested_until,
+            "a lease would end before an earlier one"
+        );
         self.requested_until = now.after(lease);
         self.sent.push_back((id, now..self.requested_until));
         RenewalRequest {
@@ -110,6 +114,14 @@ impl Holder {
             } else if held.epoch == epoch {
                 held.until = held.until.max(until);
             }
+            debug_assert!(
+                held.until <= self.requested_until,
+                "a lease lasts longer than was requested (invariant 2)"
+            );
+            debug_assert!(
+                self.leading.is_none_or(|end| held.until <= end),
+                "a leader's own lease lasts longer than its successor waits (invariant 2)"
+            );
         }
     }
 
