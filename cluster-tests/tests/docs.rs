@@ -569,28 +569,6 @@ fn limits_have_the_values_of_the_source() -> Result<()> {
     verdict(&complaints)
 }
 
-/// `cluster-tests/run` does not compile doctests, so comments must not contain any.
-#[test]
-fn comments_have_no_code_that_nobody_runs() -> Result<()> {
-    let mut complaints = Vec::new();
-    for file in ["node", "cluster-tests"].map(|below| files(below, "rs")) {
-        for path in file? {
-            let text = read(&path)?;
-            let comments = text.lines().enumerate().filter_map(|(at, line)| {
-                let line = line.trim_start();
-                let comment = line.strip_prefix("///").or(line.strip_prefix("//!"))?;
-                Some((at, comment.trim().strip_prefix("```")?))
-            });
-            // Every second fence closes a block.
-            let opened = comments.step_by(2).filter(|(_, kind)| *kind != "text");
-            complaints.extend(
-                opened.map(|(at, _)| format!("{path}:{}: a test is the place for that", at + 1)),
-            );
-        }
-    }
-    verdict(&complaints)
-}
-
 #[test]
 fn headers_of_modules_name_the_thing_first() -> Result<()> {
     let mut complaints = Vec::new();

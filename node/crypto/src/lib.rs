@@ -5,6 +5,24 @@
 //! the caller supplies a number never used with that key before (the *unique* number: the ESP
 //! sequence number or the IKE message counter). The IV is a function of key and number, so unique
 //! numbers are enough to guarantee unique IVs.
+//!
+//! ```
+//! use evergate_crypto::{AssociatedData, Cipher, Encryption, Forged, Key};
+//!
+//! let cipher = Cipher::from(Encryption::AesGcm16 { key_bits: 128 });
+//! let key = Key::new(cipher, &vec![7; cipher.material_len()])?;
+//! let header = AssociatedData { aead: b"header", before: &[], after: &[] };
+//!
+//! let (mut iv, mut text, mut icv) = ([0; 8], *b"text", [0; 16]);
+//! key.seal(1, &header, &mut iv, &mut text, &mut icv);
+//! let mut sealed = [&text[..], &icv[..]].concat();
+//!
+//! let other = AssociatedData { aead: b"forged", ..header };
+//! assert_eq!(key.open(1, &other, &iv, &mut sealed.clone()), Err(Forged));
+//! key.open(1, &header, &iv, &mut sealed)?;
+//! assert!(sealed.starts_with(b"text"));
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 
 mod aead;
 mod cipher;

@@ -29,6 +29,17 @@ pub enum Replayed {
 /// then an edge that still has its number in the window, therefore knows that the other block is
 /// older. A bit is set only in the same word value in which it was found clear, so no interleaving
 /// accepts a number twice.
+///
+/// ```
+/// use evergate_esp::{ReplayWindow, Replayed};
+///
+/// let window = ReplayWindow::new(64);
+/// window.update(100)?;
+/// window.update(99)?;
+/// assert_eq!(window.check(99), Err(Replayed::Duplicate));
+/// assert_eq!(window.check(1), Err(Replayed::TooOld));
+/// # Ok::<(), Replayed>(())
+/// ```
 #[derive(Debug)]
 #[repr(C)] // the edges lie with what is before them
 pub struct ReplayWindow {

@@ -4,6 +4,24 @@
 //! Pure: time comes with the entry, nothing is random, nothing does I/O. [`State::apply`] is the
 //! only way in, and each command of an [`Entry`] is carried out whole or refused without any
 //! effect.
+//!
+//! ```
+//! use evergate_model::{GatewayId, UnixMillis};
+//! use evergate_state::{Command, Entry, Outcome, State};
+//!
+//! let (member, incarnation, gateway) = ("m1".to_owned(), 7, GatewayId(1));
+//! let register = Command::RegisterMember { member: member.clone(), incarnation };
+//! let assign = Command::AssignGateway { gateway, member, incarnation, expected_epoch: 0 };
+//! let entry = Entry { at: UnixMillis(1000), commands: vec![register, assign.clone(), assign] };
+//!
+//! let mut state = State::new();
+//! let outcomes = state.apply(&entry);
+//! assert_eq!(outcomes[1], Outcome::Epoch { epoch: 1 });
+//! // The second assignment expects an epoch that is over.
+//! assert!(matches!(outcomes[2], Outcome::Refused(_)));
+//! assert_eq!(State::from_snapshot(&state.to_snapshot())?.epoch(gateway), 1);
+//! # Ok::<(), evergate_state::SnapshotError>(())
+//! ```
 
 mod api_tokens;
 mod apply;

@@ -22,6 +22,30 @@
 //!
 //! Pure: time is an argument. Times come from a clock that keeps running during suspend
 //! (`CLOCK_BOOTTIME`), and mean nothing on another machine.
+//!
+//! ```
+//! use evergate_model::GatewayId;
+//! use evergate_ownership::lease::{BootTime, Grantor, Holder, LeaseTiming};
+//! use evergate_state::Owner;
+//! use std::time::Duration;
+//!
+//! let at = |ms| BootTime(Duration::from_millis(ms));
+//! let process = |name: &str| Owner { member: name.to_owned(), incarnation: 1 };
+//! let (timing, owner, gateway, epoch) = (LeaseTiming::default(), process("m2"), GatewayId(1), 1);
+//! let mut leader = Grantor::new(timing, 1, process("m1"), None, timing.terms(), at(0));
+//! let mut holder = Holder::new(timing, owner.clone());
+//!
+//! // The request takes 20 ms, and the lease lasts 350 ms.
+//! let request = holder.request(at(0), vec![(gateway, epoch)]);
+//! holder.granted(&leader.grant(&request, at(20), BootTime::FOREVER, |_| Some(epoch))?);
+//! assert!(holder.may_act(gateway, epoch, at(340)));
+//!
+//! // The holder stops before the leader may reassign.
+//! assert!(!holder.may_act(gateway, epoch, at(360)));
+//! assert!(!leader.reassign(gateway, epoch, Some(&owner), at(360)));
+//! assert!(leader.reassign(gateway, epoch, Some(&owner), at(380)));
+//! # Ok::<(), evergate_ownership::lease::Denied>(())
+//! ```
 
 mod delays;
 mod grantor;
