@@ -1,7 +1,7 @@
 //! Three members around one virtual gateway, and any number of peers, which are simulated by one
 //! `evergate-bench` on `peer1`.
 //!
-//! Uses the network of [`cluster`](crate::cluster) without a capture. The bench reports on the IVs
+//! Uses the network of [`cluster`] without a capture. The bench reports on the IVs
 //! that peers see.
 
 use crate::cluster::{self, Gateway, MEMBERS, Pace, Plan, configure, host, wire};

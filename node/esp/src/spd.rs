@@ -127,7 +127,7 @@ impl<S> SpdEntry<S> {
 ///
 /// Policies are indexed by the narrowest prefixes that contain their remote and local ranges. A
 /// lookup takes one step per distinct pair of prefix lengths, regardless of the number of policies.
-/// With more than [`FEW`] pairs, it tries only those whose remote prefix contains the packet's
+/// With more than a few pairs, it tries only those whose remote prefix contains the packet's
 /// address. A peer's choice of selectors thus cannot slow down lookups for others.
 #[derive(Debug)]
 pub struct Spd<S = OutboundSa> {

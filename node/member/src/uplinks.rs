@@ -1,6 +1,6 @@
 //! Watches the links, routes and next hops that each virtual gateway would use on this member,
 //! whether or not it serves it. The leader compares what members find
-//! ([`Fitness`](evergate_cluster::placement::Fitness)), which includes their [`Progress`].
+//! ([`Fitness`]), which includes their [`Progress`].
 //!
 //! The checks use the member's own address on a link, never a gateway's, so the owner looks neither
 //! better nor worse for being the owner.

@@ -108,7 +108,7 @@ pub struct StoredIdentity {
     pub pledge: Duration,
 }
 
-/// The result of [`LogStore::open`].
+/// The result of `LogStore::open`.
 pub struct OpenedLog {
     /// The log.
     pub log: LogStore,

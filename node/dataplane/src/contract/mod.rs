@@ -306,15 +306,16 @@ pub struct Capabilities {
     pub plain_esp: bool,
     /// [`ChildSa::wesp`].
     pub wesp: bool,
-    /// [`Mode::Transport`].
+    /// [`Mode::Transport`](evergate_model::Mode::Transport).
     pub transport_mode: bool,
-    /// [`Mode::Iptfs`].
+    /// [`Mode::Iptfs`](evergate_model::Mode::Iptfs).
     pub iptfs: bool,
     /// IKE and ESP in TCP (RFC 9329).
     pub tcp: bool,
     /// [`ChildSa::marks`].
     pub marks: bool,
-    /// [`HwOffload::Crypto`]. Every plane accepts optional offload.
+    /// [`HwOffload::Crypto`](evergate_model::HwOffload::Crypto). Every plane accepts optional
+    /// offload.
     pub offload: bool,
     /// [`DataPlane::hold`] queues ESP and inner packets too, even of Child SAs that are installed
     /// afterwards.

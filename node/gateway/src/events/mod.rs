@@ -5,9 +5,9 @@
 //! reads the replicated state, which is never older than the events.
 //!
 //! Two consumers must not lag, so they are called synchronously:
-//! - the log ([`log`]), whose lines follow the order of outgoing messages and appear before a peer
+//! - the log (`log`), whose lines follow the order of outgoing messages and appear before a peer
 //!   can learn of the event;
-//! - callers waiting for the outcome of a command ([`watchers`]), which must never miss it.
+//! - callers waiting for the outcome of a command (`watchers`), which must never miss it.
 //!
 //! Failures of unauthenticated peers are kept off the stream. A few become a [`Notice`].
 

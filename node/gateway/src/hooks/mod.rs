@@ -1,7 +1,7 @@
 //! Operator-configured programs that run when Child SAs go up or down (`updown`).
 //!
-//! Hooks are an ordinary subscriber of [`events`](crate::events), and nothing waits for them: a
-//! [`HookRunner`] runs a few at a time in the background. A [`Ledger`] tracks what was reported, so
+//! Hooks are an ordinary subscriber of [`events`], and nothing waits for them: a
+//! `HookRunner` runs a few at a time in the background. A `Ledger` tracks what was reported, so
 //! that the end of each reported Child SA is reported too. A standby runs nothing; a successor
 //! reports the takeover.
 

@@ -1,7 +1,7 @@
 //! IKE_SA_INIT requests from unauthenticated peers.
 //!
 //! Anyone can send these at any rate, so a dedicated thread screens them and sends the cheap
-//! responses ([`IncomingInit`]). Its queue is bounded; a real peer retransmits a dropped request.
+//! responses (`IncomingInit`). Its queue is bounded; a real peer retransmits a dropped request.
 //! Admitted requests are queued for [`KeyExchangePool`](crate::exchanges::KeyExchangePool). The
 //! SA's worker then receives it with its keys, and commits it before responding.
 
