@@ -78,9 +78,10 @@ fn carry_unprotected_traffic() {
 
 #[test]
 fn without_a_tunnel_nothing_arrives_and_the_leak_is_seen() {
-    if !may_make_namespaces() {
-        return;
-    }
+    evergate_netns::privileged(leak_without_a_tunnel);
+}
+
+fn leak_without_a_tunnel() {
     let topology = Topology::new(1, 1);
     let network = Network::new(&topology).unwrap();
     let capture = Capture::start(&network.internet).unwrap();

@@ -138,11 +138,11 @@ fn a_killed_member_that_is_alone_goes_on_with_its_tunnels() {
     assert_eq!(processes_of(&keep), 0);
 }
 
-#[test]
 #[cfg_attr(
     not(feature = "drills"),
     ignore = "needs strongSwan: cluster-tests/run runs it"
 )]
+#[test]
 fn strongswan_keeps_its_tunnels_too() {
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
@@ -155,11 +155,11 @@ fn strongswan_keeps_its_tunnels_too() {
     assert_eq!(processes_of(&keep), 0);
 }
 
-#[test]
 #[cfg_attr(
     not(feature = "drills"),
     ignore = "needs strongSwan: cluster-tests/run runs it"
 )]
+#[test]
 fn an_interrupted_demo_takes_strongswan_along() {
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
@@ -187,11 +187,11 @@ fn a_gap_that_is_too_long_fails_the_demo() {
 }
 
 /// The planted bug begins the IVs of IKE anew in each epoch.
-#[test]
 #[cfg_attr(
     not(feature = "drills"),
     ignore = "needs planted bugs: cluster-tests/run runs it"
 )]
+#[test]
 fn ivs_that_are_used_again_are_found() {
     let output = Command::new(env!("CARGO_BIN_EXE_evergate"))
         .args(["demo", "--json", "--members", "1", "--kills", "2"])

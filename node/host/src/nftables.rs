@@ -123,7 +123,10 @@ impl Nftables {
     /// Sets the send buffer size, which limits the size of a transaction.
     pub(crate) fn set_send_buffer(&self, bytes: i32) -> io::Result<()> {
         let socket = self.as_fd();
-        crate::sys::set_option(socket, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, bytes)
+        let set = |option| crate::sys::set_option(socket, libc::SOL_SOCKET, option, bytes);
+        // A user namespace may not exceed `wmem_max`, but gets that much.
+        set(libc::SO_SNDBUF)?;
+        set(libc::SO_SNDBUFFORCE)
     }
 
     /// Commits a transaction atomically.

@@ -307,6 +307,11 @@ mod tests {
 
     #[test]
     fn what_is_being_made_is_not_made_again() {
+        // Only a privileged process may set the mark of a socket.
+        evergate_netns::privileged(|| evergate_netns::Host::new().run(dial_twice));
+    }
+
+    fn dial_twice() {
         let (mut table, ends) = (TcpTable::default(), ends());
         assert!(table.dial(ends));
         let now = Instant::now();

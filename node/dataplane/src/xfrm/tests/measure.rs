@@ -1,5 +1,5 @@
 //! Measures the kernel cost of a takeover, with and without states preinstalled on standby members.
-//! `cluster-tests/measure-states` runs it.
+//! `cargo xtask measure states` runs it.
 
 use super::*;
 use crate::{
@@ -151,7 +151,7 @@ fn measure(n: u32) {
 }
 
 #[test]
-#[ignore = "measures, and needs a kernel with ESP: cluster-tests/measure-states runs it"]
+#[ignore = "measures, and needs a kernel with ESP: cargo xtask measure states runs it"]
 fn takeover() {
     let sizes = std::env::var("EVERGATE_STATES").unwrap_or_else(|_| "100".into());
     let measured = std::thread::spawn(move || {
