@@ -6,7 +6,7 @@
 #
 #   blocks translated for a boot and 100 starts: 311975, with norandmaps 80739
 #
-# cluster-tests/guest boots with `norandmaps` for this reason: drills start many short processes.
+# `cargo xtask guest` boots with `norandmaps` for this reason: drills start many short processes.
 #
 # Needs Debian 12 on x86-64, cpio and root. Fails if the behaviour changes.
 PACKAGES=(qemu-system-x86=1:7.2+dfsg-7+deb12u18+b3 busybox=1:1.35.0-4+deb12u1+b1

@@ -92,7 +92,7 @@ pub enum Pace {
     /// Six times the default timeouts, for drills that do not depend on speed. Members keep their
     /// leases even when the machine is busy with other drills.
     Patient,
-    /// For `cluster-tests/guest`, where a member may wait seconds for a CPU.
+    /// For `cargo xtask guest`, where a member may wait seconds for a CPU.
     Emulated,
 }
 
@@ -230,7 +230,7 @@ impl Trio {
         Self::set_up(plan, &[gateway], change, |_| None, start)
     }
 
-    /// Starts a cluster for `cluster-tests/guest`, with the given data plane for each member
+    /// Starts a cluster for `cargo xtask guest`, with the given data plane for each member
     /// (indexed from 0) and the kernel's for the peer. The members have fencers.
     pub fn start_in_kernels(planes: [Plane; MEMBERS]) -> Result<Self> {
         let start = |lab: &Lab, connection: &Connection| {

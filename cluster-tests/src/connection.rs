@@ -21,7 +21,7 @@ pub enum Plane {
 }
 
 impl Plane {
-    /// The default data plane, from `EVERGATE_DRILL_DATAPLANE`, which `cluster-tests/guest-drills`
+    /// The default data plane, from `EVERGATE_DRILL_DATAPLANE`, which `cargo xtask guest-drills`
     /// sets.
     #[must_use]
     pub fn usual() -> Self {

@@ -59,7 +59,7 @@ pub type Result<T> = anyhow::Result<T>;
 pub const PATIENCE: &str = "EVERGATE_PATIENCE";
 
 /// The timeout multiplier relative to an idle, reasonably fast machine. It is fixed in
-/// `cluster-tests/guest`, where CPUs are emulated, and read from [`PATIENCE`] elsewhere.
+/// `cargo xtask guest`, where CPUs are emulated, and read from [`PATIENCE`] elsewhere.
 #[must_use]
 pub fn patience() -> u32 {
     if std::path::Path::new("/run/guest/machine").exists() {
@@ -115,20 +115,6 @@ pub fn until(
         // A condition that has taken seconds is not worth asking for fifty times a second.
         let pause = pause.max((started.elapsed() / 10).min(millis(300)));
         std::thread::sleep(pause.clamp(millis(20), secs(1) * patience()));
-    }
-}
-
-/// Reads a setting of a measuring program from the environment.
-///
-/// # Errors
-/// If it is set to something else than a `T`.
-pub fn setting<T: std::str::FromStr>(name: &str, usual: T) -> Result<T>
-where
-    T::Err: std::error::Error + Send + Sync + 'static,
-{
-    match std::env::var(name) {
-        Ok(text) => anyhow::Context::with_context(text.parse(), || format!("{name}={text}")),
-        Err(_) => Ok(usual),
     }
 }
 

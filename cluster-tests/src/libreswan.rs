@@ -1,5 +1,5 @@
-//! Libreswan as peer 1. Its package conflicts with strongSwan's, so `cluster-tests/peers` only
-//! unpacks it. It has ESP only in the kernel: outside `cluster-tests/guest` its Child SAs are
+//! Libreswan as peer 1. Its package conflicts with strongSwan's, so `cluster-tests/scripts/peers`
+//! only unpacks it. It has ESP only in the kernel: outside `cargo xtask guest` its Child SAs are
 //! negotiated, but carry nothing.
 
 use crate::connection::{PPK, SECRET};

@@ -8,8 +8,10 @@ use crate::{Result, secs, until};
 use anyhow::{Context, bail};
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 /// A pool of virtual addresses.
 #[derive(Debug, Clone)]
@@ -409,6 +411,16 @@ impl Endpoint for Member {
     }
 }
 
+/// The binaries that a measurement has chosen, by the names of their programs.
+static CHOSEN: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
+
+/// Makes [`binary`] or [`bench_binary`] return this path from now on. `name` is `evergate` or
+/// `evergate-bench`.
+pub fn choose_binary(name: &'static str, path: &Path) {
+    let mut chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
+    chosen.insert(name, path.to_owned());
+}
+
 /// The binary under test: that of this build, or of `EVERGATE_BIN`.
 pub fn binary() -> Result<String> {
     program("evergate", "EVERGATE_BIN")
@@ -420,8 +432,10 @@ pub fn bench_binary() -> Result<String> {
 }
 
 fn program(name: &str, variable: &str) -> Result<String> {
-    let path = match std::env::var_os(variable) {
-        Some(path) => PathBuf::from(path),
+    let chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let named = || std::env::var_os(variable).map(PathBuf::from);
+    let path = match chosen.get(name).cloned().or_else(named) {
+        Some(path) => path,
         None => {
             // target/PROFILE/deps/drills-HASH, and the binary is two levels up.
             let own = std::env::current_exe()?;
@@ -433,7 +447,7 @@ fn program(name: &str, variable: &str) -> Result<String> {
     };
     anyhow::ensure!(
         path.exists(),
-        "{} is missing: run cluster-tests/build, or set {variable}",
+        "{} is missing: run `cargo xtask build`, or set {variable}",
         path.display()
     );
     Ok(path.to_str().context("path")?.to_owned())

@@ -19,9 +19,9 @@ pub enum Esp {
     /// strongSwan 6.1 from a root directory, which sends plain ESP.
     Plain,
     /// This machine's strongSwan with kernel ESP, which is plain unless there is a NAT. If the
-    /// kernel lacks ESP, these drills need `cluster-tests/guest`.
+    /// kernel lacks ESP, these drills need `cargo xtask guest`.
     Kernel,
-    /// strongSwan 6.1 with kernel ESP, for drills that run on `cluster-tests/newer-kernel`.
+    /// strongSwan 6.1 with kernel ESP, for drills that run on `cluster-tests/scripts/newer-kernel`.
     NewerKernel,
 }
 

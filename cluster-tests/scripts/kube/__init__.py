@@ -1,4 +1,4 @@
-"""The parts of `cluster-tests/kubernetes` and `cluster-tests/chart`.
+"""The parts of the scripts `kubernetes` and `chart`.
 
 - shell: running programs, and waiting.
 - sandbox, network, cluster, images: a Kubernetes cluster on one machine.

@@ -93,7 +93,7 @@ def start():
 
 
 def start_control_plane():
-    run("setsid", "--wait", TOP / "cluster-tests/kubernetes-api", "start", API, CONTROL)
+    run("setsid", "--wait", TOP / "cluster-tests/scripts/kubernetes-api", "start", API, CONTROL)
     alone = [KUBECONFIG, "--leader-elect=false", "--secure-port=0"]
     spawn(
         API / "controllers.log",

@@ -44,11 +44,6 @@ def build(binaries, debian):
         build_pause()
 
 
-def bench_program():
-    """The path of evergate-bench, which is compiled unless BENCH_BIN names it."""
-    return run(TOP / "cluster-tests/bench/program", EVERGATE).strip().splitlines()[-1]
-
-
 def build_pause():
     with tempfile.TemporaryDirectory(dir=IMAGES) as work:
         layout = Path(work, "layout")

@@ -11,7 +11,7 @@ import time
 from functools import partial
 
 from . import cluster, network
-from .images import EVERGATE, bench_program
+from .images import EVERGATE
 from .network import CROWD, SERVER, on
 from .release import GATEWAY, NAME, installed, timers
 from .shell import RUN, ensure, run, running, say, tools, until, write
@@ -34,7 +34,7 @@ LIMITS = {"cookie_threshold": 0, "cookie_threshold_ip": 0, "block_threshold": 0}
 @contextlib.contextmanager
 def crowd(address, psk, count, *options):
     """Peers that send echo requests. Gives a function that passes on a command of the bench."""
-    command = [bench_program(), "traffic", f"--against={address}", f"--to={SERVER}"]
+    command = [os.environ["BENCH_BIN"], "traffic", f"--against={address}", f"--to={SERVER}"]
     command += [f"--count={count}", f"--local-net={CROWD}", "--remote-ts=10.10.2.0/24", *options]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     environment = os.environ | {"EVERGATE_BENCH_PSK": psk}

@@ -109,7 +109,7 @@ def create():
 
 def call(command):
     """Runs a command in the sandbox, on the control plane's network. Returns its status."""
-    ensure(exists(), "No cluster is running. Start one with: cluster-tests/kubernetes up")
+    ensure(exists(), "No cluster is running. Start one with: cargo xtask kubernetes up")
     environment = os.environ | {
         "KUBECONFIG": str(RUN / "api/admin.kubeconfig"),
         "KUBECACHEDIR": str(RUN / "kubectl"),

@@ -7,7 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
-TOP = Path(__file__).resolve().parents[2]
+TOP = Path(__file__).resolve().parents[3]
 CHART = TOP / "helm/evergate"
 EXAMPLES = TOP / "helm/examples"
 WORK = TOP / "target/cluster-tests/kubernetes"
@@ -86,7 +86,7 @@ def write(path, text):
 @functools.cache
 def tools():
     """The directory of kubectl, helm and the others."""
-    return Path(run(TOP / "cluster-tests/kubernetes-tools").strip())
+    return Path(run(TOP / "cluster-tests/scripts/kubernetes-tools").strip())
 
 
 def kubectl(*arguments, stdin=""):

@@ -1,4 +1,4 @@
-"""The values that `cluster-tests/chart` tries, each on top of a file of helm/examples."""
+"""The values that `cluster-tests/scripts/chart` tries, each on top of a file of helm/examples."""
 
 HOST, SERVICE, EXTERNAL = "bare-metal.yaml", "load-balancer.yaml", "bgp.yaml"
 

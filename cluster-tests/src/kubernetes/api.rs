@@ -28,12 +28,15 @@ pub struct ApiServer {
 impl ApiServer {
     /// Starts it and waits until it is ready.
     pub fn start(lab: &Lab) -> Result<Self> {
-        let tools = run(&[&repository("cluster-tests/kubernetes-tools")])?;
+        let tools = run(&[&repository("cluster-tests/scripts/kubernetes-tools")])?;
         let (namespace, dir) = (lab.namespace(HOST), lab.dir_of("api")?);
         // The daemons end with their PID namespace, however the drill ends.
         let contained = ["unshare", "--pid", "--mount-proc", "--kill-child"];
         let script = r#""$0" start "$1" && touch "$1/ready" && exec sleep infinity"#;
-        let (program, path) = (repository("cluster-tests/kubernetes-api"), text(&dir));
+        let (program, path) = (
+            repository("cluster-tests/scripts/kubernetes-api"),
+            text(&dir),
+        );
         let command = [
             &["ip", "netns", "exec", &namespace][..],
             &contained,

@@ -2,7 +2,7 @@
 //!
 //! Members run on the hosts of a [`crate::cluster`]. Their controllers run beside the API server,
 //! with the chart's service account, and reach them by Unix sockets as they do in a pod.
-//! `cluster-tests/kubernetes` plays the same with real nodes.
+//! `cargo xtask kubernetes` plays the same with real nodes.
 
 mod api;
 

@@ -347,7 +347,7 @@ fn a_generated_python_client_lists_sas_over_mutual_tls() -> Result<()> {
 
 #[test]
 fn grpcurl_finds_the_api_by_reflection_and_probes_its_health() -> Result<()> {
-    let program = run(&[concat!(env!("CARGO_MANIFEST_DIR"), "/grpcurl")])?;
+    let program = run(&[concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/grpcurl")])?;
     let mut trio = start()?;
     trio.up(G)?;
     let (ca, owner) = (certify(&trio.lab)?, trio.active(G)?);

@@ -1,5 +1,5 @@
 //! Clusters in which some or all members use kernel ESP: a tunnel moves between kernels, to a
-//! userspace member, and back. This is a single drill because booting `cluster-tests/guest` and
+//! userspace member, and back. This is a single drill because booting `cargo xtask guest` and
 //! starting a cluster there is slow.
 
 use crate::cluster_operators::is_told;
@@ -192,7 +192,7 @@ impl Run {
 /// handover, and back to a kernel by a kill. Finally a kernel keeps running without its member or
 /// its lease.
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn a_tunnel_goes_from_kernel_to_kernel_and_to_another_plane() -> Result<()> {
     let mut run = Run::start()?;
     let established = now();

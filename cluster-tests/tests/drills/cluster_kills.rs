@@ -1,5 +1,5 @@
 //! Repeatedly kills the active member under traffic from a hundred peers while others are
-//! connecting. This checks the invariants that hold on any machine; `cluster-tests/measure-kills`
+//! connecting. This checks the invariants that hold on any machine; `cargo xtask measure kills`
 //! measures the same with a thousand peers.
 
 use anyhow::ensure;

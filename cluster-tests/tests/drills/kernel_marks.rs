@@ -1,5 +1,5 @@
 //! Child features specific to the kernel data plane: firewall marks and NIC offload. Runs in
-//! `cluster-tests/guest`.
+//! `cargo xtask guest`.
 
 use crate::kernel_plane::in_kernel;
 use anyhow::{Context, ensure};
@@ -56,7 +56,7 @@ fn passes(duo: &Duo, when: &str) -> Result<()> {
 /// also after a rekey and a restart. Without NIC support, optional offload has no effect and
 /// required offload leaves no Child SA.
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn a_child_takes_what_is_marked_and_marks_what_it_sends_and_receives() -> Result<()> {
     let mut setup = Setup::new(V4).both(in_kernel);
     setup.esp = Esp::Kernel;

@@ -1,5 +1,5 @@
 //! strongSwan with kernel ESP, as most peers use. Few test machines support that, so these drills
-//! run in `cluster-tests/guest`.
+//! run in `cargo xtask guest`.
 
 use crate::establish::both_families;
 use evergate_cluster_tests::Result;
@@ -34,13 +34,13 @@ fn tunnel(outer: Family, encap: bool, child: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn tunnel_in_udp() -> Result<()> {
     tunnel(V4, true, "aes256gcm16")
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn tunnel_in_plain_esp() -> Result<()> {
     tunnel(V6, false, "aes128-sha256")
 }

@@ -1,4 +1,4 @@
-//! Both the member and strongSwan use kernel ESP. These drills run in `cluster-tests/guest`.
+//! Both the member and strongSwan use kernel ESP. These drills run in `cargo xtask guest`.
 
 use crate::establish::both_families;
 use crate::guard::is_dropped;
@@ -22,7 +22,7 @@ pub(crate) fn in_kernel(c: &mut Connection) {
 /// Both ends rekey, then the member is killed. The kernel keeps forwarding without it and with its
 /// successor. Finally the sequence number reservation must be extended.
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn the_kernel_goes_on_while_the_member_does_not() -> Result<()> {
     let mut setup = Setup::new(V6).both(in_kernel);
     setup.esp = Esp::Kernel;
@@ -77,7 +77,7 @@ fn the_kernel_goes_on_while_the_member_does_not() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn nothing_is_left_of_a_tunnel_in_udp() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| {
         in_kernel(c);
@@ -133,7 +133,7 @@ fn states_are_at(duo: &Duo, address: &str) -> Result<bool> {
 /// The peer changes its address under traffic (RFC 4555). Both kernels keep their states, and
 /// sequence numbers continue.
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn states_follow_a_peer_that_moves() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| {
         in_kernel(c);

@@ -152,9 +152,9 @@ rows! {
     a_bridge: V4, Kind::Bridge;
     a_bridge_with_ipv6: V6, Kind::Bridge;
     a_macvlan: V6, Kind::Macvlan;
-    #[ignore = "needs a kernel with VLANs: runs in cluster-tests/guest"]
+    #[ignore = "needs a kernel with VLANs: runs in the guest"]
     a_vlan: V6, Kind::Vlan;
-    #[ignore = "needs a kernel with bonds: runs in cluster-tests/guest"]
+    #[ignore = "needs a kernel with bonds: runs in the guest"]
     a_bond: V4, Kind::Bond;
 }
 

@@ -1,5 +1,5 @@
-//! strongSwan 6.1 on a kernel that is newer than that of Debian 12. `cluster-tests/newer-kernel`
-//! makes it.
+//! strongSwan 6.1 on a kernel that is newer than that of Debian 12.
+//! `cluster-tests/scripts/newer-kernel` makes it.
 
 use crate::establish::both_families;
 use crate::iptfs::has_mode;

@@ -298,7 +298,7 @@ fn each_child_carries_its_protocol_and_nothing_else() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn the_kernel_tells_them_apart_in_the_same_way() -> Result<()> {
     Sites::start(Plane::Kernel)?.carries_all()
 }

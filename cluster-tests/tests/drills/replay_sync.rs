@@ -110,7 +110,7 @@ fn packets_after_the_last_report_are_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn packets_after_the_last_report_are_refused_by_the_kernel() -> Result<()> {
     windows_close(Plane::Kernel)
 }

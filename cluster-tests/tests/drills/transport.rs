@@ -275,11 +275,11 @@ rows! { member:
 }
 
 rows! { kernel:
-    #[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+    #[ignore = "needs a kernel with ESP: runs in the guest"]
     plain_esp_to_the_kernel_by_the_member: V4, false, "aes256gcm16", true;
-    #[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+    #[ignore = "needs a kernel with ESP: runs in the guest"]
     plain_esp_of_ipv6_by_the_kernel: V6, false, "aes128-sha256", false;
-    #[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+    #[ignore = "needs a kernel with ESP: runs in the guest"]
     in_udp_by_the_kernel: V4, true, "aes128gcm16", false;
 }
 
@@ -312,7 +312,7 @@ fn two_members_and_a_nat_between_them() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn the_kernel_and_a_nat_in_front_of_it() -> Result<()> {
     through_a_nat(Ends::start(V4, Place::BehindNat, |_| {}, kernel)?)
 }

@@ -203,13 +203,13 @@ fn gmac_with_the_kernel(plane: Plane, outer: Family, proposal: &str) -> Result<(
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn gmac_in_user_space_is_the_kernels() -> Result<()> {
     gmac_with_the_kernel(Plane::Userspace, V4, "aes256gmac-esn")
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn gmac_in_the_kernels_plane() -> Result<()> {
     gmac_with_the_kernel(Plane::Kernel, V6, "aes128gmac")
 }

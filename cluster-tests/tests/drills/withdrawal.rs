@@ -1,5 +1,5 @@
 //! Invariant 11: an SA ends whatever its peer does. The peers are those of
-//! `cluster-tests/devices/resist.py`; `cluster-tests/measure-withdrawal` has the exact times.
+//! `cluster-tests/devices/resist.py`; `cargo xtask measure withdrawal` has the exact times.
 
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::Pace;

@@ -112,7 +112,7 @@ fn defaults_last_through_all_rekeys_when_the_member_begins() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn defaults_carry_traffic_after_each_rekey() -> Result<()> {
     for release in RELEASES {
         let setup = Setup {

@@ -54,7 +54,7 @@ children.net.local_ts = ['10.10.2.0/24']
 fn run(files: &Files, script: &str) -> Result<String> {
     let evergate = fs::canonicalize(binary()?)?;
     files.run(&format!(
-        "openssl() {{ '{TESTS}/forky-openssl' \"$@\"; }}\n\
+        "openssl() {{ '{TESTS}/scripts/forky-openssl' \"$@\"; }}\n\
          evergate() {{ {evergate:?} \"$@\"; }}\n{script}"
     ))
 }

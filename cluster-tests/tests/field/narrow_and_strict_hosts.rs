@@ -67,7 +67,7 @@ fn the_first_tcp_connection_fits_a_narrow_link() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn the_kernel_clamps_the_mss_too() -> Result<()> {
     ensure!(first_connection_fits(Plane::Kernel)?[0]);
     Ok(())

@@ -126,7 +126,7 @@ fn a_standby_tunnel_carries_only_while_the_preferred_one_is_down() -> Result<()>
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn a_standby_tunnel_in_the_kernel() -> Result<()> {
     standby(Plane::Kernel)
 }

@@ -1,7 +1,7 @@
 //! Interoperability with strongSwan 5.9 and 6.1: a table of scenarios, each run as one test per
 //! initiator.
 //!
-//! `cluster-tests/interop` generates `docs/interop.md` from the results. Every run fails unless the
+//! `cargo xtask interop` generates `docs/interop.md` from the results. Every run fails unless the
 //! page shows all cases as passing.
 
 mod algorithms;

@@ -47,7 +47,7 @@ pub(crate) fn scenarios() -> Vec<Scenario> {
             "Transport mode between the two ends themselves",
         )
         .not_here(
-            "strongSwan's ESP in user space has tunnels only. With that of the kernel this is played in `cluster-tests/guest`, with either side as initiator: \
+            "strongSwan's ESP in user space has tunnels only. With that of the kernel this is played in `cargo xtask guest`, with either side as initiator: \
              `cluster-tests/run transport::`.",
         ),
         Scenario::new(

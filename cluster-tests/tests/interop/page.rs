@@ -30,7 +30,7 @@ pub(crate) fn is_right(table: &[(&'static str, Vec<Line>)]) -> Result<()> {
     let path = path();
     ensure!(
         fs::read_to_string(&path).unwrap_or_default() == page(table, &cells.collect()),
-        "docs/interop.md is not what is played: cluster-tests/interop writes it"
+        "docs/interop.md is not what is played: cargo xtask interop writes it"
     );
     Ok(())
 }
@@ -58,7 +58,7 @@ fn path() -> PathBuf {
 const HEAD: &str = "\
 # Interoperability
 
-This page is written by `cluster-tests/interop` from what it saw: each cell was played with real
+This page is written by `cargo xtask interop` from what it saw: each cell was played with real
 processes in network namespaces. The tunnel comes up, carries numbered datagrams of both IP versions
 both ways, the other side rekeys the Child SA and the initiator the IKE SA, datagrams again, and the
 responder ends it. No datagram is lost, no IV is used twice, and Wireshark finds nothing wrong with

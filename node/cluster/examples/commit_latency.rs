@@ -1,11 +1,9 @@
 //! Prints how long it takes until a proposal is committed, durable on most members, and applied
 //! where it was made: for a member that is alone, and for three members in one process, over mutual
-//! TLS on loopback, each with its own log on the disk. With the feature `testing` also how long it
-//! takes after the leader was killed.
+//! TLS on loopback, each with its own log on the disk. Also how long a commit takes after the
+//! leader was killed.
 //!
-//! ```text
-//! cargo run --release -p evergate-cluster --features testing --example commit_latency [DIR]
-//! ```
+//! `cargo xtask measure commits` runs it.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 
@@ -170,12 +168,16 @@ async fn alone(dir: &Path) {
     replica.close().await;
 }
 
+#[derive(clap::Parser)]
+struct Args {
+    /// The directory for the members' logs
+    directory: Option<std::path::PathBuf>,
+}
+
 #[tokio::main]
 async fn main() {
-    let dir = std::env::args().nth(1).map_or_else(
-        || tempfile::tempdir().unwrap().keep(),
-        std::path::PathBuf::from,
-    );
+    let Args { directory } = clap::Parser::parse();
+    let dir = directory.unwrap_or_else(|| tempfile::tempdir().unwrap().keep());
     println!("logs in {}", dir.display());
     alone(&dir).await;
     let mut cluster = Cluster::new(3);
@@ -205,23 +207,20 @@ async fn main() {
         "term {before:?}, and {idle:?} later {:?}",
         term(&replicas[leader])
     );
-    #[cfg(feature = "testing")]
-    {
-        let mut gaps = Vec::new();
-        for _ in 0..20 {
-            let dead = leading(&replicas).await;
-            let survivor = replicas[(dead + 1) % 3].clone();
-            survivor.propose(vec![command()]).await.unwrap();
-            let begin = Instant::now();
-            replicas[dead].abort();
-            survivor.propose(vec![command()]).await.unwrap();
-            gaps.push(begin.elapsed());
-            replicas[dead].close().await;
-            replicas[dead] = Replica::join(cluster.config(&dir, dead)).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-        print("after a kill of the leader", gaps);
+    let mut gaps = Vec::new();
+    for _ in 0..20 {
+        let dead = leading(&replicas).await;
+        let survivor = replicas[(dead + 1) % 3].clone();
+        survivor.propose(vec![command()]).await.unwrap();
+        let begin = Instant::now();
+        replicas[dead].abort();
+        survivor.propose(vec![command()]).await.unwrap();
+        gaps.push(begin.elapsed());
+        replicas[dead].close().await;
+        replicas[dead] = Replica::join(cluster.config(&dir, dead)).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(500)).await;
     }
+    print("after a kill of the leader", gaps);
     for replica in &replicas {
         replica.close().await;
     }

@@ -1,6 +1,6 @@
 //! Prints the size of a member's store, day by day, under a month's load.
 //!
-//! `cargo run --release -p evergate-cluster --example month [MIB_A_DAY [DIRECTORY]]`
+//! `cargo xtask measure store` runs it.
 //!
 //! By default a month is thirty days of 72 MiB: the records of a thousand SAs rekeyed every hour.
 //! The state is 3 MiB.
@@ -64,13 +64,20 @@ fn size(dir: &Path) -> u64 {
     entries.map(of).sum()
 }
 
+#[derive(clap::Parser)]
+struct Args {
+    /// Size of a day's log entries, in MiB
+    daily: usize,
+    /// The directory for the store
+    directory: Option<std::path::PathBuf>,
+}
+
 #[tokio::main]
 async fn main() {
-    let day = std::env::args().nth(1);
-    let day = day.map_or(72, |text| text.parse::<usize>().expect("a number of MiB")) << 20;
+    let Args { daily, directory } = clap::Parser::parse();
+    let day = daily << 20;
     let made = tempfile::tempdir().unwrap();
-    let dir = std::env::args().nth(2);
-    let dir = dir.as_deref().map_or(made.path(), Path::new).join("month");
+    let dir = directory.as_deref().unwrap_or(made.path()).join("month");
     let now = AtomicU64::new(0);
     let config = ReplicaConfig::new(ClusterKey::from_bytes([7; 32]), move || {
         UnixMillis(now.fetch_add(1, Ordering::Relaxed))

@@ -1,6 +1,6 @@
 //! Prints what a lease costs beside 1, 1,000 and 60,000 others, in a /16 and in a /64.
 //!
-//! `cargo run --release -p evergate-state --example pool_allocation [ROUNDS]`
+//! `cargo xtask measure pools` runs it.
 //!
 //! Each step applies two commands: a peer that was never seen gets an address, and the oldest lease
 //! ends. Before anything is timed, as many peers come and go as the state remembers, so that each
@@ -107,8 +107,14 @@ impl Crowd {
     }
 }
 
+#[derive(clap::Parser)]
+struct Args {
+    /// Number of rounds
+    rounds: usize,
+}
+
 fn main() {
-    let rounds: usize = std::env::args().nth(1).map_or(51, |n| n.parse().unwrap());
+    let Args { rounds } = clap::Parser::parse();
     println!("pool  leases  µs for a lease and a release  ratio");
     for (name, first, last) in POOLS {
         let pool = Pool::new("p", first.parse().unwrap(), last.parse().unwrap());

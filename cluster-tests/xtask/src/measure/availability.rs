@@ -1,14 +1,15 @@
 //! Measures what peers lose while a cluster has no majority, and when an owner is cut off.
 //!
-//! `cluster-tests/measure-availability` describes the settings. The peer is strongSwan as shipped.
+//! The peer is strongSwan as shipped.
 
+use crate::binaries;
 use anyhow::anyhow;
 use evergate_cluster_tests::cluster::{MEMBERS, Trio};
 use evergate_cluster_tests::lab::{Family::V4, Lab, PROTECTED};
 use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
-use evergate_cluster_tests::{Result, millis, secs, setting, until};
+use evergate_cluster_tests::{Result, millis, secs, until};
 use std::{
     io::Write,
     net::UdpSocket,
@@ -180,10 +181,29 @@ fn cut_off(program: &str, settings: &str, cuts: usize) -> Result<Vec<u64>> {
     trio.finish().map(|_| losses)
 }
 
-fn main() -> Result<()> {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Duration of the time without a majority
+    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    outage: u64,
+    /// Number of tunnels
+    #[arg(long, default_value_t = 200)]
+    tunnels: u8,
+    /// Number of times that an owner is cut off
+    #[arg(long, default_value_t = 5)]
+    cuts: usize,
+    /// An earlier evergate binary to compare with
+    #[arg(long, value_name = "FILE")]
+    old_binary: Option<String>,
+    #[command(flatten)]
+    gateway: binaries::Gateway,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.gateway.for_drills()?;
     let outage = Outage {
-        tunnels: setting("TUNNELS", 200)?,
-        lasts: secs(setting("OUTAGE", 600)?),
+        tunnels: args.tunnels,
+        lasts: secs(args.outage),
     };
     let mut runs = vec![
         (
@@ -196,7 +216,7 @@ fn main() -> Result<()> {
         ("this build", binary()?, ""),
         ("with \"stop\"", binary()?, "without_quorum = 'stop'"),
     ];
-    if let Ok(program) = std::env::var("EARLIER_BIN") {
+    if let Some(program) = args.old_binary {
         cuts.push(("the earlier build", program.clone(), ""));
         runs.push((
             "the earlier build",
@@ -210,7 +230,7 @@ fn main() -> Result<()> {
         writeln!(out, "{name}: {figures}")?;
     }
     for (name, program, settings) in cuts {
-        let lost = cut_off(&program, settings, setting("CUTS", 5)?)?;
+        let lost = cut_off(&program, settings, args.cuts)?;
         writeln!(out, "owner cut off, {name}: {lost:?} datagrams lost")?;
     }
     Ok(())

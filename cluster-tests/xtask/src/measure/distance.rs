@@ -1,17 +1,19 @@
 //! Measures the gap after the death of the owner's host, for distant members and slow disks.
-//!
-//! `cluster-tests/measure-distance` describes the settings.
 
+use crate::binaries;
 use evergate_cluster_tests::cluster::Conditions;
 use evergate_cluster_tests::member::binary;
-use evergate_cluster_tests::{Result, millis, setting};
-use std::{io::Write, time::Duration};
+use evergate_cluster_tests::{Result, millis};
+use std::io::Write;
 
-fn times(name: &str, default: &str) -> Result<Vec<Duration>> {
-    let list = setting(name, default.to_owned())?;
-    list.split_whitespace()
-        .map(|ms| Ok(millis(ms.parse()?)))
-        .collect()
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Layout {
+    /// Three members, each distant from the others
+    All,
+    /// Two near members and a distant third one
+    Third,
+    /// Two near members and a distant arbiter
+    Arbiter,
 }
 
 fn gap(conditions: &Conditions, program: &str) -> Result<String> {
@@ -43,30 +45,49 @@ impl EarlierBuild {
     }
 }
 
-fn main() -> Result<()> {
-    let mut earlier = std::env::var("EARLIER_BIN")
-        .ok()
-        .map(|program| EarlierBuild {
-            program,
-            failures: Vec::new(),
-        });
-    let (round_trips, syncs) = (
-        times("ROUND_TRIPS", "0 30 80 150")?,
-        times("SYNCS", "0 100 1000")?,
-    );
-    let layouts = setting("LAYOUTS", "all third arbiter".to_owned())?;
-    for layout in layouts.split_whitespace() {
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Round-trip times
+    #[arg(
+        long,
+        value_name = "MS",
+        value_delimiter = ',',
+        default_value = "0,30,80,150"
+    )]
+    round_trips: Vec<u64>,
+    /// Times that a sync of the disk takes
+    #[arg(
+        long,
+        value_name = "MS",
+        value_delimiter = ',',
+        default_value = "0,100,1000"
+    )]
+    syncs: Vec<u64>,
+    /// The members that are distant
+    #[arg(long, value_delimiter = ',', default_value = "all,third,arbiter")]
+    layouts: Vec<Layout>,
+    /// An earlier evergate binary to compare with, in the layout `all`
+    #[arg(long, value_name = "FILE")]
+    old_binary: Option<String>,
+    #[command(flatten)]
+    gateway: binaries::Gateway,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.gateway.for_drills()?;
+    let mut earlier = args.old_binary.map(|program| EarlierBuild {
+        program,
+        failures: Vec::new(),
+    });
+    for layout in args.layouts {
         let (third_alone, arbiter, who) = match layout {
-            "all" => (false, false, "between all"),
-            "third" => (true, false, "to the third"),
-            "arbiter" => (true, true, "to the arbiter"),
-            _ => anyhow::bail!("{layout:?} is no layout, expected all, third or arbiter"),
+            Layout::All => (false, false, "between all"),
+            Layout::Third => (true, false, "to the third"),
+            Layout::Arbiter => (true, true, "to the arbiter"),
         };
-        for &round_trip in round_trips
-            .iter()
-            .filter(|t| layout != "third" || !t.is_zero())
-        {
-            for &sync in &syncs {
+        let round_trips = args.round_trips.iter().copied().map(millis);
+        for round_trip in round_trips.filter(|t| layout != Layout::Third || !t.is_zero()) {
+            for sync in args.syncs.iter().copied().map(millis) {
                 let conditions = Conditions {
                     round_trip,
                     third_alone,
@@ -74,7 +95,7 @@ fn main() -> Result<()> {
                     sync,
                 };
                 let gap = gap(&conditions, &binary()?).unwrap_or_else(|e| format!("failed: {e:#}"));
-                let earlier = earlier.as_mut().filter(|_| layout == "all");
+                let earlier = earlier.as_mut().filter(|_| layout == Layout::All);
                 let before = earlier.map(|e| format!("; earlier build: {}", e.gap(&conditions)));
                 let before = before.unwrap_or_default();
                 let target = conditions.longest_gap().as_millis();

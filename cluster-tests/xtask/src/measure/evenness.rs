@@ -1,6 +1,6 @@
 //! Measures how evenly peers are spread while members come and go.
-//! `cluster-tests/measure-evenness` builds and starts it.
 
+use crate::binaries;
 use evergate_cluster_tests::cluster::{MEMBERS, active};
 use evergate_cluster_tests::fleet::{Fleet, unevenness};
 use evergate_cluster_tests::{Result, secs};
@@ -11,8 +11,18 @@ use std::time::Instant;
 const DURATION: u64 = 60;
 const STEP: usize = 2;
 
-fn main() -> Result<()> {
-    let gateways = std::env::args().nth(1).map_or(Ok(6), |n| n.parse())?;
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of virtual gateways
+    #[arg(default_value_t = 6, value_parser = clap::value_parser!(u8).range(3..))]
+    gateways: u8,
+    #[command(flatten)]
+    gateway: binaries::Gateway,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.gateway.release()?;
+    let gateways = usize::from(args.gateways);
     let mut fleet = Fleet::start(gateways)?;
     let entry = active(&mut fleet.members, "g1")?;
     let [victim, drained] = [1, 2].map(|n| (entry + n) % MEMBERS);

@@ -1,6 +1,7 @@
 //! Measures what it costs to judge many IKE SAs again after a change that takes the access of a
-//! few away. `cluster-tests/measure-judging` builds and starts it.
+//! few away.
 
+use crate::binaries;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::crowd::Crowd;
 use evergate_cluster_tests::flow::Flow;
@@ -19,9 +20,18 @@ const LOSERS: usize = 4;
 /// Interval between the datagrams of the flow, in each direction.
 const INTERVAL: Duration = Duration::from_micros(500);
 
-fn main() -> Result<()> {
-    let count = std::env::args().nth(1).unwrap_or_else(|| "100000".into());
-    let (crowd, _peers, _prober) = Crowd::standalone_with(&count)?;
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of IKE SAs
+    #[arg(default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(21..))]
+    sas: u32,
+    #[command(flatten)]
+    binaries: binaries::Both,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.binaries.release()?;
+    let (crowd, _peers, _prober) = Crowd::standalone_with(&args.sas.to_string())?;
     // A snapshot may still be in progress.
     std::thread::sleep(secs(3));
     measure(crowd)

@@ -1,16 +1,16 @@
 //! Counts the leases that clusters lose while nothing fails, with several durations side by side.
-//! `cluster-tests/measure-leases` builds and starts it.
 
+use super::say;
+use crate::binaries;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::{Bench, Crowd};
-use evergate_cluster_tests::member::WITH_FENCER;
-use evergate_cluster_tests::process::run;
-use evergate_cluster_tests::{Result, millis, secs, setting, until};
+use evergate_cluster_tests::member::{WITH_FENCER, choose_binary};
+use evergate_cluster_tests::process;
+use evergate_cluster_tests::{Result, millis, secs, until};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::{Pid, gettid};
 use serde_json::Value;
-use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{sleep, spawn};
 use std::time::Instant;
@@ -21,10 +21,34 @@ const EVENTS: [&[&str]; 3] = [&["lease-over", "holdover"], &["leads"], &["assign
 /// The longest stall of a CPU since it was last read, in milliseconds.
 static STALL_MS: AtomicU64 = AtomicU64::new(0);
 
-fn main() -> Result<()> {
-    let minutes: u64 = std::env::args().nth(1).map_or(Ok(60), |n| n.parse())?;
-    let leases = setting("LEASES", "150ms 350ms".to_owned())?;
-    let clusters = leases.split_whitespace().map(Watched::start);
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Duration of the measurement
+    #[arg(default_value_t = 60)]
+    minutes: u64,
+    /// The lease of one cluster; repeatable. More keys of the table `cluster` may follow after
+    /// commas, as in 150ms,realtime=false
+    #[arg(long, default_values = ["150ms", "350ms"])]
+    lease: Vec<String>,
+    /// Number of peers of each cluster, each with an echo request every 100 ms
+    #[arg(long, default_value_t = 10)]
+    sas: usize,
+    #[command(flatten)]
+    binaries: binaries::Both,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    // Copies are measured, so that the tree may be built meanwhile.
+    let (gateway, bench) = args.binaries.release()?;
+    let copies = tempfile::tempdir()?;
+    for (name, original) in [("evergate", gateway), ("evergate-bench", bench)] {
+        std::fs::copy(original, copies.path().join(name))?;
+        choose_binary(name, &copies.path().join(name));
+    }
+    let clusters = args
+        .lease
+        .iter()
+        .map(|lease| Watched::start(lease, args.sas));
     let mut clusters = clusters.collect::<Result<Vec<_>>>()?;
     watch_cpus()?;
     for cluster in &mut clusters {
@@ -32,7 +56,7 @@ fn main() -> Result<()> {
     }
     let began = Instant::now();
     say("so far: leases lost, elections, takeovers; in each minute: the longest stall of a CPU")?;
-    for minute in 1..=minutes {
+    for minute in 1..=args.minutes {
         sleep(secs(60 * minute).saturating_sub(began.elapsed()));
         let mut line = format!("{minute:>4} min");
         for cluster in &clusters {
@@ -59,7 +83,7 @@ struct Watched {
 
 impl Watched {
     /// Starts a cluster by its description: a lease, and perhaps `,realtime=false` or the like.
-    fn start(name: &str) -> Result<Self> {
+    fn start(name: &str, sas: usize) -> Result<Self> {
         let (lease, more) = name.split_once(',').unwrap_or((name, ""));
         let mut crowd = Crowd::unstarted(Pace::Usual, MEMBERS, |_| {})?;
         crowd.env = &[WITH_FENCER];
@@ -75,7 +99,7 @@ impl Watched {
         })?;
         Ok(Self {
             name: name.to_owned(),
-            bench: crowd.traffic(setting("SAS", 10)?, &["--close", "0"])?,
+            bench: crowd.traffic(sas, &["--close", "0"])?,
             crowd,
             before: [0; 3],
         })
@@ -126,13 +150,9 @@ fn watch_cpus() -> Result<()> {
         let (thread, mut only) = (told.recv()?, CpuSet::new());
         only.set(cpu)?;
         sched_setaffinity(thread, &only)?;
-        if let Err(error) = run(&["chrt", "--fifo", "--pid", "20", &thread.to_string()]) {
+        if let Err(error) = process::run(&["chrt", "--fifo", "--pid", "20", &thread.to_string()]) {
             say(&format!("stalls include waits for other programs: {error}"))?;
         }
     }
     Ok(())
-}
-
-fn say(line: &str) -> Result<()> {
-    Ok(writeln!(std::io::stdout(), "{line}")?)
 }

@@ -1,9 +1,9 @@
 //! Measures what listing many IKE SAs costs a member and the traffic through it.
-//! `cluster-tests/measure-listing` builds and starts it.
 //!
 //! A machine delays some packets whatever runs on it. Listings therefore alternate with idle times
 //! under one flow, and the delays of both kinds are set side by side.
 
+use crate::binaries;
 use anyhow::ensure;
 use evergate_cluster_tests::crowd::Crowd;
 use evergate_cluster_tests::flow::Flow;
@@ -24,9 +24,18 @@ const INTERVAL: Duration = Duration::from_micros(500);
 /// Interval at which the member's memory is read.
 const SAMPLING: Duration = Duration::from_millis(20);
 
-fn main() -> Result<()> {
-    let count = std::env::args().nth(1).unwrap_or_else(|| "100000".into());
-    let (mut crowd, _peers, _prober) = Crowd::standalone_with(&count)?;
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of IKE SAs
+    #[arg(default_value_t = 100_000)]
+    sas: u32,
+    #[command(flatten)]
+    binaries: binaries::Both,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.binaries.release()?;
+    let (mut crowd, _peers, _prober) = Crowd::standalone_with(&args.sas.to_string())?;
     // A snapshot may still be in progress.
     std::thread::sleep(secs(3));
     let mut out = std::io::stdout();

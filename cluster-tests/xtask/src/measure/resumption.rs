@@ -1,6 +1,6 @@
 //! Measures how peers return after a power cut, with tickets and without.
-//! `cluster-tests/measure-resumption` builds and starts it.
 
+use crate::binaries;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::connection::{Auth, Connection};
@@ -37,11 +37,23 @@ struct Cost {
     cpu_ms: f64,
 }
 
-fn main() -> Result<()> {
-    let argument = |n, default| std::env::args().nth(n).map_or(Ok(default), |a| a.parse());
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of peers
+    #[arg(default_value_t = 10_000)]
+    peers: u32,
+    /// Number of handshakes at a time
+    #[arg(long, default_value_t = 128)]
+    concurrency: u32,
+    #[command(flatten)]
+    binaries: binaries::Both,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.binaries.release()?;
     let peers = Peers {
-        count: argument(1, 10_000)?,
-        concurrency: argument(2, 128)?,
+        count: args.peers,
+        concurrency: args.concurrency,
     };
     let mut out = std::io::stdout();
     writeln!(

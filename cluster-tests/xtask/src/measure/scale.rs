@@ -1,6 +1,7 @@
-//! Measures the cost of a growing number of peers on three members. `cluster-tests/measure-scale`
-//! builds and starts it.
+//! Measures the cost of a growing number of peers on three members.
 
+use super::{append_line, say};
+use crate::binaries;
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::{Bench, Crowd};
 use evergate_cluster_tests::lab::walk;
@@ -8,8 +9,6 @@ use evergate_cluster_tests::{Result, secs};
 use evergate_testkit::usage::Usage;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::fs::OpenOptions;
-use std::io::Write;
 
 /// Interval between a peer's liveness checks, in milliseconds.
 const DELAY: u64 = 5000;
@@ -18,27 +17,27 @@ const SPAN: u64 = 10;
 /// Rates of new SAs per second, for one-second bursts.
 const BURSTS: [u32; 5] = [125, 250, 500, 1000, 2000];
 
-fn main() -> Result<()> {
-    let sizes: Vec<u32> = std::env::args()
-        .skip(1)
-        .map(|n| n.parse())
-        .collect::<std::result::Result<_, _>>()?;
-    let sizes = if sizes.is_empty() {
-        vec![1000, 3000, 10_000, 30_000]
-    } else {
-        sizes
-    };
-    let mut results = match std::env::var_os("RESULTS") {
-        Some(path) => Some(OpenOptions::new().create(true).append(true).open(path)?),
-        None => None,
-    };
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Numbers of peers, ascending
+    #[arg(default_values_t = [1000, 3000, 10_000, 30_000])]
+    sizes: Vec<u32>,
+    /// Append the result of each step to this file, as a line of JSON
+    #[arg(long, value_name = "FILE")]
+    results: Option<std::path::PathBuf>,
+    #[command(flatten)]
+    binaries: binaries::Both,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.binaries.release()?;
     let mut scale = Scale::start()?;
     let mut lines = Vec::new();
-    for size in sizes {
+    for size in args.sizes {
         for line in scale.stage(size)? {
             say(&line.to_string())?;
-            if let Some(file) = &mut results {
-                writeln!(file, "{line}")?;
+            if let Some(file) = &args.results {
+                append_line(file, &line)?;
             }
             lines.push(line);
         }
@@ -276,8 +275,4 @@ fn report(lines: &[Value]) -> Result<()> {
         ))?;
     }
     Ok(())
-}
-
-fn say(line: &str) -> Result<()> {
-    Ok(writeln!(std::io::stdout(), "{line}")?)
 }

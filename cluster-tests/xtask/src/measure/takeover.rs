@@ -1,6 +1,7 @@
 //! Measures the traffic gap, by phase, when the active one of three members is killed.
-//! `cluster-tests/measure-takeover` builds and starts it.
 
+use super::say;
+use crate::binaries;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::capture::{now, packets};
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio, place};
@@ -10,7 +11,6 @@ use evergate_cluster_tests::packet::Body;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs};
 use serde_json::{Value, json};
-use std::io::Write;
 use std::net::IpAddr;
 
 /// The goal and the upper limit for every gap, in milliseconds.
@@ -30,12 +30,22 @@ enum Victim {
 /// Kills cycle through these in order.
 const VICTIMS: [Victim; 2] = [Victim::Follower, Victim::Leader];
 
-fn main() -> Result<()> {
-    let kills = match std::env::args().nth(1) {
-        Some(text) => text.parse().context("KILLS is a number")?,
-        None => 20,
-    };
-    ensure!(kills > 0, "nothing to measure");
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of kills of the active member, which leads in every second one. Half as many leaders
+    /// that are not active are killed afterwards
+    #[arg(default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
+    kills: u16,
+    /// Write the result of each kill to this file, as a line of JSON
+    #[arg(long, value_name = "FILE")]
+    results: Option<std::path::PathBuf>,
+    #[command(flatten)]
+    gateway: binaries::Gateway,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.gateway.release()?;
+    let kills = usize::from(args.kills);
     let gateway = Gateway::usual();
     let mut trio = Trio::start(
         Pace::Usual,
@@ -59,7 +69,7 @@ fn main() -> Result<()> {
     let found = trio.finish()?;
     let again = found.authentications_after(established);
     ensure!(again == 0, "{again} messages of new authentications");
-    if let Some(path) = std::env::var_os("RESULTS") {
+    if let Some(path) = args.results {
         let lines: Vec<String> = all.iter().map(Value::to_string).collect();
         std::fs::write(path, lines.join("\n") + "\n")?;
     }
@@ -176,8 +186,4 @@ fn report(what: &str, some: &[&Value]) -> Result<()> {
         gaps().filter(|gap| *gap >= BOUNDS.1).count(),
         BOUNDS.1
     ))
-}
-
-fn say(line: &str) -> Result<()> {
-    Ok(writeln!(std::io::stdout(), "{line}")?)
 }

@@ -1,6 +1,6 @@
 //! Measures what telemetry costs a member that makes handshakes as fast as it can.
-//! `cluster-tests/measure-telemetry` builds and starts it.
 
+use crate::binaries;
 use anyhow::ensure;
 use evergate_cluster_tests::collector::Collector;
 use evergate_cluster_tests::connection::{Connection, SECRET};
@@ -69,9 +69,21 @@ impl Gateway {
     }
 }
 
-fn main() -> Result<()> {
-    let argument = |n, default: u32| std::env::args().nth(n).map_or(Ok(default), |a| a.parse());
-    let (rounds, count) = (argument(1, 100)?, argument(2, 1000)?);
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of turns of each member
+    #[arg(long, default_value_t = 100)]
+    rounds: u32,
+    /// Number of handshakes in a turn
+    #[arg(long, default_value_t = 1000)]
+    count: u32,
+    #[command(flatten)]
+    binaries: binaries::Both,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.binaries.release()?;
+    let Args { rounds, count, .. } = args;
     let (mut off, mut on) = (Gateway::start("")?, Gateway::start(TELEMETRY)?);
     let collector = Collector::start(&on.lab, "host")?;
     let before = [off.usage()?.cpu, on.usage()?.cpu];

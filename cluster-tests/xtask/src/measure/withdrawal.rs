@@ -1,10 +1,13 @@
 //! Measures how long a peer that resists is still answered after its access was taken away.
-//! `cluster-tests/measure-withdrawal` builds and starts it, once for each binary.
 
+use crate::binaries;
+use crate::project::absolute;
 use evergate_cluster_tests::cluster::Pace;
+use evergate_cluster_tests::member::choose_binary;
 use evergate_cluster_tests::resisting::{ALL_TRICKS, LATE_TRICKS, Login, Siege, Withdrawal, now};
 use evergate_cluster_tests::{Result, millis};
 use std::io::Write;
+use std::path::{Path, PathBuf};
 
 /// Seconds after which a peer that is still answered counts as staying.
 const NEVER: f64 = 10.0;
@@ -19,8 +22,28 @@ const CASES: [(Withdrawal, Login, &str); 3] = [
     (Withdrawal::TerminateIke, Login::Password, LATE_TRICKS),
 ];
 
-fn main() -> Result<()> {
-    let mut row = vec![std::env::args().nth(1).unwrap_or_default()];
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// An earlier evergate binary, which gets a row of its own
+    #[arg(long, value_name = "FILE", value_parser = absolute)]
+    old_binary: Option<PathBuf>,
+    #[command(flatten)]
+    gateway: binaries::Gateway,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    let own = args.gateway.release()?;
+    println!(
+        "| binary | user disable | with takeover | new CRL | with takeover | terminate | with takeover |"
+    );
+    println!("{}|", "| --- ".repeat(7));
+    let mut binaries = std::iter::once(own).chain(args.old_binary);
+    binaries.try_for_each(|binary| print_row(&binary))
+}
+
+fn print_row(binary: &Path) -> Result<()> {
+    choose_binary("evergate", binary);
+    let mut row = vec![binary.file_name().unwrap_or_default().display().to_string()];
     let mut siege = Siege::start(Pace::Usual, millis(5), &[])?;
     for case in CASES {
         for has_takeover in [false, true] {

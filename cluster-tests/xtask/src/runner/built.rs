@@ -1,5 +1,6 @@
 //! Discovery of the test binaries built by cargo and the tests in them.
 
+use crate::project::{build_tests, kept, run, script};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
 use serde_json::Value;
@@ -19,9 +20,18 @@ pub(crate) struct Suite {
     pub(crate) directory: PathBuf,
 }
 
-/// The test programs that `cargo test --no-run --message-format=json` names.
-pub(crate) fn read(file: &Path) -> Result<Vec<Suite>> {
-    let text = fs::read_to_string(file).with_context(|| file.display().to_string())?;
+/// Installs the peers and builds all tests. Returns the test target with this name.
+pub(crate) fn prepare(target: &str) -> Result<Suite> {
+    run(&mut script("peers"))?;
+    build_tests()?;
+    let suite = read()?.into_iter().find(|suite| suite.is(target));
+    suite.with_context(|| format!("cargo has built no test {target}"))
+}
+
+/// The test programs of the latest run of `cluster-tests/scripts/build`.
+pub(crate) fn read() -> Result<Vec<Suite>> {
+    let file = kept("built.json");
+    let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
     let mut suites = Vec::new();
     for line in text.lines() {
         let message: Value = serde_json::from_str(line)?;

@@ -1,6 +1,6 @@
 //! Detection of other load on the machine.
 
-use crate::task::Task;
+use super::task::Task;
 use anyhow::{Context, Result};
 use evergate_cluster_tests::{PATIENCE, process::run, secs};
 use std::{fs, thread};

@@ -1,8 +1,9 @@
-//! Drills that need a kernel with ESP, VLANs or bonds: one boot of `cluster-tests/guest` for
+//! Drills that need a kernel with ESP, VLANs or bonds: one boot of `cargo xtask guest` for
 //! each of two kernels.
 
-use crate::play;
-use crate::task::{Outcome, Part, Played, Task, logs};
+use super::play;
+use super::task::{Outcome, Part, Played, Task, logs};
+use crate::project::{script_path, xtask};
 use anyhow::{Context, bail, ensure};
 use evergate_cluster_tests::{Result, process::run};
 use std::fs::{self, File, OpenOptions};
@@ -11,16 +12,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// The first argument of this program in the guest.
-pub(crate) const PLAY: &str = "--play";
-
 /// Number of concurrent drills. Each spends most of its time waiting for processes to start.
 const LANES: usize = 3;
 
 /// The task that tests the guest. It runs on the host.
 pub(crate) const SELF_CHECK: &str = "the guest itself";
 
-/// Tells `cluster-tests/guest` to boot another kernel.
+/// Tells `cargo xtask guest` to boot another kernel.
 const OTHER_KERNEL: &str = "EVERGATE_GUEST_KERNEL";
 
 /// The kernel of a guest.
@@ -28,7 +26,8 @@ const OTHER_KERNEL: &str = "EVERGATE_GUEST_KERNEL";
 enum Kernel {
     /// That of Debian 12.
     Stable,
-    /// The one from `cluster-tests/newer-kernel`, for drills with `newer_kernel` in their name.
+    /// The one from `cluster-tests/scripts/newer-kernel`, for drills with `newer_kernel` in their
+    /// name.
     Newer,
 }
 
@@ -65,8 +64,8 @@ fn play_on(kernel: Kernel, tasks: &[Task]) -> Vec<Played> {
 
 /// Makes the newer kernel unless it is there, and returns its directory.
 fn newer_kernel() -> Result<String> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/newer-kernel");
-    let told = run(&[script])?;
+    let script = script_path("newer-kernel").display().to_string();
+    let told = run(&[&script])?;
     Ok(told.lines().last().context(script)?.to_owned())
 }
 
@@ -82,12 +81,12 @@ fn boot(kernel: Kernel, tasks: &[Task]) -> Result<Vec<Played>> {
         Kernel::Newer => ("guest-newer.log", Some(newer_kernel()?)),
     };
     let log = File::create(logs.join(name))?;
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/guest");
+    let script = script_path("guest").display().to_string();
     let status = Command::new("setpriv")
-        .args(["--pdeathsig", "TERM", script, "-t", "3600", "-w"])
+        .args(["--pdeathsig", "TERM", &script, "-t", "3600", "-w"])
         .arg(&logs)
-        .arg(std::env::current_exe()?)
-        .arg(PLAY)
+        .arg(xtask())
+        .arg("run-in-guest")
         .args([&list, &results])
         .envs(directory.map(|directory| (OTHER_KERNEL, directory)))
         .stdin(Stdio::null())

@@ -10,9 +10,7 @@
 //! the machine's fault: the drill is retried alone at the end, and reported as unsteady if it then
 //! passes.
 
-#![allow(clippy::print_stdout)]
-
-mod built;
+pub(crate) mod built;
 mod company;
 mod guest;
 mod plan;
@@ -20,27 +18,40 @@ mod play;
 mod report;
 mod task;
 
-use anyhow::{Context, bail};
-use evergate_cluster_tests::Result;
+use anyhow::{Result, ensure};
 use plan::Plan;
-use std::process::ExitCode;
+use std::{path::PathBuf, process::ExitCode};
 
-const USAGE: &str = "runner FILE [everything | NAME...]: FILE is what cargo said of what it built";
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Run only tests whose name contains one of these. Three names are special: `everything` adds
+    /// the other half of docs/interop.md to all tests, `plants` runs the drills with planted bugs,
+    /// and `doctests` the examples in comments
+    names: Vec<String>,
+}
 
-fn main() -> Result<ExitCode> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let (file, names) = arguments.split_first().context(USAGE)?;
-    // For `cluster-tests/guest`.
-    if file == guest::PLAY {
-        let [tasks, results] = names else {
-            bail!("{} TASKS RESULTS", guest::PLAY);
-        };
-        guest::play_here(tasks.as_ref(), results.as_ref())?;
-        return Ok(ExitCode::SUCCESS);
+impl Args {
+    pub(crate) fn run(self) -> Result<ExitCode> {
+        let plan = Plan::new(&built::read()?, &self.names)?;
+        ensure!(
+            !plan.is_empty(),
+            "no test is called like that: {}",
+            self.names.join(" ")
+        );
+        plan.play()
     }
-    let plan = Plan::new(&built::read(file.as_ref())?, names)?;
-    if plan.is_empty() {
-        bail!("no test is called like that: {}", names.join(" "));
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InGuest {
+    /// The file that lists the drills
+    tasks: PathBuf,
+    /// The file to which each result is appended
+    results: PathBuf,
+}
+
+impl InGuest {
+    pub(crate) fn run(self) -> Result<()> {
+        guest::play_here(&self.tasks, &self.results)
     }
-    plan.play()
 }

@@ -1,18 +1,18 @@
 //! Selection and ordering of tasks.
 
-use crate::built::Suite;
-use crate::play::{again, play, say};
-use crate::task::{Part, Task};
-use crate::{
+use super::built::Suite;
+use super::play::{again, play, say};
+use super::task::{Part, Task};
+use super::{
     company::Company,
     guest,
     report::{self, Stages},
 };
+use crate::project::{ALL_PACKAGES, script_path, top, xtask};
 use anyhow::Context;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::promise::Promise;
 use std::panic::resume_unwind;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::thread;
 
@@ -24,6 +24,9 @@ const EVERYTHING: &str = "everything";
 
 /// Argument that selects only the drills with planted bugs.
 const PLANTS_ALONE: &str = "plants";
+
+/// Argument that selects the doctests.
+const DOCTESTS: &str = "doctests";
 
 /// Timing-sensitive drills, whose members use the default leases. They run one per CPU, with only
 /// low-priority tasks alongside.
@@ -199,6 +202,9 @@ fn rank(parts: &[&str], name: &str) -> usize {
 /// One process per unit test binary. These are never retried.
 fn units(suites: &[Suite], names: &[String]) -> Result<Vec<Task>> {
     let mut tasks = Vec::new();
+    if names.iter().any(|name| name == DOCTESTS) {
+        tasks.push(doctests());
+    }
     for suite in suites {
         if DRILLS.iter().any(|d| suite.is(d)) || suite.tests(false, names)?.is_empty() {
             continue;
@@ -209,6 +215,13 @@ fn units(suites: &[Suite], names: &[String]) -> Result<Vec<Task>> {
         tasks.push(task);
     }
     Ok(tasks)
+}
+
+/// The examples in the comments of all crates. Cargo compiles only the examples, and the library of
+/// the fuzz targets.
+fn doctests() -> Task {
+    let command = [&["cargo", "test", "--doc"][..], &ALL_PACKAGES].concat();
+    Task::new(Part::Units, DOCTESTS, &command, top().into())
 }
 
 /// A process for each test.
@@ -244,9 +257,9 @@ fn planted(drills: &Suite) -> Vec<Task> {
 
 /// CPU-intensive tasks with no timing constraints.
 fn beside() -> Vec<Task> {
-    let here = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    let [xtask, guest] = [xtask(), script_path("guest")].map(|path| path.display().to_string());
     let task = |part, name, command: &[&str]| {
-        let mut task = Task::new(part, name, command, here.clone());
+        let mut task = Task::new(part, name, command, top().join("cluster-tests"));
         task.niceness = 19;
         // An emulated machine can break down on a busy host; seeds and corpora are deterministic.
         task.again = matches!(task.part, Part::Guest);
@@ -256,10 +269,14 @@ fn beside() -> Vec<Task> {
         task(
             Part::Simulation,
             "planted bugs",
-            &["./simulate", "--plants"],
+            &[&xtask, "simulate", "--plants"],
         ),
-        task(Part::Simulation, "200 seeds", &["./simulate"]),
-        task(Part::Guest, guest::SELF_CHECK, &["./guest", "--self-check"]),
-        task(Part::Fuzzing, "all targets", &["fuzz/run"]),
+        task(Part::Simulation, "200 seeds", &[&xtask, "simulate"]),
+        task(Part::Guest, guest::SELF_CHECK, &[&guest, "--self-check"]),
+        task(Part::Fuzzing, "all targets", &[&xtask, "fuzz"]),
+        Task {
+            niceness: 19,
+            ..doctests()
+        },
     ]
 }

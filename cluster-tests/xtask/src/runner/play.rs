@@ -1,7 +1,7 @@
 //! Concurrent execution of tasks.
 
-use crate::task::{Outcome, Part, Played, Task};
-use crate::{company::Company, guest};
+use super::task::{Outcome, Part, Played, Task};
+use super::{company::Company, guest};
 use std::panic::resume_unwind;
 use std::sync::{Mutex, PoisonError};
 use std::thread;

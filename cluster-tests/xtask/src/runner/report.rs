@@ -1,6 +1,6 @@
 //! The final summary: task counts, durations, unsteady drills and failures.
 
-use crate::task::{Outcome, Part, Played};
+use super::task::{Outcome, Part, Played};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

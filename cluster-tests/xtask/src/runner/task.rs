@@ -1,5 +1,6 @@
 //! One process and its outcome.
 
+use crate::project::{command, kept};
 use anyhow::Context;
 use evergate_cluster_tests::process::{run, tail};
 use evergate_cluster_tests::promise::Promise;
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -135,7 +136,7 @@ impl Task {
         let out = File::create(&log).with_context(|| log.display().to_string())?;
         // The child dies with us, and has its own process group so that it can be killed as a
         // whole.
-        let mut child = Command::new("setpriv")
+        let mut child = command("setpriv")
             .args(["--pdeathsig", "KILL", "nice", "-n"])
             .arg(self.niceness.to_string())
             .args(&self.command)
@@ -185,10 +186,7 @@ impl Task {
 
 /// The directory that keeps all output until the next run.
 pub(crate) fn logs() -> PathBuf {
-    PathBuf::from(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../target/cluster-tests/logs"
-    ))
+    kept("logs")
 }
 
 /// Extracts the failure reason from test output: the returned error or the panic message. Other

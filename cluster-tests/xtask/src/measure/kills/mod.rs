@@ -1,77 +1,83 @@
 //! Measures deaths of the active member, and handovers, with traffic on a thousand SAs: of one
-//! build, or of two in turns. `cluster-tests/measure-kills` builds and starts it.
+//! build, or of two in turns.
 
 mod report;
 
+use super::{append_line, read_lines, say};
+use crate::binaries;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::{Bench, Crowd};
 use evergate_cluster_tests::death::Death;
 use evergate_cluster_tests::member::WITH_FENCER;
-use evergate_cluster_tests::{Result, log, millis, secs, setting, until};
-use report::{brief, number, report, say};
+use evergate_cluster_tests::{Result, log, millis, secs, until};
+use report::{brief, number, report};
 use serde_json::{Value, json};
-use std::fs::OpenOptions;
-use std::io::Write;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
 use std::time::Instant;
 
-fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(("--report", files)) = arguments.split_first().map(|(a, b)| (a.as_str(), b)) {
-        let mut lines = Vec::new();
-        for file in files {
-            let text = std::fs::read_to_string(file).context(file.clone())?;
-            for line in text.lines() {
-                lines.push(serde_json::from_str(line)?);
-            }
-        }
-        return report(&lines);
-    }
-    let old = std::env::var("OLD_BIN").ok();
-    let deaths = setting("DEATHS", "kill".to_owned())?;
-    let deaths = deaths.split_whitespace().map(str::parse);
-    let plan = Plan {
-        kills: arguments.first().map_or(Ok(100), |n| n.parse())?,
-        deaths: deaths.collect::<Result<_>>()?,
-        drains: setting("DRAINS", if old.is_some() { 0 } else { 20 })?,
-        turn: setting("TURN", 14)?,
-        sas: setting("SAS", 1000)?,
-        minutes: setting("MINUTES", 60)?,
-        old,
-    };
-    ensure!(!plan.deaths.is_empty(), "DEATHS is empty");
-    ensure!(plan.turn > 0, "TURN is 0");
-    let lines = run(&plan)?;
-    report(&lines)
-}
-
-/// Parameters of the run.
-struct Plan {
-    /// For each build.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Number of kills of each build; the active member leads in every second one
+    #[arg(default_value_t = 100)]
     kills: usize,
+    /// Kinds of death, in turn: kill (SIGKILL), abort, crash (a signal that dumps core), oom (the
+    /// out-of-memory killer), oom-refresh (the same, inside a refresh of the dead-man switch),
+    /// container (the control group is killed), host (cut off from everything; needs nft)
+    #[arg(long, value_delimiter = ',', default_value = "kill")]
     deaths: Vec<Death>,
-    drains: usize,
-    /// Rounds of one build before it is the other's turn.
-    turn: usize,
+    /// Number of drains after the kills [default: 20, or 0 with --old-binary]
+    #[arg(long)]
+    drains: Option<usize>,
+    /// Number of peers, each with an IKE SA, a Child SA and an echo request every 100 ms
+    #[arg(long, default_value_t = 1000)]
     sas: usize,
-    /// Time limit after which no new round starts.
+    /// Number of those peers that send an echo request every 10 ms
+    #[arg(long, default_value_t = 100)]
+    close: usize,
+    /// Number of handshakes that are under way at each kill
+    #[arg(long, default_value_t = 8)]
+    half_open: usize,
+    /// The lease of the new build, such as 150ms
+    #[arg(long)]
+    lease: Option<String>,
+    /// Time after which no new kill or drain begins
+    #[arg(long, default_value_t = 60)]
     minutes: u64,
-    /// The binary to compare with.
-    old: Option<String>,
+    /// An earlier evergate binary to compare with; the builds take turns
+    #[arg(long, value_name = "FILE")]
+    old_binary: Option<String>,
+    /// Number of kills in one turn; each turn has a cluster of its own
+    #[arg(long, default_value = "14")]
+    turn: NonZeroUsize,
+    /// Append the result of each kill and drain to this file, as a line of JSON
+    #[arg(long, value_name = "FILE")]
+    results: Option<PathBuf>,
+    /// Measure nothing, and make one report of these files of --results
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    report: Vec<PathBuf>,
+    #[command(flatten)]
+    binaries: binaries::Both,
 }
 
-fn run(plan: &Plan) -> Result<Vec<Value>> {
+pub(super) fn run(args: Args) -> Result<()> {
+    if !args.report.is_empty() {
+        let files = args.report.iter().map(|file| read_lines(file));
+        return report(&files.collect::<Result<Vec<_>>>()?.concat());
+    }
+    args.binaries.release()?;
+    report(&measure(&args)?)
+}
+
+fn measure(plan: &Args) -> Result<Vec<Value>> {
     let end = Instant::now() + secs(plan.minutes * 60);
-    let mut results = match std::env::var_os("RESULTS") {
-        Some(path) => Some(OpenOptions::new().create(true).append(true).open(path)?),
-        None => None,
-    };
     let mut lines = Vec::new();
     let mut keep = |build: &str, mut line: Value| -> Result<Value> {
         line["build"] = build.into();
-        if let Some(file) = &mut results {
-            writeln!(file, "{line}")?;
+        if let Some(file) = &plan.results {
+            append_line(file, &line)?;
         }
         lines.push(line.clone());
         Ok(line)
@@ -79,16 +85,23 @@ fn run(plan: &Plan) -> Result<Vec<Value>> {
     // Each kind of death hits a follower, and then the leader.
     let deaths = plan.deaths.iter().cycle();
     let kills = deaths.flat_map(|death| [false, true].map(|leader| Some((*death, leader))));
-    let drains = std::iter::repeat_n(None, plan.drains);
+    let usual_drains = if plan.old_binary.is_some() { 0 } else { 20 };
+    let drains = std::iter::repeat_n(None, plan.drains.unwrap_or(usual_drains));
     let rounds: Vec<_> = (1..).zip(kills.take(plan.kills).chain(drains)).collect();
     // Only one cluster exists at a time: an idle one would take a tenth of two CPUs from the other.
-    let turns = rounds.chunks(if plan.old.is_some() {
-        plan.turn
+    let turns = rounds.chunks(if plan.old_binary.is_some() {
+        plan.turn.get()
     } else {
         usize::MAX
     });
     for turn in turns.take_while(|_| Instant::now() < end) {
-        for program in plan.old.as_deref().map(Some).into_iter().chain([None]) {
+        for program in plan
+            .old_binary
+            .as_deref()
+            .map(Some)
+            .into_iter()
+            .chain([None])
+        {
             let mut run = Run::start(plan, program)?;
             keep(run.build, run.under_traffic(Run::quiet)?)?;
             for (round, what) in turn.iter().take_while(|_| Instant::now() < end) {
@@ -119,7 +132,7 @@ struct Run {
 
 impl Run {
     /// Starts the old binary if one is given, else the new one.
-    fn start(plan: &Plan, old: Option<&str>) -> Result<Self> {
+    fn start(plan: &Args, old: Option<&str>) -> Result<Self> {
         let mut crowd = Crowd::unstarted(Pace::Usual, 1, |_| {})?;
         crowd.env = &[WITH_FENCER];
         // The bridges stand for cables. This fails if they have no IP hooks anyway.
@@ -130,18 +143,18 @@ impl Run {
             for member in &mut crowd.members {
                 member.use_program(program);
             }
-        } else if let Ok(lease) = std::env::var("LEASE") {
+        } else if let Some(lease) = &plan.lease {
             crowd.configure_cluster(&format!("lease = {lease:?}"))?;
         }
         crowd.run()?;
-        let close = setting("CLOSE", "100".to_owned())?;
-        let half_open = setting("HALF_OPEN", "8".to_owned())?;
+        let close = plan.close.to_string();
+        let half_open = plan.half_open.to_string();
         Ok(Self {
             build: if old.is_some() { "old" } else { "new" },
             bench: crowd.traffic(plan.sas, &["--close", &close, "--half-open", &half_open])?,
             crowd,
             sas: plan.sas,
-            alternates: plan.old.is_some(),
+            alternates: plan.old_binary.is_some(),
         })
     }
 

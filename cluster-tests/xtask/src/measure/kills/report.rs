@@ -1,9 +1,9 @@
 //! The tables of results.
 
+use crate::measure::say;
 use evergate_cluster_tests::Result;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
 
 pub(crate) fn number(value: &Value) -> f64 {
     value.as_f64().unwrap_or(f64::NAN)
@@ -244,8 +244,4 @@ fn lost(some: &[&Value], window: &str) -> Result<()> {
         ))?;
     }
     Ok(())
-}
-
-pub(crate) fn say(line: &str) -> Result<()> {
-    Ok(writeln!(std::io::stdout(), "{line}")?)
 }

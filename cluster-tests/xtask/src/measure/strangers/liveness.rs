@@ -1,7 +1,7 @@
 //! Measures latency for established and new peers while an attacker initiates IKE SAs.
 
-use crate::gateway::Alone;
-use crate::stranger::{Manner, Stranger, first_message, settle};
+use super::gateway::Alone;
+use super::stranger::{Manner, Stranger, first_message, settle};
 use evergate_cluster_tests::{Result, secs};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Measures the disk writes caused by a flood of logins with a wrong secret, and whether other
 //! peers behind the same address can still connect.
 
-use crate::gateway::Alone;
+use super::gateway::Alone;
 use anyhow::Context;
 use evergate_cluster_tests::connection::SECRET;
 use evergate_cluster_tests::lab::{Family, GATEWAY};

@@ -1,9 +1,4 @@
 //! Measures the effect of an attacker's load on peers, compared with another build.
-//! `cluster-tests/measure-strangers` builds and starts it.
-//!
-//! `measure PART BUILD` measures one part with the binary in `EVERGATE_BIN` and prints the result
-//! as a line of JSON. `report FILE` formats such lines as a table.
-//! `redirects` prints the table of `cluster-tests/measure-redirects`.
 
 mod gateway;
 mod liveness;
@@ -14,35 +9,77 @@ mod report;
 mod selectors;
 mod stranger;
 
-use anyhow::{Context, bail};
-use evergate_cluster_tests::Result;
-use std::io::Write;
+use super::{append_line, read_lines, say};
+use crate::{
+    binaries::{Both, Peers},
+    project::{absolute, names},
+};
+use anyhow::Result;
+use evergate_cluster_tests::member::choose_binary;
+use std::path::PathBuf;
 
-fn main() -> Result<()> {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    match arguments[..] {
-        ["measure", part, build] => {
-            let mut line = match part {
-                "liveness" => liveness::measure()?,
-                "logins" => logins::measure()?,
-                "padded" => padded::measure()?,
-                "selectors" => selectors::measure()?,
-                _ => bail!("{part:?} is no part"),
-            };
-            (line["part"], line["build"]) = (part.into(), build.into());
-            say(&line.to_string())
-        }
-        ["redirects"] => redirects::measure(),
-        ["report", file] => {
-            let text = std::fs::read_to_string(file).with_context(|| file.to_owned())?;
-            let lines = text.lines().map(serde_json::from_str);
-            report::print(&lines.collect::<std::result::Result<Vec<_>, _>>()?)
-        }
-        _ => bail!("measure PART BUILD, report FILE or redirects"),
-    }
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The earlier evergate binary
+    #[arg(value_parser = absolute)]
+    old: PathBuf,
+    /// The later evergate binary
+    #[arg(value_parser = absolute)]
+    new: PathBuf,
+    /// Number of rounds; medians are printed
+    #[arg(long, default_value_t = 3)]
+    rounds: u32,
+    /// The attacks to measure
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "liveness,logins,padded,selectors"
+    )]
+    parts: Vec<Part>,
+    /// Append the result of each run to this file as a line of JSON, and report on the whole file
+    #[arg(long, value_name = "FILE")]
+    results: Option<PathBuf>,
+    #[command(flatten)]
+    peers: Peers,
 }
 
-pub(crate) fn say(line: &str) -> Result<()> {
-    Ok(writeln!(std::io::stdout(), "{line}")?)
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Part {
+    /// Answers to liveness checks and to new peers, during a flood of first messages
+    Liveness,
+    /// Logins that fail
+    Logins,
+    /// The bytes that members write for one padded login
+    Padded,
+    /// The cost of another site's traffic selectors
+    Selectors,
+}
+
+pub(super) fn run(args: Args) -> Result<()> {
+    args.peers.beside(&args.new)?;
+    let temporary = tempfile::NamedTempFile::new()?;
+    let results = args.results.as_deref().unwrap_or(temporary.path());
+    for round in 1..=args.rounds {
+        for (part, name) in args.parts.iter().zip(names(&args.parts)) {
+            for (build, binary) in [("old", &args.old), ("new", &args.new)] {
+                eprintln!("round {round} of {}: {name}, {build}", args.rounds);
+                choose_binary("evergate", binary);
+                let mut line = match part {
+                    Part::Liveness => liveness::measure()?,
+                    Part::Logins => logins::measure()?,
+                    Part::Padded => padded::measure()?,
+                    Part::Selectors => selectors::measure()?,
+                };
+                line["part"] = name.as_str().into();
+                line["build"] = build.into();
+                append_line(results, &line)?;
+            }
+        }
+    }
+    report::print(&read_lines(results)?)
+}
+
+pub(super) fn run_redirects(binaries: &Both) -> Result<()> {
+    binaries.release()?;
+    redirects::measure()
 }

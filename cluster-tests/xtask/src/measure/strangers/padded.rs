@@ -1,7 +1,7 @@
 //! Measures what each of three members writes for one login that never authenticates, in each of
 //! the ways to pad it and draw it out.
 
-use crate::logins::written;
+use super::logins::written;
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::Crowd;
 use evergate_cluster_tests::logins::{PADDED, Stored, open_to_script, script};

@@ -1,6 +1,6 @@
 //! The results table.
 
-use crate::say;
+use super::say;
 use evergate_cluster_tests::{Result, logins};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Measures the per-packet cost for one site while another site has 100,000 selector pairs.
 
-use crate::gateway::Alone;
+use super::gateway::Alone;
 use anyhow::Context;
 use evergate_cluster_tests::connection::SECRET;
 use evergate_cluster_tests::lab::{Family, Lab, PROTECTED};

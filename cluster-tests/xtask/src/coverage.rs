@@ -1,0 +1,176 @@
+//! Line coverage by crate, from the compiler's instrumentation and LLVM's tools.
+
+use crate::project::{cargo, command, kept, run, script, script_path, stdout_of, top};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::AddAssign,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Run the tests of this package only, such as evergate-esp; repeatable [default: all]
+    #[arg(long, short)]
+    package: Vec<String>,
+    /// Also write the source with its counts to target/cluster-tests/coverage/html
+    #[arg(long)]
+    html: bool,
+}
+
+impl Args {
+    pub(crate) fn run(self) -> Result<()> {
+        let tools = PathBuf::from(stdout_of(&mut script("llvm-tools"))?);
+        let directory = kept("coverage");
+        let (raw, merged) = (directory.join("raw"), directory.join("merged.profdata"));
+        let built = stdout_of(
+            self.cargo_test(&raw)
+                .args(["--no-run", "--message-format=json-render-diagnostics"]),
+        )?;
+        // It has the counts of build scripts, and of earlier runs.
+        if directory.exists() {
+            fs::remove_dir_all(&directory)?;
+        }
+        let mut tests = self.cargo_test(&raw);
+        tests.args(["--quiet", "--no-fail-fast"]);
+        let status = tests
+            .stdout(std::io::stderr())
+            .stdin(Stdio::null())
+            .status()?;
+
+        run(command(tools.join("llvm-profdata"))
+            .args(["merge", "--sparse", "--failure-mode=all", "--output"])
+            .args([&merged, &raw]))?;
+        let programs = programs(&built)?;
+        let llvm_cov = |verb| {
+            let mut tool = command(tools.join("llvm-cov"));
+            tool.args([verb, "--instr-profile"]).arg(&merged);
+            tool.args(programs.iter().flat_map(|program| ["--object", program]));
+            tool
+        };
+        let summary = stdout_of(llvm_cov("export").arg("--summary-only"))?;
+        print(&by_crate(&serde_json::from_str(&summary)?)?);
+        if self.html {
+            let pages = directory.join("html");
+            run(llvm_cov("show")
+                .args(["--format=html", "--output-dir"])
+                .arg(pages))?;
+        }
+        ensure!(
+            status.success(),
+            "tests have failed, so the coverage may be too low"
+        );
+        Ok(())
+    }
+
+    /// Only our own crates are instrumented, so libraries are not compiled again.
+    fn cargo_test(&self, raw: &Path) -> Command {
+        let mut cargo = cargo(&["test", "--tests"]);
+        match &self.package[..] {
+            [] => cargo.arg("--workspace"),
+            names => cargo.args(names.iter().flat_map(|name| ["--package", name])),
+        };
+        cargo.env("RUSTC_WORKSPACE_WRAPPER", script_path("count-lines"));
+        // With `%m`, all processes of one program add their counts to one file.
+        cargo.env("LLVM_PROFILE_FILE", raw.join("%m.profraw"));
+        cargo
+    }
+}
+
+/// The programs in cargo's messages: tests, and the binaries that tests start.
+fn programs(messages: &str) -> Result<Vec<String>> {
+    let mut programs = Vec::new();
+    for line in messages.lines() {
+        let message: Value = serde_json::from_str(line)?;
+        programs.extend(message["executable"].as_str().map(str::to_owned));
+    }
+    Ok(programs)
+}
+
+/// Counts of lines with code.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Lines {
+    all: u64,
+    covered: u64,
+}
+
+impl AddAssign for Lines {
+    fn add_assign(&mut self, other: Self) {
+        self.all += other.all;
+        self.covered += other.covered;
+    }
+}
+
+/// The directory of the crate that a source file of the product belongs to. Files of tests belong
+/// to none.
+fn crate_of(file: &str) -> Option<&str> {
+    let path = Path::new(file).strip_prefix(top()).ok()?.to_str()?;
+    let (directory, _) = path.split_once("/src/")?;
+    let is_test = path.contains("/tests/") || path.ends_with("/tests.rs");
+    (directory.starts_with("node/") && !is_test).then_some(directory)
+}
+
+/// Sums up the summary of `llvm-cov export`.
+fn by_crate(summary: &Value) -> Result<BTreeMap<&str, Lines>> {
+    let mut crates = BTreeMap::<_, Lines>::new();
+    let files = summary["data"][0]["files"].as_array();
+    for file in files.context("llvm-cov has listed no files")? {
+        if let Some(name) = file["filename"].as_str().and_then(crate_of) {
+            let count = |key| file["summary"]["lines"][key].as_u64().context(key);
+            *crates.entry(name).or_default() += Lines {
+                all: count("count")?,
+                covered: count("covered")?,
+            };
+        }
+    }
+    Ok(crates)
+}
+
+fn print(crates: &BTreeMap<&str, Lines>) {
+    let row = |name: &str, Lines { all, covered }| {
+        let percent = 100.0 * covered as f64 / all.max(1) as f64;
+        println!("{name:<28} {all:>8} {covered:>8} {percent:>6.1} %");
+    };
+    println!("{:<28} {:>8} {:>8}", "crate", "lines", "covered");
+    let mut total = Lines::default();
+    for (name, lines) in crates {
+        row(name, *lines);
+        total += *lines;
+    }
+    row("all", total);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn files_of_the_product_are_summed_by_crate() -> Result<()> {
+        let files = [
+            "node/esp/src/lib.rs",
+            "node/esp/src/replay/mod.rs",
+            "node/esp/src/replay/tests.rs",
+            "node/ike/src/sa/tests/bench.rs",
+            "node/host/tests/fence/main.rs",
+            "cluster-tests/bench/src/main.rs",
+        ]
+        .map(|path| {
+            let lines = json!({ "count": 10, "covered": 4 });
+            json!({ "filename": top().join(path), "summary": { "lines": lines } })
+        });
+        let summary = json!({ "data": [{ "files": files }] });
+        let expected = [(
+            "node/esp",
+            Lines {
+                all: 20,
+                covered: 8,
+            },
+        )];
+        assert_eq!(by_crate(&summary)?, expected.into());
+        Ok(())
+    }
+}

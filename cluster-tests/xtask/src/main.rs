@@ -1,0 +1,132 @@
+//! `cargo xtask`: the test runner, measurements and other tasks of developers.
+//!
+//! Every task and argument is declared here or in the module of its task. Recipes that are mostly
+//! calls of other programs are in `cluster-tests/scripts`, and get their settings from these
+//! declarations.
+
+// The output is meant for humans.
+#![allow(clippy::print_stdout)]
+
+mod bench;
+mod binaries;
+mod compare;
+mod coverage;
+mod fuzz;
+mod guest;
+mod install;
+mod kubernetes;
+mod load;
+mod measure;
+mod project;
+mod runner;
+mod simulate;
+#[cfg(test)]
+mod tests;
+
+use anyhow::Result;
+use clap::Parser;
+use project::{absolute, exec, script};
+use std::{path::PathBuf, process::ExitCode};
+
+/// Tests, measurements and other tasks of Evergate's developers.
+///
+/// To run all tests, use cluster-tests/run. Tasks that start gateways need root. They run in
+/// network namespaces and directories of their own, which are removed afterwards.
+#[derive(Debug, Parser)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask")]
+enum Task {
+    /// Build all tests and the programs that they start, as cluster-tests/run does
+    Build,
+    /// Run the tests that are built; cluster-tests/run ends with this task
+    RunBuilt(runner::Args),
+    /// Run drills inside the guest, for the runner outside
+    #[command(hide = true)]
+    RunInGuest(runner::InGuest),
+    /// Simulate whole clusters under faults, in virtual time; needs neither root nor network
+    Simulate(simulate::Args),
+    /// Fuzz the input that strangers, peers, operators and disks can give to a gateway
+    Fuzz(fuzz::Args),
+    /// Print the line coverage of each crate by the tests that need no root
+    Coverage(coverage::Args),
+    /// Run every interoperability scenario with strongSwan 5.9 and 6.1, and write docs/interop.md
+    Interop {
+        /// Number of scenarios that run at the same time
+        #[arg(long, default_value_t = 4)]
+        jobs: usize,
+    },
+    /// Run a command as root under Debian's kernel, in a virtual machine
+    ///
+    /// The command sees this machine's files at the same paths, and its changes to them are
+    /// discarded. The machine has no network, and its processors are emulated unless
+    /// EVERGATE_GUEST_ACCEL=kvm is set. The status is that of the command, 124 after the time
+    /// limit, or 125 if the machine has failed.
+    Guest(guest::Args),
+    /// Run the drills in the guest, with the kernel's data plane in members and peers
+    GuestDrills(guest::Drills),
+    /// Install the Helm chart in a Kubernetes cluster of five nodes, and inject faults
+    ///
+    /// A strongSwan outside sends through a tunnel while pods are killed, nodes are cut off and
+    /// drained, and the cluster is scaled and upgraded. The run fails unless the same SAs carry
+    /// traffic after every step. Needs Debian. Logs are under target/cluster-tests/kubernetes.
+    Kubernetes(kubernetes::Args),
+    /// Import the configuration of every host in strongSwan's IKEv2 test scenarios
+    ///
+    /// Prints how often each note of the import occurs, and fails if a file gives no valid policy.
+    ImportScenarios {
+        #[command(flatten)]
+        gateway: binaries::Gateway,
+        /// A directory with strongSwan's source [default: fetched by `apt-get source`, which needs
+        /// deb-src among apt's sources]
+        #[arg(long, value_name = "DIR", value_parser = absolute)]
+        source: Option<PathBuf>,
+    },
+    /// Compare Evergate with other implementations
+    #[command(subcommand)]
+    Bench(bench::Task),
+    /// Measure Evergate; docs/performance.md has results
+    #[command(subcommand)]
+    Measure(measure::Task),
+    /// Compare two versions of Evergate
+    #[command(subcommand)]
+    Compare(compare::Task),
+    /// Run a command beside two busy loops and a writer to the disk
+    BesideLoad(load::Args),
+    /// Install programs that tests need; cluster-tests/run does so by itself
+    Install(install::Args),
+}
+
+fn main() -> Result<ExitCode> {
+    match Task::parse() {
+        Task::RunBuilt(args) => return args.run(),
+        Task::BesideLoad(args) => return args.run(),
+        Task::Build => project::build_tests(),
+        Task::RunInGuest(args) => args.run(),
+        Task::Simulate(args) => args.run(),
+        Task::Fuzz(args) => args.run(),
+        Task::Coverage(args) => args.run(),
+        Task::Interop { jobs } => write_interop_page(jobs),
+        Task::Guest(args) => args.run(),
+        Task::GuestDrills(args) => args.run(),
+        Task::Kubernetes(args) => args.run(),
+        Task::ImportScenarios { gateway, source } => exec(
+            script("import-scenarios")
+                .arg(gateway.release()?)
+                .args(source),
+        ),
+        Task::Bench(task) => task.run(),
+        Task::Measure(task) => task.run(),
+        Task::Compare(task) => task.run(),
+        Task::Install(args) => args.run(),
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn write_interop_page(jobs: usize) -> Result<()> {
+    let suite = runner::built::prepare("interop")?;
+    exec(
+        project::command(&suite.program)
+            .current_dir(&suite.directory)
+            .env("EVERGATE_WRITE_INTEROP", "1")
+            .args(["--include-ignored", &format!("--test-threads={jobs}")]),
+    )
+}
