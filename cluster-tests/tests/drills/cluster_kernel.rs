@@ -1,9 +1,10 @@
 //! Clusters in which some or all members use kernel ESP: a tunnel moves between kernels, to a
-//! userspace member, and back. This is a single drill because booting `cluster-tests/guest` and
+//! userspace member, and back. This is a single drill because booting `cargo xtask guest` and
 //! starting a cluster there is slow.
 
 use crate::cluster_operators::is_told;
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Trio, host};
 use evergate_cluster_tests::connection::Plane::{Kernel, Userspace};
@@ -191,7 +192,7 @@ impl Run {
 /// handover, and back to a kernel by a kill. Finally a kernel keeps running without its member or
 /// its lease.
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn a_tunnel_goes_from_kernel_to_kernel_and_to_another_plane() -> Result<()> {
     let mut run = Run::start()?;
     let established = now();

@@ -1,6 +1,7 @@
 //! Replay counter synchronisation (RFC 6311 §5.2), with Evergate at both ends.
 
 use anyhow::ensure;
+use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, packets};
 use evergate_cluster_tests::cluster::{TwoSites, active};
 use evergate_cluster_tests::connection::{Connection, Plane};
@@ -109,7 +110,7 @@ fn packets_after_the_last_report_are_refused() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs a kernel with ESP: runs in cluster-tests/guest"]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
 fn packets_after_the_last_report_are_refused_by_the_kernel() -> Result<()> {
     windows_close(Plane::Kernel)
 }

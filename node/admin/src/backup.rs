@@ -1,6 +1,7 @@
 //! Backups of the cluster.
 
 use crate::AdminError;
+use evergate_catalog::log;
 use evergate_gateway::clock;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::BackupChunk;

@@ -3,6 +3,7 @@
 
 use super::operations;
 use crate::{AdminError, lookup};
+use evergate_catalog::log;
 use evergate_gateway::operations::OPERATION_TIMEOUT;
 use evergate_ike::record::Record;
 use evergate_member::running::RunningMember;
@@ -21,13 +22,14 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tracing::debug;
 
 /// Timeout for a forwarded request. Slightly longer than the other member's own, so that its error
 /// gets through.
 const REPLY_TIMEOUT: Duration = OPERATION_TIMEOUT.saturating_add(Duration::from_secs(5));
-/// Time a listing waits for other members' counters.
-const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
+evergate_catalog::limits! {
+    /// Wait for another member's counters. A listing must not hang.
+    const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
+}
 
 /// The member that serves a gateway.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

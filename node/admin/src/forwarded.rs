@@ -5,6 +5,7 @@ use crate::{
     doctor::{self, Doctor},
     listing, members, operations, troubles,
 };
+use evergate_catalog::log;
 use evergate_cluster::raft::ForwardHandler;
 use evergate_member::running::RunningMember;
 use evergate_proto::forward::{
@@ -13,11 +14,12 @@ use evergate_proto::forward::{
 };
 use futures::FutureExt;
 use std::sync::Arc;
-use tracing::info;
 
-/// Maximum number of Child SAs per counter reply. This many fit into one cluster message, even with
-/// every drop reason.
-const MAX_COUNTED: usize = 32_768;
+evergate_catalog::limits! {
+    /// Child SAs whose counters a member reports to another. This many fit into one cluster
+    /// message, even with every drop reason.
+    const MAX_COUNTED: usize = 32_768;
+}
 
 /// Installs the handler for requests forwarded by other members.
 pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
@@ -55,9 +57,10 @@ async fn answer(
     request: CallRequest,
 ) -> Result<Answer, AdminError> {
     let said = |what: &str| {
-        info!(
-            event = "forwarded",
-            from, "handling a request to {what}, forwarded by {from}"
+        log!(
+            RequestForwarded,
+            from,
+            "handling a request to {what}, forwarded by {from}"
         );
     };
     match request.call {

@@ -46,8 +46,7 @@ pub(crate) fn not_served(node: &RunningMember, gateway: GatewayId) -> AdminError
 /// Returns a gateway's display name.
 pub(crate) fn name_of(node: &RunningMember, gateway: GatewayId) -> String {
     let policy = node.gateways.parts.policy.load();
-    let config = policy.gateway(gateway);
-    config.map_or_else(|| gateway.0.to_string(), |g| g.name.clone())
+    policy.gateway_name(gateway).to_owned()
 }
 
 /// Reads a destination. A host name needs a dot, so that a mistyped gateway is not taken for one.

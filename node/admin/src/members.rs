@@ -3,6 +3,7 @@
 
 use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
+use evergate_catalog::log;
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::is_member_address;
 use evergate_links::{JoinToken, tls::is_certifiable_name};

@@ -13,9 +13,6 @@ mod headroom;
 mod hold;
 mod log_events;
 mod marks;
-#[cfg(test)]
-#[path = "../../host/src/namespace.rs"]
-mod namespace;
 mod random;
 mod sockets;
 mod stop;

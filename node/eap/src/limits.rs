@@ -1,5 +1,7 @@
 //! Limits on what a peer may send.
 
-/// Maximum length of a flight in bytes: enough for a long chain, and little for a stranger to tie
-/// up.
-pub const MAX_TLS_MESSAGE: usize = 32_768;
+evergate_catalog::limits! {
+    /// Length of one flight of EAP-TLS, in bytes. Enough for a long chain, and little memory for an
+    /// unauthenticated peer to tie up.
+    pub const MAX_TLS_MESSAGE: usize = 32_768;
+}

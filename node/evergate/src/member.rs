@@ -6,6 +6,7 @@ use evergate_admin::{
     HostEnvironment, LogFilter, ReloadSignals,
     health::{HealthChecks, StartingSocket},
 };
+use evergate_catalog::log;
 use evergate_config::Config;
 use evergate_member::{
     failure, fencer::FencerSource, privileges::Privileges, running::RunningMember, start::start,

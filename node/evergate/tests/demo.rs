@@ -138,16 +138,12 @@ fn a_killed_member_that_is_alone_goes_on_with_its_tunnels() {
     assert_eq!(processes_of(&keep), 0);
 }
 
-/// `cluster-tests/run` installs it; elsewhere it may not be there.
-fn has_strongswan() -> bool {
-    Path::new("/usr/sbin/charon-systemd").exists()
-}
-
+#[cfg_attr(
+    not(feature = "drills"),
+    ignore = "needs strongSwan: cluster-tests/run runs it"
+)]
 #[test]
 fn strongswan_keeps_its_tunnels_too() {
-    if !has_strongswan() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
     let (output, report) = Demo::with_peer("strongswan", &keep, 3, 2).finish();
@@ -159,11 +155,12 @@ fn strongswan_keeps_its_tunnels_too() {
     assert_eq!(processes_of(&keep), 0);
 }
 
+#[cfg_attr(
+    not(feature = "drills"),
+    ignore = "needs strongSwan: cluster-tests/run runs it"
+)]
 #[test]
 fn an_interrupted_demo_takes_strongswan_along() {
-    if !has_strongswan() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let keep = dir.path().join("demo");
     let mut demo = Demo::with_peer("strongswan", &keep, 3, 100);
@@ -190,7 +187,10 @@ fn a_gap_that_is_too_long_fails_the_demo() {
 }
 
 /// The planted bug begins the IVs of IKE anew in each epoch.
-#[cfg(feature = "drills")]
+#[cfg_attr(
+    not(feature = "drills"),
+    ignore = "needs planted bugs: cluster-tests/run runs it"
+)]
 #[test]
 fn ivs_that_are_used_again_are_found() {
     let output = Command::new(env!("CARGO_BIN_EXE_evergate"))

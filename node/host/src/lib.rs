@@ -17,8 +17,6 @@ pub mod hop;
 pub mod interfaces;
 mod local;
 mod log_events;
-#[cfg(test)]
-mod namespace;
 pub mod nat;
 pub mod netlink;
 pub mod nftables;

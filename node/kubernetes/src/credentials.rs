@@ -8,6 +8,7 @@ use crate::{
     release::{MAX_MEMBERS, Release},
 };
 use anyhow::anyhow;
+use evergate_catalog::log;
 use evergate_provision::pki;
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kube::api::{ObjectMeta, PostParams};

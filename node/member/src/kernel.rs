@@ -11,6 +11,7 @@ use crate::{
     translation::Translation,
 };
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_cluster::raft::LinkSource;
 use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};

@@ -2,6 +2,7 @@
 //! switch to a new key together.
 
 use crate::registration::commit;
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_state::{Command, KeyId, MemberKeys, Owner};
 use evergate_store::{ClusterKey, KeyRing};

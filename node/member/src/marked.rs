@@ -3,6 +3,7 @@
 //! route, which could lead into that very tunnel. They therefore carry the mark by which the data
 //! plane's rule recognizes outer packets. All other connections follow the policy.
 
+use evergate_catalog::log;
 use evergate_dns::names;
 use evergate_ike::policy::{Connection, Policy, RemoteAuth};
 use futures::{FutureExt, future::select_ok};

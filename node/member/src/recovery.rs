@@ -3,6 +3,7 @@
 
 use crate::{marked, policy_file};
 use anyhow::{Context, bail, ensure};
+use evergate_catalog::log;
 use evergate_cluster::raft::{NewGeneration, OfflineStore};
 use evergate_config::{ClusterConfig, Config, MemberTable};
 use evergate_gateway::clock;

@@ -3,6 +3,7 @@
 
 use crate::{capabilities, health::Health};
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_dataplane::DataPlane;
 use evergate_gateway::{clock::SystemEntropy, log::ReplicatedLog};

@@ -2,6 +2,7 @@
 
 use crate::{certificate_periods::CertificatePeriods, cluster::Coordinator, keys};
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_ike::certificate::Certificate;

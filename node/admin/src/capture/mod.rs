@@ -3,6 +3,7 @@
 mod pcapng;
 
 use crate::{AdminError, lookup};
+use evergate_catalog::log;
 use evergate_dataplane::{Capture, CaptureFilter, PlaneError};
 use evergate_gateway::wireshark;
 use evergate_ike::record::{ChildRecord, Phase, Record};

@@ -6,6 +6,7 @@ use super::{
     types::{Membership, NodeId, RaftNode, is_arbiter},
 };
 use crate::context::ReplicaContext;
+use evergate_catalog::log;
 use evergate_links::JoinToken;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};

@@ -16,6 +16,7 @@ use super::{
     types::{LogId, Membership, NodeId, RaftNode},
 };
 use crate::context::ReplicaContext;
+use evergate_catalog::log;
 use evergate_proto::cluster::HelloRequest;
 use futures::future::{join, join_all};
 use serde::{Deserialize, Serialize};

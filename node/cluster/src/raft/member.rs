@@ -22,6 +22,7 @@ use super::{
     window::ProposalWindow,
 };
 use crate::{context::ReplicaContext, queue::ProposeError};
+use evergate_catalog::log;
 use evergate_links::{Links, TcpLinks, tls::Tls};
 use evergate_ownership::election::ElectionTiming;
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};

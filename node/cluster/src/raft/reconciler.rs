@@ -11,6 +11,7 @@ use super::{
     types::{NodeId, RaftNode},
 };
 use crate::context::ReplicaContext;
+use evergate_catalog::log;
 use evergate_ownership::election::MAX_VOTERS;
 use evergate_state::{Command, Enrolment, EnrolmentStage, State};
 use openraft::ChangeMembers;

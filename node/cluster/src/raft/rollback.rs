@@ -12,6 +12,7 @@ use super::{
     types::{Incarnation, NodeId},
 };
 use crate::failure::FailureSignal;
+use evergate_catalog::log;
 use evergate_store::{Meta, OpenedStore, Storage, StoreError};
 use std::{
     collections::BTreeMap,

@@ -4,6 +4,7 @@
 use super::measurements::Measurements;
 use super::types::{NodeId, TypeConfig};
 use crate::failure::FailureSignal;
+use evergate_catalog::log;
 use evergate_store::{Generation, Meta, Store, StoreError};
 use openraft::storage::IOFlushed;
 use std::{

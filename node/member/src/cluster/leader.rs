@@ -10,6 +10,7 @@ use super::{
 };
 use crate::gateways::Gateways;
 use bytes::Bytes;
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_model::GatewayId;
 use evergate_ownership::{

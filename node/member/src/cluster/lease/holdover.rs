@@ -2,6 +2,7 @@
 //! late, and says for how long each gateway may send.
 
 use crate::machine::{Conflict, ConflictDetector};
+use evergate_catalog::log;
 use evergate_gateway::service::GatewayService;
 use evergate_model::GatewayId;
 use evergate_ownership::lease::{BootTime, Holdover, LeaseTiming, Permission};

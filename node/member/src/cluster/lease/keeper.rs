@@ -12,6 +12,7 @@ use crate::cluster::{
 };
 use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
+use evergate_catalog::log;
 use evergate_gateway::service::GatewayService;
 use evergate_host::{
     Switch,

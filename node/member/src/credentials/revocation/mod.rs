@@ -171,7 +171,7 @@ impl CrlCache {
                     .next_update()
                     .map_or(until, |next| until.min(next.max(now + BACK_OFF)));
                 if cached.hash != hash {
-                    info!(event = "crl-loaded", uri, "loaded a CRL");
+                    log!(CrlLoaded, uri, "loaded a CRL");
                     let (earlier, new) = (cached.lists(), Arc::clone(&crl));
                     let proven = move || earlier.into_iter().rfind(|old| old.outlasts(&new));
                     cached.proven = task::spawn_blocking(proven).await.ok().flatten();
@@ -189,7 +189,7 @@ impl CrlCache {
             // Keep the previous CRL: expiry is checked where it is used.
             Err(e) => {
                 *due = now + BACK_OFF;
-                warn!(event = "crl-failed", uri, "cannot fetch a CRL: {e}");
+                log!(CrlFailed, uri, "cannot fetch a CRL: {e}");
                 cached.failure = Some(e.to_string());
             }
         }

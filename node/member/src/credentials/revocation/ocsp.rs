@@ -13,7 +13,6 @@ use evergate_model::UnixMillis;
 use futures::future::join_all;
 use std::sync::Arc;
 use tokio::task;
-use tracing::{debug, warn};
 
 evergate_catalog::limits! {
     /// Cached OCSP responses. About a kilobyte each.
@@ -54,8 +53,8 @@ impl OcspCache {
             match ask(uri, inquiry, now).await {
                 Ok(answer) => {
                     entry.due = (now + REFRESH).min(answer.until.max(now + BACK_OFF));
-                    debug!(
-                        event = "ocsp-answered",
+                    log!(
+                        OcspAnswered,
                         uri,
                         revoked = answer.revoked,
                         "received a certificate status by OCSP"
