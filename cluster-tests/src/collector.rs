@@ -2,6 +2,7 @@
 
 use crate::{Result, lab::Lab, secs, until};
 use anyhow::Context;
+use evergate_sync::{Mutex, MutexGuard};
 use opentelemetry_proto::tonic::{
     collector::trace::v1::{
         ExportTraceServiceRequest, ExportTraceServiceResponse,
@@ -10,11 +11,7 @@ use opentelemetry_proto::tonic::{
     common::v1::{KeyValue, any_value::Value},
     trace::v1::ResourceSpans,
 };
-use std::{
-    collections::BTreeMap,
-    ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use tokio::runtime::{self, Runtime};
 use tonic::{
     Request, Response, Status,
@@ -139,7 +136,7 @@ impl Collector {
 
 impl Service {
     fn received(&self) -> MutexGuard<'_, Received> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

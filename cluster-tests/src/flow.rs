@@ -6,11 +6,12 @@ use crate::lab::Lab;
 use crate::strongswan::StrongSwan;
 use crate::{Result, millis, patience, secs, until};
 use anyhow::ensure;
+use evergate_sync::Mutex;
 use std::collections::HashSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -140,7 +141,7 @@ impl Flow {
     /// Number of datagrams received so far in each direction.
     #[must_use]
     pub fn arrived(&self) -> (usize, usize) {
-        let count = |side: &Side| lock(&side.arrived).len();
+        let count = |side: &Side| side.arrived.lock().len();
         (count(&self.sides[0]), count(&self.sides[1]))
     }
 
@@ -162,7 +163,7 @@ impl Flow {
     pub fn delays(&self) -> Vec<(Duration, Duration)> {
         let mut all = Vec::new();
         for side in &self.sides {
-            let (sent, arrived) = (lock(&side.sent), lock(&side.arrived));
+            let (sent, arrived) = (side.sent.lock(), side.arrived.lock());
             all.extend(arrived.iter().filter_map(|(number, at)| {
                 let sent = *sent.get(usize::try_from(*number).ok()?)?;
                 Some((sent, at.saturating_sub(sent)))
@@ -329,12 +330,12 @@ fn send_all(
     datagram[..MARKER.len()].copy_from_slice(MARKER);
     let mut next = Instant::now();
     while !stop.load(Ordering::Relaxed) {
-        let number = lock(&side.sent).len() as u64;
+        let number = side.sent.lock().len() as u64;
         datagram[MARKER.len()..HEADER].copy_from_slice(&number.to_be_bytes());
         let now = started.elapsed();
         match send(&datagram) {
-            Ok(_) => lock(&side.sent).push(now),
-            Err(error) => lock(&side.refused).push(format!("{now:?}: {error}")),
+            Ok(_) => side.sent.lock().push(now),
+            Err(error) => side.refused.lock().push(format!("{now:?}: {error}")),
         }
         // Do not catch up with a burst after a stall: that would overflow queues, which is a
         // different test.
@@ -366,23 +367,25 @@ fn receive(
         }
         let mut number = [0; 8];
         number.copy_from_slice(&datagram[MARKER.len()..HEADER]);
-        lock(&side.arrived).push((u64::from_be_bytes(number), started.elapsed()));
+        side.arrived
+            .lock()
+            .push((u64::from_be_bytes(number), started.elapsed()));
     }
 }
 
 impl Side {
     /// Whether the last datagram sent has arrived.
     fn has_all_behind(&self) -> bool {
-        let Some(last) = (lock(&self.sent).len() as u64).checked_sub(1) else {
+        let Some(last) = (self.sent.lock().len() as u64).checked_sub(1) else {
             return true;
         };
-        let arrived = lock(&self.arrived);
+        let arrived = self.arrived.lock();
         arrived.iter().rev().any(|(number, _)| *number == last)
     }
 
     /// Returns the intervals in which the sender paused for longer than `stall`.
     fn stalls(&self, stall: Duration) -> Vec<(Duration, Duration)> {
-        let sent = lock(&self.sent);
+        let sent = self.sent.lock();
         let pauses = sent.windows(2).map(|two| (two[0], two[1]));
         pauses.filter(|(from, to)| *to - *from > stall).collect()
     }
@@ -396,7 +399,7 @@ impl Side {
             let stalled: Duration = stalls.iter().map(within).sum();
             to.saturating_sub(from).saturating_sub(stalled)
         };
-        let (sent, arrived) = (lock(&self.sent), lock(&self.arrived));
+        let (sent, arrived) = (self.sent.lock(), self.arrived.lock());
         let mut seen = HashSet::new();
         let (mut duplicated, mut reordered, mut highest) = (0, 0, None);
         let (mut last, mut longest_gap) = (Duration::ZERO, Duration::ZERO);
@@ -419,7 +422,7 @@ impl Side {
             .collect();
         Direction {
             sent: sent.len() as u64,
-            refused: lock(&self.refused).clone(),
+            refused: self.refused.lock().clone(),
             received: seen.len() as u64,
             lost: lost_at.len() as u64,
             dropped_at_ends: 0,
@@ -439,10 +442,6 @@ fn first<T>(list: &[T]) -> &[T] {
     &list[..list.len().min(10)]
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -450,8 +449,8 @@ mod tests {
     #[test]
     fn losses_duplicates_and_gaps_are_counted() {
         let side = Side::default();
-        lock(&side.sent).extend((0..6).map(|n| millis(n * 10)));
-        lock(&side.arrived).extend([
+        side.sent.lock().extend((0..6).map(|n| millis(n * 10)));
+        side.arrived.lock().extend([
             (0, millis(1)),
             (2, millis(21)),
             (1, millis(22)),
@@ -469,8 +468,8 @@ mod tests {
     #[test]
     fn a_flow_that_stopped_arriving_has_a_gap_up_to_its_end() {
         let side = Side::default();
-        lock(&side.sent).push(millis(0));
-        lock(&side.arrived).push((0, millis(1)));
+        side.sent.lock().push(millis(0));
+        side.arrived.lock().push((0, millis(1)));
         let way = side.direction(millis(500), STALL);
         assert_eq!(way.longest_gap, millis(499));
         assert_eq!(way.longest_outage, millis(499));
@@ -479,15 +478,17 @@ mod tests {
     #[test]
     fn when_the_sender_stalls_nothing_is_out() {
         let side = Side::default();
-        lock(&side.sent).extend([0, 10, 20, 1000, 1010].map(millis));
+        side.sent.lock().extend([0, 10, 20, 1000, 1010].map(millis));
         let arrived = [(0, 1), (1, 11), (2, 21), (3, 1002), (4, 1012)];
-        lock(&side.arrived).extend(arrived.map(|(number, at)| (number, millis(at))));
+        side.arrived
+            .lock()
+            .extend(arrived.map(|(number, at)| (number, millis(at))));
         let way = side.direction(millis(1020), STALL);
         assert_eq!(way.longest_gap, millis(981));
         assert_eq!(way.longest_outage, millis(10));
         assert!(side.has_all_behind());
         // While the sender keeps sending, the whole gap counts.
-        lock(&side.sent).extend((102..152).map(|n| millis(n * 10)));
+        side.sent.lock().extend((102..152).map(|n| millis(n * 10)));
         let way = side.direction(millis(1520), STALL);
         assert_eq!(way.longest_outage, millis(508));
         assert!(!side.has_all_behind());

@@ -6,12 +6,12 @@ use crate::process::{Process, output, run};
 use crate::sa::{ChildSa, Endpoint, IkeSa};
 use crate::{Result, secs, until};
 use anyhow::{Context, bail};
+use evergate_sync::Mutex;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 /// A pool of virtual addresses.
 #[derive(Debug, Clone)]
@@ -417,7 +417,7 @@ static CHOSEN: Mutex<BTreeMap<&str, PathBuf>> = Mutex::new(BTreeMap::new());
 /// Makes [`binary`] or [`bench_binary`] return this path from now on. `name` is `evergate` or
 /// `evergate-bench`.
 pub fn choose_binary(name: &'static str, path: &Path) {
-    let mut chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut chosen = CHOSEN.lock();
     chosen.insert(name, path.to_owned());
 }
 
@@ -432,7 +432,7 @@ pub fn bench_binary() -> Result<String> {
 }
 
 fn program(name: &str, variable: &str) -> Result<String> {
-    let chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let chosen = CHOSEN.lock();
     let named = || std::env::var_os(variable).map(PathBuf::from);
     let path = match chosen.get(name).cloned().or_else(named) {
         Some(path) => path,

@@ -1,17 +1,18 @@
 //! The key log: keys of SAs in Wireshark's tables, for checkers on the wire.
 
-use crate::{lock, log, plane};
+use crate::{log, plane};
 use evergate_gateway::{log::ReplicatedLog, service::ServiceParts, wireshark};
 use evergate_ike::record::Record;
 use evergate_model::SaId;
 use evergate_state::Command;
+use evergate_sync::Mutex;
 use std::{
     collections::BTreeSet,
     fs::{File, OpenOptions},
     io::Write as _,
     os::unix::fs::OpenOptionsExt,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 use tracing::warn;
 
@@ -56,7 +57,7 @@ impl KeyLog {
                 Command::PutSas { records, .. } => records.iter().for_each(|r| keys.write_ike(r)),
                 Command::RemoveSas { sas, .. } => {
                     for sa in sas {
-                        lock(&keys.written).remove(sa);
+                        keys.written.lock().remove(sa);
                     }
                 }
                 _ => {}
@@ -66,7 +67,7 @@ impl KeyLog {
     }
 
     fn write_ike(&self, record: &Record) {
-        let mut written = lock(&self.written);
+        let mut written = self.written.lock();
         if !written.contains(&record.id)
             && let Some(line) = wireshark::ike(record)
         {
@@ -89,7 +90,7 @@ impl KeyLog {
 }
 
 fn append(table: &Mutex<File>, line: &str) {
-    if let Err(e) = lock(table).write_all(line.as_bytes()) {
+    if let Err(e) = table.lock().write_all(line.as_bytes()) {
         warn!("cannot write the key log: {e}");
     }
 }

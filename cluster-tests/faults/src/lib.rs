@@ -37,12 +37,7 @@ use evergate_store::{KeyRing, Storage};
 use failpoint::FailPoint;
 use keylog::KeyLog;
 use plant::Plant;
-use std::{
-    env,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{env, path::PathBuf, sync::Arc, time::Duration};
 use tokio::sync::mpsc::Receiver;
 
 /// The faults of one member. Parts that no fault concerns are left unwrapped.
@@ -189,8 +184,4 @@ fn variable<T>(name: &str, parse: fn(&str) -> Option<T>) -> anyhow::Result<Optio
 fn calendar_ahead() -> UnixMillis {
     let seconds = env::var("EVERGATE_CLOCK_AHEAD").ok();
     calendar() + Duration::from_secs(seconds.and_then(|s| s.parse().ok()).unwrap_or(0))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,6 @@
 //! Planted bugs. Each proves that a checker of the simulation or the drills finds what it is for.
 
 use crate::{
-    lock,
     log::{self, PendingOutcome},
     plane, store,
     unsent::SendHistory,
@@ -26,14 +25,9 @@ use evergate_store::{
     KeyRing, Storage,
     seal::{BlobKind, Sealer},
 };
+use evergate_sync::Mutex;
 use futures::future::{BoxFuture, pending};
-use std::{
-    collections::BTreeSet,
-    net::IpAddr,
-    ops::Range,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::IpAddr, ops::Range, sync::Arc, time::Duration};
 
 /// The defect planted in this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +156,7 @@ fn answer_anew(parts: &mut ServiceParts) {
     plane::on_send(parts, move |plane, ends, message| {
         let mut message = message.to_vec();
         let is_response = Header::parse(&message).is_ok_and(|header| header.is_response);
-        if is_response && message.len() > IV.end && !lock(&sent).insert(message.clone()) {
+        if is_response && message.len() > IV.end && !sent.lock().insert(message.clone()) {
             message[IV].fill(0xee);
         }
         plane.send_ike(ends, &message)
@@ -207,14 +201,16 @@ struct ForgetfulLog {
 impl Replicated for ForgetfulLog {
     fn propose(&self, command: Command) -> PendingOutcome {
         if let Command::PutSas { records, .. } = &command {
-            lock(&self.own).extend(records.iter().map(|record| record.id));
+            self.own
+                .lock()
+                .extend(records.iter().map(|record| record.id));
         }
         self.inner.propose(command)
     }
 
     fn show(&self, to: &mut dyn FnMut(&State)) {
         let mut state = self.inner.read(State::clone);
-        let foreign = state.sas().filter(|r| !lock(&self.own).contains(&r.id));
+        let foreign = state.sas().filter(|r| !self.own.lock().contains(&r.id));
         let removals = foreign.map(|record| Command::RemoveSas {
             gateway: record.gateway,
             epoch: state.epoch(record.gateway),

@@ -4,7 +4,7 @@
 //! Those that wait are in the proposed record but not in the committed one, and have not been sent:
 //! liveness checks are sent without a commit, and reach the log with a later record.
 
-use crate::{lock, plane};
+use crate::plane;
 use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
 use evergate_ike::{
     record::{Phase, Record},
@@ -12,10 +12,8 @@ use evergate_ike::{
 };
 use evergate_model::Endpoints;
 use evergate_state::Command;
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-};
+use evergate_sync::Mutex;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// A datagram that may leave once its proposal is committed.
 pub(crate) struct UnsentDatagram {
@@ -33,7 +31,7 @@ impl SendHistory {
         let history = Self(Arc::default());
         let sent = Arc::clone(&history.0);
         plane::on_send(parts, move |plane, ends, message| {
-            lock(&sent).insert(message.to_vec());
+            sent.lock().insert(message.to_vec());
             plane.send_ike(ends, message)
         });
         history
@@ -60,7 +58,7 @@ impl SendHistory {
         let committed = committed.as_deref().map(datagrams).unwrap_or_default();
         datagrams(record)
             .into_iter()
-            .filter(|bytes| !committed.contains(bytes) && !lock(&self.0).contains(*bytes))
+            .filter(|bytes| !committed.contains(bytes) && !self.0.lock().contains(*bytes))
             .filter_map(|bytes| {
                 Some(UnsentDatagram {
                     header: Header::parse(bytes).ok()?,

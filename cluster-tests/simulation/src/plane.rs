@@ -13,13 +13,14 @@ use evergate_dataplane::{
 };
 use evergate_host::protection::ProtectedPrefix;
 use evergate_model::{Endpoints, TcpEnd, selector::TrafficSelector};
+use evergate_sync::{Mutex, MutexGuard};
 use ipnet::IpNet;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 use tokio::sync::mpsc;
@@ -162,7 +163,7 @@ impl Plane {
     }
 
     fn content(&self) -> MutexGuard<'_, Content> {
-        self.content.lock().unwrap_or_else(PoisonError::into_inner)
+        self.content.lock()
     }
 
     fn wall_clock(&self) -> SystemTime {

@@ -2,10 +2,8 @@
 //! disk.
 
 use crate::checks::violated;
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
 
 /// Length of the prefix that identifies a key.
 const ENOUGH: usize = 12;
@@ -22,7 +20,7 @@ static SECRETS: Mutex<Secrets> = Mutex::new(Secrets {
 });
 
 fn secrets() -> MutexGuard<'static, Secrets> {
-    SECRETS.lock().unwrap_or_else(PoisonError::into_inner)
+    SECRETS.lock()
 }
 
 /// Registers a key to search for.

@@ -1,11 +1,12 @@
 //! The trace: world events and the log lines of all processes.
 
 use crate::conductor::{self, MICRO, SECOND};
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
     io::{self, Write},
     path::Path,
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::OnceLock,
 };
 use tracing_subscriber::{EnvFilter, fmt::MakeWriter};
 
@@ -29,7 +30,7 @@ static TRACE: Mutex<Trace> = Mutex::new(Trace {
 static DIRECTORY: OnceLock<String> = OnceLock::new();
 
 fn trace() -> MutexGuard<'static, Trace> {
-    TRACE.lock().unwrap_or_else(PoisonError::into_inner)
+    TRACE.lock()
 }
 
 /// Starts the trace, including the process logs that pass `filter`.
@@ -138,7 +139,7 @@ static CALLED: Mutex<String> = Mutex::new(String::new());
 
 /// Sets the label needed to reproduce this run.
 pub(crate) fn called(how: String) {
-    *CALLED.lock().unwrap_or_else(PoisonError::into_inner) = how;
+    *CALLED.lock() = how;
 }
 
 /// Number of lines printed on a failure.
@@ -146,10 +147,7 @@ const SHOWN: usize = 60;
 
 /// Reports a finding and ends the simulation.
 pub(crate) fn fatal(what: &str) -> ! {
-    let how = CALLED
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone();
+    let how = CALLED.lock().clone();
     let mut out = io::stdout().lock();
     for line in tail(SHOWN) {
         let _ = writeln!(out, "{line}");

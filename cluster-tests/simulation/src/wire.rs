@@ -7,12 +7,13 @@ use crate::{
     world::{Event, World, world},
 };
 use evergate_links::{Accepted, BoxStream, Links};
+use evergate_sync::{Mutex, MutexGuard};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use std::{
     collections::VecDeque,
     fmt, io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -59,7 +60,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     fn both(&self) -> MutexGuard<'_, DuplexState> {
-        self.both.lock().unwrap_or_else(PoisonError::into_inner)
+        self.both.lock()
     }
 
     /// Whether a process has one of its ends.
@@ -224,7 +225,7 @@ pub(crate) struct AcceptQueue(Mutex<(VecDeque<BoxStream>, Option<Waker>)>);
 
 impl AcceptQueue {
     fn put(&self, stream: BoxStream) {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         waiting.0.push_back(stream);
         let waker = waiting.1.take();
         drop(waiting);
@@ -234,7 +235,7 @@ impl AcceptQueue {
     }
 
     fn poll(&self, cx: &mut Context<'_>) -> Poll<io::Result<BoxStream>> {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         if let Some(stream) = waiting.0.pop_front() {
             return Poll::Ready(Ok(stream));
         }

@@ -18,11 +18,12 @@ use crate::{
 };
 use evergate_links::DeathCertificate;
 use evergate_member::running::RunningMember;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -226,7 +227,7 @@ impl World {
 
     /// Locks the world's state. Do not wake anything or block while holding the lock.
     pub(crate) fn scene(&self) -> MutexGuard<'_, WorldState> {
-        self.scene.lock().unwrap_or_else(PoisonError::into_inner)
+        self.scene.lock()
     }
 
     /// Schedules an event.

@@ -14,14 +14,12 @@ mod scenario;
 mod series;
 
 use evergate_cluster_tests::Result;
+use evergate_sync::Mutex;
 use libtest_mimic::{Arguments, Failed, Trial};
 use page::{Line, Results};
 use scenario::{Case, Scenario};
 use series::Series;
-use std::{
-    process::ExitCode,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{process::ExitCode, sync::Arc};
 
 /// The tests for one table of the page.
 struct Topic {
@@ -92,7 +90,7 @@ fn note(
     case: Case,
     played: Vec<(&'static str, Result<()>)>,
 ) -> std::result::Result<(), Failed> {
-    let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut results = results.lock();
     let mut failed = Vec::new();
     for (name, played) in played {
         results.insert((name, case), played.is_ok());
@@ -122,7 +120,7 @@ fn main() -> ExitCode {
     }));
     let conclusion = libtest_mimic::run(&arguments, trials);
     if std::env::var_os("EVERGATE_WRITE_INTEROP").is_some() {
-        let results = results.lock().unwrap_or_else(PoisonError::into_inner);
+        let results = results.lock();
         let lines: Vec<_> = table.iter().map(Topic::lines).collect();
         if let Err(error) = page::write(&lines, &results, all) {
             eprintln!("{error:?}");

@@ -8,8 +8,9 @@ use crate::{
 };
 use evergate_state::{Command, FormatVersion, Outcome, State};
 use evergate_store::{Histogram, KeyRing, keys_in_use::KeysInUse};
+use evergate_sync::RwLock;
 use std::{
-    sync::{Arc, PoisonError, RwLock, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
     time::{Duration, Instant},
 };
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -99,7 +100,7 @@ impl ReplicaContext {
 
     /// See [`Replica::read`].
     pub(crate) fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {
-        read(&self.state.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.state.read())
     }
 }
 

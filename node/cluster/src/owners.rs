@@ -2,7 +2,8 @@
 
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use evergate_sync::{RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
 type Owned = Vec<(GatewayId, u32, Owner)>;
 
@@ -34,10 +35,10 @@ impl Owners {
         }
         drop(known);
         let owned = owned.map(|(g, e, o)| (g, e, o.clone())).collect();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = owned;
+        *self.0.write() = owned;
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Owned> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 }

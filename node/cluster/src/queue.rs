@@ -2,9 +2,10 @@
 
 use crate::group_commit::CommitPacer;
 use evergate_state::{Command, FormatVersion, Outcome};
+use evergate_sync::{Condvar, Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -118,7 +119,7 @@ impl ProposalQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, ProposalQueueState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Appends a proposal. A lazy one waits up to `tick` to be batched with others.
@@ -159,15 +160,12 @@ impl ProposalQueue {
                 return None;
             }
             inner = match deadline {
-                Some(deadline) => self
-                    .changed
-                    .wait_timeout(inner, deadline.saturating_duration_since(now))
-                    .map(|(i, _)| i)
-                    .unwrap_or_else(|e| e.into_inner().0),
-                None => self
-                    .changed
-                    .wait(inner)
-                    .unwrap_or_else(PoisonError::into_inner),
+                Some(deadline) => {
+                    self.changed
+                        .wait_timeout(inner, deadline.saturating_duration_since(now))
+                        .0
+                }
+                None => self.changed.wait(inner),
             };
         }
     }

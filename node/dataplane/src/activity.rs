@@ -1,7 +1,8 @@
 //! Tracks which Child SAs have received packets, so that nobody has to poll the idle ones.
 
+use evergate_sync::{Mutex, MutexGuard};
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc,
     atomic::{AtomicU64, Ordering},
 };
 
@@ -37,7 +38,7 @@ impl InboundActivity {
     }
 
     fn spis(&self) -> MutexGuard<'_, Vec<u32>> {
-        self.spis.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spis.lock()
     }
 }
 

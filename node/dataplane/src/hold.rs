@@ -7,6 +7,7 @@
 
 use crate::{DropReason, PlaneError, counters::TrafficCounters};
 use evergate_model::{Lane, TcpEnd, Transport};
+use evergate_sync::{Mutex, MutexGuard};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::{
     collections::{HashMap, VecDeque},
@@ -14,7 +15,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     os::fd::{AsFd, BorrowedFd},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
@@ -179,7 +180,7 @@ impl HoldQueue {
     }
 
     fn waiting(&self) -> MutexGuard<'_, HoldQueueState> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Appends a packet, or drops and counts it if the queue is full or closed.
@@ -327,7 +328,7 @@ impl Inbox {
         if !self.pending.load(Ordering::Acquire) {
             return;
         }
-        let _taking = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _taking = self.taking.lock();
         loop {
             let packets = self.queue.take(portion, usize::MAX);
             if packets.is_empty() {

@@ -3,6 +3,7 @@
 use crate::network::NetNs;
 use anyhow::{Context, Result, anyhow};
 use evergate_observer::checker::{Checker, Findings};
+use evergate_sync::Mutex;
 use nix::{
     errno::Errno,
     sys::socket::{
@@ -15,7 +16,7 @@ use std::{
     io::IoSliceMut,
     os::fd::AsRawFd,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
     thread::{self, JoinHandle},
@@ -66,8 +67,7 @@ impl Capture {
 
     /// Returns the findings so far.
     pub(crate) fn findings(&self) -> Findings {
-        let checker = self.shared.checker.lock();
-        checker.unwrap_or_else(PoisonError::into_inner).findings()
+        self.shared.checker.lock().findings()
     }
 
     /// Stops the capture. Returns the findings and the number of frames missed because the machine
@@ -137,10 +137,7 @@ fn capture(socket: &Socket, shared: &CaptureContext) -> Result<()> {
             Err(Errno::EAGAIN | Errno::EINTR | Errno::ENETDOWN) => continue,
             Err(error) => return Err(error).context("the capture failed"),
         };
-        let mut checker = shared
-            .checker
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut checker = shared.checker.lock();
         // Pass a truncated frame as an empty one.
         let whole = if truncated { 0 } else { length };
         checker.frame(0, &frame[..whole]);

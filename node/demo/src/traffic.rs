@@ -3,12 +3,13 @@
 use crate::network::NetNs;
 use anyhow::{Result, ensure};
 use evergate_observer::checker::MARKER;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::HashSet,
     io::ErrorKind,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::{self, JoinHandle},
@@ -217,7 +218,7 @@ impl Drop for Switch {
 
 impl Direction {
     fn arrivals(&self) -> MutexGuard<'_, Vec<Arrival>> {
-        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.arrivals.lock()
     }
 
     fn send(&self, socket: &UdpSocket, to: SocketAddr, begin: Instant, stop: &AtomicBool) {

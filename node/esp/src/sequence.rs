@@ -1,13 +1,11 @@
 //! Outbound sequence numbers out of reserved ranges.
 
+use evergate_sync::Mutex;
 use std::{
     collections::VecDeque,
     mem::offset_of,
     ops::Range,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 evergate_catalog::limits! {
@@ -165,7 +163,7 @@ impl Allocator {
 
     /// Advances to the next queued range, unless another thread just did.
     fn advance(&self) -> Result<(), Exhausted> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if self.next.load(Ordering::Acquire) < self.end.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -177,7 +175,7 @@ impl Allocator {
 
     pub(crate) fn extend(&self, range: Range<u64>) -> Result<(), RangeError> {
         let Range { start, end } = range;
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if start == 0 || end < start {
             return Err(RangeError::Invalid { start, end });
         }
@@ -210,7 +208,7 @@ impl Allocator {
     /// Discards the reserved numbers among the next `count`, and returns how many those were.
     pub(crate) fn skip(&self, count: u64) -> u64 {
         let target = self.next().saturating_add(count);
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         let within = target.min(self.end.load(Ordering::Acquire));
         let mut discarded = within.saturating_sub(self.next.fetch_max(within, Ordering::AcqRel));
         waiting.ranges.retain_mut(|range| {
@@ -223,13 +221,13 @@ impl Allocator {
     }
 
     pub(crate) fn revoke(&self) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         waiting.ranges.clear();
         self.end.store(0, Ordering::Release);
     }
 
     pub(crate) fn remaining(&self) -> u64 {
-        let waiting = self.lock();
+        let waiting = self.waiting.lock();
         let end = self.end.load(Ordering::Acquire);
         let current = end.saturating_sub(self.next.load(Ordering::Acquire));
         waiting.ranges.iter().fold(current, |sum, range| {
@@ -238,7 +236,7 @@ impl Allocator {
     }
 
     pub(crate) fn next(&self) -> u64 {
-        let waiting = self.lock();
+        let waiting = self.waiting.lock();
         let next = self.next.load(Ordering::Acquire);
         if next < self.end.load(Ordering::Acquire) {
             return next;
@@ -247,11 +245,6 @@ impl Allocator {
             .ranges
             .front()
             .map_or(waiting.floor, |range| range.start)
-    }
-
-    /// Ignores poisoning: no operation on the ranges stops halfway.
-    fn lock(&self) -> MutexGuard<'_, QueuedRanges> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

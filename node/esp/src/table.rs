@@ -6,7 +6,8 @@
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use evergate_crypto::prefetch;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use evergate_sync::{Mutex, MutexGuard};
+use std::sync::Arc;
 
 /// Buckets of an empty table.
 const FIRST: usize = 64;
@@ -151,9 +152,8 @@ impl<T: Clone> RcuTable<T> {
         *self.write_lock()
     }
 
-    /// Ignores poisoning: a chain's head is swapped last, so a panic leaves the table consistent.
     fn write_lock(&self) -> MutexGuard<'_, usize> {
-        self.count.lock().unwrap_or_else(PoisonError::into_inner)
+        self.count.lock()
     }
 
     /// Splits a chain at the first item that satisfies `is`.

@@ -6,12 +6,13 @@ use clap::ValueEnum;
 use evergate_admin::LogFilter;
 use evergate_catalog::log;
 use evergate_gateway::events::trace;
+use evergate_sync::{Mutex, MutexGuard};
 use evergate_telemetry::Telemetry;
 use std::{
     fmt::Display,
     io::{self, Write},
     process::ExitCode,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 use tracing::{level_filters::LevelFilter, subscriber::with_default};
 use tracing_subscriber::{
@@ -133,7 +134,7 @@ fn parse(text: &str) -> anyhow::Result<EnvFilter> {
 
 impl Reloadable {
     fn text(&self) -> MutexGuard<'_, String> {
-        self.text.lock().unwrap_or_else(PoisonError::into_inner)
+        self.text.lock()
     }
 }
 

@@ -3,10 +3,10 @@
 //! outcome here. It is logged once, and `ctl doctor` shows it for as long as the problem lasts.
 
 use evergate_catalog::log;
+use evergate_sync::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt::Display,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -67,7 +67,7 @@ impl Upkeep {
     }
 
     fn note_at(&self, part: UpkeepPart, back: &[String], failed: &[impl Display], now: Instant) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         if !back.is_empty() {
             inner.restored(back.join(", "), now);
         }
@@ -94,7 +94,7 @@ impl Upkeep {
 
     /// Whether a part is broken and must be checked again.
     pub fn is_broken(&self, part: UpkeepPart) -> bool {
-        self.lock().broken.contains_key(&part)
+        self.0.lock().broken.contains_key(&part)
     }
 
     /// Describes the current problems.
@@ -103,7 +103,7 @@ impl Upkeep {
     }
 
     fn troubles_at(&self, now: Instant) -> Vec<String> {
-        let inner = self.lock();
+        let inner = self.0.lock();
         let broken = inner.broken.values();
         let mut troubles: Vec<String> = broken
             .map(|why| format!("network configuration is missing and cannot be restored: {why}"))
@@ -117,10 +117,6 @@ impl Upkeep {
             troubles.push(format!("network configuration is repeatedly removed by another program, and restored each time: {what}"));
         }
         troubles
-    }
-
-    fn lock(&self) -> MutexGuard<'_, UpkeepState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

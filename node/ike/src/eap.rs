@@ -9,12 +9,8 @@ use evergate_eap::{
     mschapv2::{self, Proof, Response},
 };
 use evergate_model::{GatewayId, Secret};
-use std::{
-    collections::BTreeMap,
-    fmt,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use evergate_sync::Mutex;
+use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
 
 /// A question during EAP; answered by [`Input::Eap`](crate::sa::Input::Eap).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -208,7 +204,7 @@ pub struct TlsStep {
 impl TlsStep {
     /// Handles the packet, which may take a key exchange and a signature.
     pub fn run(&self) -> EapAnswer {
-        let mut state = self.tls.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.tls.0.lock();
         if let Some((_, answer)) = state.last.as_ref().filter(|(id, _)| *id == self.exchange) {
             return answer.clone();
         }

@@ -2,6 +2,7 @@
 
 use crate::release::Release;
 use evergate_catalog::log;
+use evergate_sync::Mutex;
 use futures::StreamExt;
 use k8s_openapi::{
     NamespaceResourceScope,
@@ -22,7 +23,7 @@ use std::{
     fmt::Debug,
     net::{IpAddr, SocketAddr},
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{
@@ -132,12 +133,12 @@ impl ApiServer {
 
     /// Whether all recent calls succeeded.
     pub(crate) fn works(&self) -> bool {
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = self.failed.lock();
         failed.is_none()
     }
 
     fn fail(&self, error: &ApiError) {
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.failed.lock();
         match failed.replace(Instant::now()) {
             None => log!(
                 KubernetesApiLost,
@@ -148,7 +149,7 @@ impl ApiServer {
     }
 
     fn succeeded(&self) {
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.failed.lock();
         if failed.take_if(|at| at.elapsed() > RECOVERY).is_some() {
             log!(KubernetesApiRecovered, "the API server works again");
         }

@@ -5,14 +5,9 @@
 //! its last answer stands in for it. A stale address does no harm: TLS verifies the name.
 
 use evergate_dns::names;
+use evergate_sync::Mutex;
 use futures::{FutureExt, future::BoxFuture};
-use std::{
-    collections::HashMap,
-    fmt, io,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, fmt, io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::watch, time};
 
 /// Time that a connection waits for a fresh answer if there is an earlier one.
@@ -93,7 +88,7 @@ impl AddressBook {
 
     /// Starts a lookup if one is due.
     fn look_up(&self, host: &str) -> watch::Receiver<Entry> {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         if names.len() > MAX_NAMES {
             names.clear();
         }
@@ -166,7 +161,7 @@ mod tests {
             let found = future::join_all(many).await.pop().unwrap();
             said.push(found.ok().map(|all| all[0].to_string()));
             if host != SILENT {
-                let mut entry = book.names.lock().unwrap()["m1.test"].subscribe();
+                let mut entry = book.names.lock()["m1.test"].subscribe();
                 entry.wait_for(|e| e.lookup == Lookup::Due).await.unwrap();
             }
         }

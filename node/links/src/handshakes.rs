@@ -1,10 +1,11 @@
 //! Limits on incoming TLS handshakes. Anyone can connect, and a handshake costs CPU time and a
 //! slot, so unknown sources get a small separate pool and never delay members.
 
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -78,7 +79,7 @@ impl HandshakeLimiter {
     }
 
     fn taken(&self) -> MutexGuard<'_, HandshakeSlots> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.taken.lock()
     }
 
     /// Whether a member has this IP address. Host names are not resolved.

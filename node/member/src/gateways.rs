@@ -5,11 +5,8 @@ use evergate_gateway::service::{GatewayService, ServiceParts};
 use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_model::GatewayId;
 use evergate_state::State;
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, PoisonError, RwLock},
-};
+use evergate_sync::RwLock;
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use tokio::sync::watch;
 
 /// A virtual gateway that this process serves with a valid lease.
@@ -46,19 +43,13 @@ impl Gateways {
 
     /// Registers a service to receive its gateway's messages.
     pub(crate) fn register(&self, service: &Arc<GatewayService>) {
-        let mut services = self
-            .services
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut services = self.services.write();
         services.insert(service.gateway, Arc::clone(service));
     }
 
     /// Unregisters a gateway's service.
     pub(crate) fn unregister(&self, gateway: GatewayId) {
-        let mut services = self
-            .services
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut services = self.services.write();
         services.remove(&gateway);
         drop(services);
         self.parts.events.release(gateway);
@@ -66,13 +57,13 @@ impl Gateways {
 
     /// Returns the local service of a gateway.
     pub fn get(&self, gateway: GatewayId) -> Option<Arc<GatewayService>> {
-        let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
+        let services = self.services.read();
         services.get(&gateway).cloned()
     }
 
     /// Returns all local services.
     pub fn all(&self) -> Vec<Arc<GatewayService>> {
-        let services = self.services.read().unwrap_or_else(PoisonError::into_inner);
+        let services = self.services.read();
         services.values().cloned().collect()
     }
 

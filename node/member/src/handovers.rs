@@ -2,10 +2,8 @@
 
 use evergate_dataplane::{DatagramKind, HeldPacket, Hold, OuterDatagram};
 use evergate_model::{Endpoints, GatewayId, Transport};
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::watch;
 
 /// The hold queues of this process's gateways, from assignment until packets stop arriving.
@@ -36,7 +34,7 @@ pub(crate) enum RelayOutcome {
 
 impl Handovers {
     fn entries(&self) -> MutexGuard<'_, BTreeMap<GatewayId, HandoverEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     /// Starts holding a gateway's packets in this queue.

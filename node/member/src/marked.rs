@@ -6,6 +6,7 @@
 use evergate_catalog::log;
 use evergate_dns::names;
 use evergate_ike::policy::{Connection, Policy, RemoteAuth};
+use evergate_sync::Mutex;
 use futures::{FutureExt, future::select_ok};
 use ipnet::IpNet;
 use socket2::{Domain, SockRef, Socket, Type};
@@ -14,7 +15,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     os::fd::AsFd,
     sync::{
-        Mutex, Once, PoisonError,
+        Once,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
@@ -100,7 +101,7 @@ pub(crate) fn follow_policy(policy: &Policy) {
     let networks = templates
         .flat_map(|ts| ts.resolve(&[]))
         .flat_map(|ts| ts.networks());
-    *(BEHIND_CHECKED_PEERS.lock()).unwrap_or_else(PoisonError::into_inner) = networks.collect();
+    *(BEHIND_CHECKED_PEERS.lock()) = networks.collect();
 }
 
 /// Connects to a server of CRLs or OCSP, by the routes that the policy gives. Only if the server is
@@ -109,9 +110,7 @@ pub(crate) fn follow_policy(policy: &Policy) {
 /// # Errors
 /// If it has no address, or none answers.
 pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Result<TcpStream> {
-    let networks = (BEHIND_CHECKED_PEERS.lock())
-        .unwrap_or_else(PoisonError::into_inner)
-        .clone();
+    let networks = (BEHIND_CHECKED_PEERS.lock()).clone();
     let plain = connect_by_policy((host, port));
     if networks.is_empty() {
         return plain.await;

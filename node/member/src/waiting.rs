@@ -9,9 +9,10 @@ use crate::{
 use evergate_catalog::log;
 use evergate_config::{ClusterConfig, Config, MemberTable};
 use evergate_ownership::paths::split;
+use evergate_sync::Mutex;
 use futures::future::join_all;
 use nix::sys::statvfs::statvfs;
-use std::{convert::Infallible, io::ErrorKind, path::Path, sync::Mutex, time::Duration};
+use std::{convert::Infallible, io::ErrorKind, path::Path, time::Duration};
 use tokio::{
     sync::watch,
     task::spawn_blocking,

@@ -4,9 +4,10 @@
 //! it should.
 
 use crate::election::NodeId;
+use evergate_sync::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
@@ -23,7 +24,7 @@ impl<Vote> Default for Acks<Vote> {
 impl<Vote: Copy + PartialEq> Acks<Vote> {
     /// Records that a member acknowledged a heartbeat sent at this time under this vote.
     pub fn answered(&self, member: NodeId, vote: &Vote, sent: Instant) {
-        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.0.lock();
         latest
             .entry(member)
             .and_modify(|(of, at)| {
@@ -40,7 +41,7 @@ impl<Vote: Copy + PartialEq> Acks<Vote> {
 
     /// Send time of the latest heartbeat that a member has acknowledged.
     pub fn latest(&self, member: NodeId) -> Option<Instant> {
-        let latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.0.lock();
         latest.get(&member).map(|(_, at)| *at)
     }
 
@@ -53,7 +54,7 @@ impl<Vote: Copy + PartialEq> Acks<Vote> {
         sets: &[BTreeSet<NodeId>],
         now: Instant,
     ) -> Option<Instant> {
-        let latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = self.0.lock();
         let of = |member: &NodeId| {
             if *member == own {
                 return Some(now);

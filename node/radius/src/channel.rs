@@ -13,13 +13,14 @@ use crate::{
     tls::{TlsConfig, read_packet},
 };
 use evergate_model::Secret;
+use evergate_sync::Mutex;
 use std::{
     collections::{HashMap, VecDeque},
     convert::Infallible,
     io,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -120,7 +121,7 @@ impl Channel {
             request: packet.clone(),
             answer: sender,
         };
-        lock(&identifier.port.waiting).insert(identifier.id, waiter);
+        identifier.port.waiting.lock().insert(identifier.id, waiter);
         Ok(Request {
             identifier,
             to,
@@ -137,7 +138,7 @@ impl Channel {
 
     /// Ends the TLS connections. The server's host may have forgotten them without a word.
     pub(crate) fn disconnect(&self) {
-        for port in &lock(&self.ports).0 {
+        for port in &self.ports.lock().0 {
             if let Link::Tls(connection) = &port.link {
                 connection.close.notify_one();
             }
@@ -146,12 +147,12 @@ impl Channel {
 
     fn identifier(&self, to: SocketAddr) -> io::Result<Identifier> {
         let source = source_for(to.ip(), &self.config.sources)?;
-        let (ports, tasks) = &mut *lock(&self.ports);
+        let (ports, tasks) = &mut *self.ports.lock();
         ports.retain(|port| port.end().is_none());
         while tasks.try_join_next().is_some() {}
         let mut usable = ports.iter().filter(|port| port.leads(source, to));
         let unused = usable.find_map(|port| {
-            let id = lock(&port.free).pop_front()?;
+            let id = port.free.lock().pop_front()?;
             let port = Arc::clone(port);
             Some(Identifier { port, id })
         });
@@ -226,7 +227,7 @@ impl Reader {
             () = connection.close.notified() => "the server was silent".to_owned(),
         };
         let _ = connection.end.set(why);
-        lock(&self.port.waiting).clear();
+        self.port.waiting.lock().clear();
     }
 
     async fn converse(
@@ -280,7 +281,7 @@ impl Port {
     /// Hands an answer to its request, which keeps waiting if the answer is not genuine.
     fn deliver(&self, datagram: &[u8], from: SocketAddr, secret: &Secret) -> Result<(), Discard> {
         let packet = Packet::parse(datagram)?;
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         let waiter = waiting.get(&packet.id()).ok_or(Discard::Late)?;
         if (from.ip(), from.port()) != (waiter.to.ip(), waiter.to.port()) {
             return Err(Discard::Foreign);
@@ -309,11 +310,7 @@ impl Request<'_> {
 
 impl Drop for Identifier {
     fn drop(&mut self) {
-        lock(&self.port.waiting).remove(&self.id);
-        lock(&self.port.free).push_back(self.id);
+        self.port.waiting.lock().remove(&self.id);
+        self.port.free.lock().push_back(self.id);
     }
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     attribute::{Attribute, Attributes},
-    channel::{Channel, lock},
+    channel::Channel,
     config::{ClientConfig, ServerConfig},
     mppe,
     network::Network,
@@ -10,10 +10,11 @@ use crate::{
     packet::Code,
 };
 use evergate_catalog::log;
+use evergate_sync::Mutex;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
@@ -154,10 +155,10 @@ impl Server {
         result: Result<Answer, ExchangeError>,
     ) -> Result<Answer, ExchangeError> {
         match &result {
-            Ok(_) => lock(&self.health).answered += 1,
+            Ok(_) => self.health.lock().answered += 1,
             Err(ExchangeError::Request(_)) => {}
             // A person who does not confirm a login says nothing about the server.
-            Err(ExchangeError::Undecided) => lock(&self.health).unanswered += 1,
+            Err(ExchangeError::Undecided) => self.health.lock().unanswered += 1,
             Err(why) => {
                 self.unanswered(began, why);
                 self.pass_over(address).await;
@@ -178,7 +179,7 @@ impl Server {
         };
         let once = std::iter::once(self.config.timeout);
         (self.transmit(address, Code::StatusServer, attributes, once)).await?;
-        lock(&self.health).answers_status = true;
+        self.health.lock().answers_status = true;
         Ok(())
     }
 
@@ -187,13 +188,13 @@ impl Server {
     pub(crate) async fn watch(&self) {
         let is_silent = self.is_silent();
         let is_trial = {
-            let mut health = lock(&self.health);
+            let mut health = self.health.lock();
             let is_trial = !health.answers_status && health.status_trials < STATUS_TRIALS;
             health.status_trials += u32::from(is_trial);
             is_trial
         };
         if (is_silent || is_trial) && self.probe(None).await.is_err() {
-            let health = &mut *lock(&self.health);
+            let health = &mut *self.health.lock();
             if let (Some((since, _)), true) = (&mut health.silent, health.answers_status) {
                 *since = Instant::now();
             }
@@ -201,7 +202,7 @@ impl Server {
     }
 
     pub(crate) fn answers_status(&self) -> bool {
-        lock(&self.health).answers_status
+        self.health.lock().answers_status
     }
 
     pub(crate) async fn is_at(&self, address: IpAddr) -> bool {
@@ -211,7 +212,7 @@ impl Server {
 
     /// Returns the time when it was found silent, if that was within `time`.
     pub(crate) fn silent_within(&self, time: Duration) -> Option<Instant> {
-        let since = lock(&self.health).silent.as_ref().map(|(at, _)| *at);
+        let since = self.health.lock().silent.as_ref().map(|(at, _)| *at);
         since.filter(|at| at.elapsed() < time)
     }
 
@@ -229,7 +230,7 @@ impl Server {
     pub(crate) fn status(&self) -> ServerStatus {
         let discarded = Discard::ALL.map(|why| (why, self.channel.discarded(why)));
         let is_silent = self.is_silent();
-        let health = lock(&self.health);
+        let health = self.health.lock();
         let silence = health.silent.as_ref().filter(|_| is_silent);
         ServerStatus {
             name: self.name(),
@@ -257,7 +258,7 @@ impl Server {
         let before = suspects.map(|why| (why, self.channel.discarded(why)));
         for (sent, wait) in waits.enumerate() {
             if sent == 0 || self.config.tls.is_none() {
-                lock(&self.health).retransmissions += u64::from(sent > 0);
+                self.health.lock().retransmissions += u64::from(sent > 0);
                 request.send().await?;
             }
             if let Ok(answered) = timeout(wait, &mut request.answer).await {
@@ -284,7 +285,7 @@ impl Server {
     }
 
     fn heard(&self) {
-        let mut health = lock(&self.health);
+        let mut health = self.health.lock();
         // It may have been down when it was tried.
         if health.heard.replace(Instant::now()).is_none() {
             health.status_trials = 0;
@@ -303,7 +304,7 @@ impl Server {
     /// request, which a user may be able to bring about.
     fn unanswered(&self, began: Instant, why: &ExchangeError) {
         let was_silent = self.is_silent();
-        let mut health = lock(&self.health);
+        let mut health = self.health.lock();
         health.unanswered += 1;
         // An answer at the beginning of a long wait says nothing about its end.
         let lately = self.config.timeout * self.config.tries * 2;

@@ -8,12 +8,13 @@
 use crate::key::{ClusterKey, ClusterKeyError};
 use aws_lc_rs::hmac;
 use evergate_state::{KeyId, MAX_KEYS};
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::VecDeque,
     fmt,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -88,7 +89,7 @@ impl KeyRing {
     }
 
     fn lock(&self) -> MutexGuard<'_, KeyRingState> {
-        self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.inner.lock()
     }
 
     /// The key IDs, with the preferred sealing key first.

@@ -2,10 +2,8 @@
 
 use crate::{keyring::KeyRing, seal};
 use evergate_state::KeyId;
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
 
 /// The keys in use on disk.
 #[derive(Default)]
@@ -31,7 +29,7 @@ pub enum ResealStep {
 
 impl KeysInUse {
     fn lock(&self) -> MutexGuard<'_, KeysInUseState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records the key of the current, and only, snapshot.

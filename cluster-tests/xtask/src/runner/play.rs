@@ -2,15 +2,15 @@
 
 use super::task::{Outcome, Part, Played, Task};
 use super::{company::Company, guest};
+use evergate_sync::Mutex;
 use std::panic::resume_unwind;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 /// Runs tasks in order, `lanes` at a time, and reports each result.
 pub(crate) fn play(tasks: Vec<Task>, lanes: usize, tell: impl Fn(&Played) + Sync) -> Vec<Played> {
     let tasks = Mutex::new(tasks.into_iter());
     let next = || {
-        let mut tasks = tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = tasks.lock();
         tasks.next()
     };
     let lane = || {

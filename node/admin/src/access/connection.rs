@@ -4,13 +4,14 @@ use super::{Access, ApiTls, Caller, tokens};
 use crate::AdminError;
 use evergate_links::{BoxStream, handshakes::HandshakePermit};
 use evergate_state::ApiRole;
+use evergate_sync::{Mutex, MutexGuard};
 use futures::FutureExt;
 use std::{
     collections::BTreeSet,
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 use tokio::{
@@ -78,7 +79,7 @@ impl ApiClient {
     }
 
     fn standing(&self) -> MutexGuard<'_, Standing> {
-        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+        self.standing.lock()
     }
 
     /// The caller of a call with this authorization header. A token counts before a certificate.

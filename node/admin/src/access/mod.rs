@@ -22,12 +22,13 @@ use evergate_catalog::log;
 use evergate_gateway::admission::rate::PerSecondLimit;
 use evergate_member::running::RunningMember;
 use evergate_state::ApiRole;
+use evergate_sync::Mutex;
 use futures::{FutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Limited};
 use std::{
     collections::HashMap,
     convert::Infallible,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Instant,
 };
@@ -128,7 +129,7 @@ impl Access {
 
     /// If a denied call is audited, returns the number of its caller's that were not.
     fn pass_denial(&self, caller: &str) -> Option<u64> {
-        let mut all = self.denials.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.denials.lock();
         if all.len() >= MAX_DENIED_CALLERS && !all.contains_key(caller) {
             all.clear();
         }

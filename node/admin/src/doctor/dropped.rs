@@ -3,11 +3,8 @@
 use super::Doctor;
 use evergate_dataplane::{DataPlane, Drops};
 use evergate_proto::admin::Severity;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use evergate_sync::Mutex;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
@@ -70,7 +67,7 @@ pub(crate) async fn remember(
 
 impl Dropped {
     fn note(&self, now: DropCounts) {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.lock();
         seen.swap(0, 1);
         seen[1] = now;
     }
@@ -81,7 +78,7 @@ impl Dropped {
     }
 
     fn since(&self, now: &DropCounts) -> Vec<(Severity, String)> {
-        let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.0.lock();
         let of = |counts: &DropCounts, reason: &str| counts.get(reason).copied().unwrap_or(0);
         let said = REASONS.iter().filter_map(|(reason, advice)| {
             let more = of(now, reason).saturating_sub(of(&seen[0], reason));

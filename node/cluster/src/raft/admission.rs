@@ -10,10 +10,11 @@ use evergate_catalog::log;
 use evergate_links::JoinToken;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};
+use evergate_sync::Mutex;
 use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -234,7 +235,7 @@ impl JoinAdmission {
     }
 
     fn check_rate(&self, name: &str) -> Result<(), EnrolmentError> {
-        let wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
+        let wrong = self.wrong.lock();
         match wrong.get(name) {
             Some((since, count)) if *count >= WRONG_TOKENS && since.elapsed() < WRONG_TOKENS_IN => {
                 Err(EnrolmentError::TooManyAttempts(format!(
@@ -267,7 +268,7 @@ impl JoinAdmission {
 
     /// Refuses the joiner and counts the attempt.
     fn refuse(&self, name: &str, why: &str) -> EnrolmentError {
-        let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wrong = self.wrong.lock();
         wrong.retain(|_, (since, _)| since.elapsed() < WRONG_TOKENS_IN);
         let count = if wrong.len() < MAX_NAMES || wrong.contains_key(name) {
             let (_, count) = wrong

@@ -18,11 +18,12 @@ use super::{
 use crate::context::ReplicaContext;
 use evergate_catalog::log;
 use evergate_proto::cluster::HelloRequest;
+use evergate_sync::{Mutex, MutexGuard};
 use futures::future::{join, join_all};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 use tokio::sync::Notify;
 
@@ -53,7 +54,7 @@ pub(crate) struct Unconfirmed(Arc<Mutex<BTreeSet<String>>>);
 
 impl Unconfirmed {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub(crate) fn contains(&self, member: &str) -> bool {

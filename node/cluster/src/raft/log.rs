@@ -13,6 +13,7 @@ use crate::failure::FailureSignal;
 use evergate_store::{
     Generation, Meta, OpenedStore, SnapshotStore, Storage, StoreError, seal::BlobPosition,
 };
+use evergate_sync::{Mutex, MutexGuard};
 use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader, StoredMembership,
     entry::RaftEntry,
@@ -24,7 +25,7 @@ use std::{
     io,
     ops::{Bound, Range, RangeBounds},
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
@@ -196,7 +197,7 @@ impl LogCache {
 
 impl SharedLogCache {
     fn lock(&self) -> MutexGuard<'_, LogCache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -17,6 +17,7 @@ use evergate_store::{
     self as store, StoreError,
     seal::{BlobKind, Sealer},
 };
+use evergate_sync::{Mutex, MutexGuard};
 use futures::{Stream, TryStreamExt};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder, StoredMembership,
@@ -27,7 +28,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -93,7 +94,7 @@ struct CurrentSnapshot {
 
 impl SnapshotManager {
     fn lock(&self) -> MutexGuard<'_, CurrentSnapshot> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 
     /// Writes a snapshot, unless a newer one is there.
@@ -310,8 +311,7 @@ impl StateMachine {
 
     fn take(&mut self, head: SnapshotHeader, mut state: State) {
         {
-            let shared = self.shared.state.write();
-            let mut there = shared.unwrap_or_else(PoisonError::into_inner);
+            let mut there = self.shared.state.write();
             state.replace(&there);
             *there = state;
             self.shared.owners.follow(&there);
@@ -385,11 +385,7 @@ impl StateMachine {
             .keys_in_use
             .entry(at.index, &batch.sealed, &self.shared.ring);
         let (outcomes, before) = {
-            let mut state = self
-                .shared
-                .state
-                .write()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.shared.state.write();
             let before = (state.format_version(), state.sealing_key());
             let term = at.leader_id.term;
             let outcomes = (self.shared.apply)(&mut state, &entry, Some(term));
@@ -493,12 +489,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         self.bytes = 0;
         // Shallow: records are shared.
-        let state = self
-            .shared
-            .state
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let state = self.shared.state.read().clone();
         let kept = || self.snapshots.lock().meta.clone().unwrap_or_default();
         StateSnapshotBuilder {
             kept: self.snapshots.is_keyless.then(kept),

@@ -2,8 +2,9 @@
 
 use super::copies::Copies;
 use evergate_ownership::paths::{PathTable, split};
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::sync::Notify;
@@ -48,14 +49,10 @@ struct Writes {
     running_since: Option<Instant>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Measurements {
     pub(crate) fn read(&self) -> Measured {
-        let round_trip = *lock(&self.0.farthest);
-        let writes = lock(&self.0.writes);
+        let round_trip = *self.0.farthest.lock();
+        let writes = self.0.writes.lock();
         let running = writes.running_since.map_or(Duration::ZERO, |t| t.elapsed());
         let shortest = writes.recent.into_iter().min().unwrap_or_default();
         Measured {
@@ -68,9 +65,9 @@ impl Measurements {
     /// Runs any access to the disk. It counts as a write while it lasts, because writes wait for
     /// it.
     pub(crate) fn access<T>(&self, access: impl FnOnce() -> T) -> T {
-        lock(&self.0.writes).running_since = Some(Instant::now());
+        self.0.writes.lock().running_since = Some(Instant::now());
         let result = access();
-        lock(&self.0.writes).running_since = None;
+        self.0.writes.lock().running_since = None;
         result
     }
 
@@ -78,25 +75,25 @@ impl Measurements {
     pub(crate) fn write<T>(&self, write: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         let result = write();
-        let mut writes = lock(&self.0.writes);
+        let mut writes = self.0.writes.lock();
         writes.recent.rotate_right(1);
         writes.recent[0] = began.elapsed();
         result
     }
 
     pub(crate) fn copies(&self) -> MutexGuard<'_, Copies> {
-        lock(&self.0.copies)
+        self.0.copies.lock()
     }
 
     pub(crate) fn paths(&self) -> MutexGuard<'_, PathTable> {
-        lock(&self.0.paths)
+        self.0.paths.lock()
     }
 
     /// Takes the most distant of the members with these addresses as the measure from now on.
     pub(crate) fn survey<'a>(&self, members: impl Iterator<Item = &'a str>) {
         let times = members.map(|addresses| self.paths().round_trip(addresses));
         let farthest = times.max().unwrap_or_default();
-        *lock(&self.0.farthest) = farthest;
+        *self.0.farthest.lock() = farthest;
     }
 
     /// Notes that a request is sent to one address, and returns the time.

@@ -26,10 +26,11 @@ use evergate_catalog::log;
 use evergate_links::{Links, TcpLinks, tls::Tls};
 use evergate_ownership::election::ElectionTiming;
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
+use evergate_sync::Mutex;
 use futures::future::{select, try_join};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{
-    sync::{Arc, Mutex},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };

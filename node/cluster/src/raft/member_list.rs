@@ -5,9 +5,10 @@ use super::{
     machine::Raft,
     types::{Membership, RaftNode},
 };
+use evergate_sync::{Mutex, MutexGuard};
 use openraft::async_runtime::WatchReceiver as _;
 use serde::{Deserialize, Serialize};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::watch;
 
 /// One member's view of the membership.
@@ -50,7 +51,7 @@ impl KnownMembers {
     }
 
     fn reported(&self) -> MutexGuard<'_, MemberList> {
-        self.reported.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reported.lock()
     }
 
     /// Adopts a list reported by an authenticated member. This is how a lagging member learns of

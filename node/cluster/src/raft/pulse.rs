@@ -22,12 +22,13 @@ use evergate_ownership::{
     ElectionBackoff, PLEDGES_PER_PROMISE, Pledge, Promise, Promises, Rivals,
     election::ElectionTiming, paths::split,
 };
+use evergate_sync::{Mutex, MutexGuard};
 use futures::future::{join, join_all, pending};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use serde::{Deserialize, Serialize};
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -122,14 +123,11 @@ impl Pulses {
     }
 
     pub(crate) fn pledge(&self) -> MutexGuard<'_, Pledge> {
-        self.0.pledge.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.pledge.lock()
     }
 
     pub(super) fn promises(&self) -> MutexGuard<'_, Promises> {
-        self.0
-            .promises
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.promises.lock()
     }
 
     /// Pledges to the leader of `term` from `since` on, and returns until when. That leader must
@@ -147,7 +145,7 @@ impl Pulses {
     }
 
     pub(crate) fn rivals(&self) -> MutexGuard<'_, Rivals> {
-        self.0.rivals.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.rivals.lock()
     }
 
     /// Whether this member has pledged not to vote now.
@@ -160,15 +158,11 @@ impl Pulses {
     }
 
     pub(crate) fn backoff(&self) -> MutexGuard<'_, ElectionBackoff> {
-        self.0
-            .backoff
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.backoff.lock()
     }
 
     pub(super) fn stored_extension(&self) -> MutexGuard<'_, Duration> {
-        let stored = self.0.stored_extension.lock();
-        stored.unwrap_or_else(PoisonError::into_inner)
+        self.0.stored_extension.lock()
     }
 
     /// The time that an election takes at most, by what is measured: a vote and the new leader's

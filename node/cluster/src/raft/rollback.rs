@@ -14,10 +14,8 @@ use super::{
 use crate::failure::FailureSignal;
 use evergate_catalog::log;
 use evergate_store::{Meta, OpenedStore, Storage, StoreError};
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::Mutex;
+use std::collections::BTreeMap;
 
 pub(super) const ROLLED_BACK: &str = "the state of this member is older than it has been: its disk was restored from a copy. It rejoins as a new node at its next start";
 
@@ -78,17 +76,13 @@ type Batches = BTreeMap<NodeId, BTreeMap<Incarnation, u64>>;
 pub(super) struct History(Mutex<Batches>);
 
 impl History {
-    fn lock(&self) -> MutexGuard<'_, Batches> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Forgets the nodes that fail the test.
     pub(super) fn retain(&self, keep: impl Fn(&NodeId) -> bool) {
-        self.lock().retain(|node, _| keep(node));
+        self.0.lock().retain(|node, _| keep(node));
     }
 
     pub(super) fn note(&self, node: NodeId, progress: ProposerProgress) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         let processes = all.entry(node).or_default();
         processes.insert(progress.incarnation, progress.last);
         if processes.len() > MAX_PROCESSES {
@@ -97,7 +91,7 @@ impl History {
     }
 
     pub(super) fn latest(&self, node: NodeId) -> ProposerProgress {
-        let all = self.lock();
+        let all = self.0.lock();
         let latest = all.get(&node).and_then(BTreeMap::last_key_value);
         latest
             .map(|(&incarnation, &last)| ProposerProgress { incarnation, last })
@@ -113,7 +107,7 @@ impl History {
         theirs: ProposerProgress,
     ) -> Verdict {
         let ProposerProgress { incarnation, last } = theirs;
-        let known = self.lock().get(&node).cloned().unwrap_or_default();
+        let known = self.0.lock().get(&node).cloned().unwrap_or_default();
         let is_applied = known.get(&incarnation).copied().unwrap_or_default() >= last;
         let is_before_history = known
             .keys()

@@ -7,11 +7,8 @@ use crate::{
 };
 use evergate_model::UnixMillis;
 use evergate_state::{Entry, Outcome};
-use std::{
-    collections::VecDeque,
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use evergate_sync::{Condvar, Mutex};
+use std::{collections::VecDeque, time::Duration};
 use tokio::sync::Notify;
 
 /// Maximum batches in flight. More than one, so a proposal need not wait for the previous batch to
@@ -49,21 +46,15 @@ struct PendingBatch {
 }
 
 impl ProposalWindow {
-    fn lock(&self) -> MutexGuard<'_, ProposalWindowState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits for room for another batch. Returns false if the window is closed, or if the member
     /// is stopping and the window stays full, as it does without a majority.
     pub(crate) fn wait_for_room(&self, is_stopping: impl Fn() -> bool) -> bool {
         let is_busy = |inner: &mut ProposalWindowState| !inner.in_flight.is_empty();
-        let (mut inner, _) = self
-            .room
-            .wait_timeout_while(self.lock(), PIPELINE_DELAY, is_busy)
-            .unwrap_or_else(PoisonError::into_inner);
+        let (mut inner, _) =
+            self.room
+                .wait_timeout_while(self.inner.lock(), PIPELINE_DELAY, is_busy);
         while inner.in_flight.len() >= WIDTH && inner.ended.is_none() {
-            let waited = self.room.wait_timeout(inner, STALLED);
-            let (again, waited) = waited.unwrap_or_else(PoisonError::into_inner);
+            let (again, waited) = self.room.wait_timeout(inner, STALLED);
             if waited.timed_out() && is_stopping() {
                 return false;
             }
@@ -79,7 +70,7 @@ impl ProposalWindow {
         at: UnixMillis,
         proposals: Vec<QueuedProposal>,
     ) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(why) = inner.ended.clone() {
             drop(inner);
             refuse(proposals, &why);
@@ -97,7 +88,8 @@ impl ProposalWindow {
 
     /// The batches from this number on.
     pub(crate) fn from(&self, number: u64) -> Vec<ProposalBatch> {
-        self.lock()
+        self.inner
+            .lock()
             .in_flight
             .iter()
             .map(|p| &p.batch)
@@ -108,12 +100,12 @@ impl ProposalWindow {
 
     /// The number of the first batch that is not applied.
     pub(crate) fn first(&self) -> Option<u64> {
-        self.lock().in_flight.front().map(|p| p.batch.number)
+        self.inner.lock().in_flight.front().map(|p| p.batch.number)
     }
 
     /// Takes a batch's commands for applying. They can be taken only once.
     pub(crate) fn entry(&self, number: u64) -> Option<Entry> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let pending = inner
             .in_flight
             .iter_mut()
@@ -131,7 +123,7 @@ impl ProposalWindow {
 
     /// Numbers of unapplied batches and commands.
     pub(crate) fn waiting(&self) -> (usize, usize) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let commands = inner.in_flight.iter().flat_map(|p| &p.counts).sum();
         (inner.in_flight.len(), commands)
     }
@@ -166,7 +158,7 @@ impl ProposalWindow {
 
     /// The first batch, if it is this one or an earlier one.
     fn take(&self, number: u64) -> Option<PendingBatch> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let pending = inner.in_flight.pop_front_if(|p| p.batch.number <= number)?;
         drop(inner);
         self.room.notify_one();
@@ -176,7 +168,7 @@ impl ProposalWindow {
 
     /// Closes the window and fails all in-flight batches.
     pub(crate) fn end(&self, why: &ProposeError) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.ended = Some(why.clone());
         let in_flight = std::mem::take(&mut inner.in_flight);
         drop(inner);

@@ -29,6 +29,7 @@ use crate::{
 use evergate_catalog::log;
 use evergate_esp::protocol::WESP;
 use evergate_host::hop::EthernetDevice;
+use evergate_sync::{Mutex, MutexGuard};
 use netlink_packet_core::Emitable;
 use netlink_packet_xfrm as xfrm;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -37,10 +38,7 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::{AsFd, BorrowedFd},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     time::Duration,
 };
 
@@ -290,7 +288,7 @@ impl OuterSocket {
     /// Returns the socket's receive ring, if it has one. Only one thread reads it.
     pub(crate) fn ring(&self) -> Option<MutexGuard<'_, RxRing>> {
         let ring = self.ring.as_ref()?;
-        Some(ring.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(ring.lock())
     }
 
     /// Returns the number of datagrams lost to overflow since the last call, as reported with this
@@ -367,7 +365,7 @@ impl OuterSocket {
         if !self.sets_df || len <= ALWAYS_FITS {
             return sys::send(self.as_fd(), &[message], false).map(|_| ());
         }
-        let _turn = self.unset_df.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.unset_df.lock();
         self.set_df(false)?;
         let sent = sys::send(self.as_fd(), &[message], false);
         self.set_df(true)?;
@@ -570,10 +568,7 @@ impl Sockets {
     /// Returns the kernel's MTU for this path: the route's, or less if a router reported so (RFC
     /// 1191, RFC 8201).
     pub(crate) fn path_mtu(&self, from: IpAddr, to: IpAddr) -> io::Result<u32> {
-        let mut mtu_sockets = self
-            .mtu_sockets
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut mtu_sockets = self.mtu_sockets.lock();
         if let Some(socket) = mtu_sockets.get(&from) {
             if let Ok(mtu) = self.query_mtu(socket, to) {
                 return Ok(mtu);

@@ -8,12 +8,13 @@ mod outer;
 use crate::{DatagramKind, DropReason, PlaneError};
 use arc_swap::ArcSwap;
 use evergate_model::Transport;
+use evergate_sync::Mutex;
 use outer::Next;
 use std::{
     collections::HashSet,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::SystemTime,
@@ -168,7 +169,7 @@ impl Taps {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Vec<Arc<Tap>>) -> T) -> T {
-        let _lock = self.change.lock().unwrap_or_else(PoisonError::into_inner);
+        let _lock = self.change.lock();
         let mut all = Vec::clone(&self.all.load());
         let changed = change(&mut all);
         self.any.store(!all.is_empty(), Ordering::Relaxed);

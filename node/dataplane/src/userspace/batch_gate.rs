@@ -6,10 +6,8 @@
 
 use crate::hold::Holds;
 use arc_swap::{ArcSwap, Guard};
-use std::{
-    ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::{ops::Deref, sync::Arc};
 
 /// The slots of all threads, and the holds that they must apply.
 pub(crate) struct BatchGate {
@@ -46,7 +44,7 @@ impl BatchGate {
 
     /// Locks this slot for a batch. The holds cannot change while the guard lives.
     pub(crate) fn enter(&self, slot: usize) -> BatchGuard<'_> {
-        let slot = lock(&self.slots[slot].0);
+        let slot = self.slots[slot].0.lock();
         BatchGuard {
             // Loaded after locking the slot, since a change is stored before the slots are
             // unlocked.
@@ -59,16 +57,12 @@ impl BatchGate {
     /// continues.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Holds), then: impl FnOnce()) {
         // Always lock in the same order, so that concurrent changes cannot deadlock.
-        let _closed: Vec<_> = self.slots.iter().map(|slot| lock(&slot.0)).collect();
+        let _closed: Vec<_> = self.slots.iter().map(|slot| slot.0.lock()).collect();
         let mut holds = Holds::clone(&self.holds.load());
         change(&mut holds);
         self.holds.store(Arc::new(holds));
         then();
     }
-}
-
-fn lock(mutex: &Mutex<()>) -> MutexGuard<'_, ()> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -24,10 +24,11 @@ use crate::{
     },
 };
 use evergate_esp::reassembly::Reassembler;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     io,
     os::fd::AsFd,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -82,7 +83,7 @@ pub(crate) struct BatchTime {
 
 impl PlaneContext {
     pub(crate) fn early(&self) -> MutexGuard<'_, EarlyEsp> {
-        lock(&self.early)
+        self.early.lock()
     }
 
     /// Writes to the device that delivers the packets of a Child SA.
@@ -155,8 +156,4 @@ impl PlaneContext {
     pub(crate) fn wait(&self, fds: &[&dyn AsFd], timeout: Option<Duration>) -> Option<u64> {
         self.stop.wait(fds, timeout)
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,6 @@
 mod mark_rules;
 
 use super::{
-    context::lock,
     steering::{DeviceRole, Steering},
     tun::Tun,
 };
@@ -20,6 +19,7 @@ use evergate_host::{
     refused,
 };
 use evergate_model::InterfaceId;
+use evergate_sync::Mutex;
 use mark_rules::MarkRules;
 use nix::{
     net::if_::if_nametoindex,
@@ -32,7 +32,7 @@ use std::{
     io,
     os::fd::AsFd,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -134,7 +134,7 @@ impl Devices {
 
     /// See [`DataPlane::set_interfaces`](crate::DataPlane::set_interfaces).
     pub(crate) fn set_interfaces(&self, wanted: &[InterfaceSpec]) -> Result<(), HostError> {
-        let mut setup = lock(&self.setup);
+        let mut setup = self.setup.lock();
         let mtus = wanted
             .iter()
             .map(|spec| (InterfaceId::of(&spec.name), spec.mtu));
@@ -153,7 +153,7 @@ impl Devices {
     /// Makes the devices and rules that a Child SA's marks need.
     pub(crate) fn prepare(&self, steering: &Steering) -> Result<(), PlaneError> {
         for role in steering.mark_devices() {
-            let mut setup = lock(&self.setup);
+            let mut setup = self.setup.lock();
             if !setup.for_marks.contains(&role) {
                 if setup.for_marks.len() >= MAX_MARK_DEVICES {
                     return Err(PlaneError::Limit("different marks"));
@@ -169,12 +169,12 @@ impl Devices {
 
     /// Whether [`Self::restore`] is due although the kernel has reported nothing.
     pub(crate) fn needs_restore(&self) -> bool {
-        self.is_broken.load(Ordering::Acquire) || lock(&self.setup).interfaces.is_incomplete()
+        self.is_broken.load(Ordering::Acquire) || self.setup.lock().interfaces.is_incomplete()
     }
 
     /// Restores what other programs have removed.
     pub(crate) fn restore(&self) -> Restored {
-        let mut setup = lock(&self.setup);
+        let mut setup = self.setup.lock();
         self.is_broken.store(false, Ordering::Release);
         let mut restored = setup.interfaces.restore(&mut |name| self.adopt(name));
         match self.set_up_marks(&mut setup) {

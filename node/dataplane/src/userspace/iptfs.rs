@@ -2,7 +2,8 @@
 
 use evergate_esp::aggfrag::{Decoder, Encoder};
 use evergate_model::{IptfsSettings, Lane};
-use std::{collections::VecDeque, sync::Mutex};
+use evergate_sync::Mutex;
+use std::collections::VecDeque;
 
 /// The IP-TFS state of a Child SA. Nothing of it is replicated: a takeover loses the packets that
 /// are here, like those in a socket's buffer.

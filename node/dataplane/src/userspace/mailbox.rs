@@ -1,12 +1,12 @@
 //! A queue of received ESP packets for one worker.
 
-use crate::{DatagramKind, userspace::context::lock};
+use crate::DatagramKind;
+use evergate_sync::Mutex;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::{
     io, mem,
     net::SocketAddr,
     os::fd::{AsFd, BorrowedFd},
-    sync::Mutex,
 };
 
 evergate_catalog::limits! {
@@ -63,7 +63,7 @@ impl Mailbox {
 
     /// Adds a copy of a packet. Returns false if there is no room.
     pub(crate) fn put(&self, arrival: Arrival, packet: &[u8]) -> bool {
-        let mut packets = lock(&self.packets);
+        let mut packets = self.packets.lock();
         let has_room = packets.bytes.len() + packet.len() <= MAILBOX_BYTES
             && packets.each.len() < MAILBOX_PACKETS;
         if has_room {
@@ -86,7 +86,7 @@ impl Mailbox {
         let _ = self.wakeup.read();
         into.bytes.clear();
         into.each.clear();
-        mem::swap(&mut *lock(&self.packets), into);
+        mem::swap(&mut *self.packets.lock(), into);
     }
 }
 

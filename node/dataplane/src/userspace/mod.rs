@@ -28,7 +28,7 @@ mod wesp;
 
 use self::{
     batch_gate::BatchGate,
-    context::{PlaneContext, lock},
+    context::PlaneContext,
     devices::Devices,
     direction::ThreadRole,
     link::LinkDevices,
@@ -64,12 +64,13 @@ use evergate_host::{
     protection::{ProtectedPrefix, Restored, RouteProtection},
 };
 use evergate_model::{Endpoints, Mark, Mode, TcpEnd, Transport};
+use evergate_sync::Mutex;
 use ipnet::IpNet;
 use std::{
     io,
     net::{IpAddr, SocketAddr},
     ops::Range,
-    sync::{Arc, Mutex},
+    sync::Arc,
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -211,7 +212,7 @@ impl Userspace {
     ) -> Result<(), PlaneError> {
         let thread = thread::Builder::new().name(name.to_owned()).spawn(work);
         let thread = thread.map_err(|e| failed("start a thread", e))?;
-        lock(&self.threads).push(thread);
+        self.threads.lock().push(thread);
         Ok(())
     }
 
@@ -299,7 +300,7 @@ impl DataPlane for Userspace {
             && let Some(&source) = child.source_hint.get()
         {
             let remote = ranges(&child.inbound.selectors().remote);
-            Self::follow_hint(lock(&self.protection).remove_hint(&remote, source));
+            Self::follow_hint(self.protection.lock().remove_hint(&remote, source));
         }
         Ok(())
     }
@@ -339,65 +340,65 @@ impl DataPlane for Userspace {
             keepalives_out: control.keepalives_out.get(),
             preinstalled: self.shared.tables.preinstalled(),
             tcp_connections: self.shared.tcp.count(),
-            drops: traffic.drops.and_guarded(lock(&self.guard).drops()),
+            drops: traffic.drops.and_guarded(self.guard.lock().drops()),
             ..traffic
         }
     }
 
     fn protect(&self, prefixes: Vec<ProtectedPrefix>) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).protect(&prefixes)?)
+        Ok(self.protection.lock().protect(&prefixes)?)
     }
 
     fn unprotect_all(&self) -> Result<(), PlaneError> {
         let interfaces = self.set_interfaces(&[]);
-        lock(&self.protection).unprotect_all()?;
+        self.protection.lock().unprotect_all()?;
         interfaces
     }
 
     fn protect_more(&self, prefixes: &[ProtectedPrefix]) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).protect_more(prefixes)?)
+        Ok(self.protection.lock().protect_more(prefixes)?)
     }
 
     fn unprotect(&self, prefixes: &[IpNet]) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).unprotect(prefixes)?)
+        Ok(self.protection.lock().unprotect(prefixes)?)
     }
 
     fn guard(&self, rules: &GuardRules) {
-        lock(&self.guard).set(rules);
+        self.guard.lock().set(rules);
     }
 
     fn set_interfaces(&self, interfaces: &[InterfaceSpec]) -> Result<(), PlaneError> {
-        lock(&self.guard).set_interfaces(interfaces);
+        self.guard.lock().set_interfaces(interfaces);
         Ok(self.shared.devices.set_interfaces(interfaces)?)
     }
 
     fn restore(&self) -> Restored {
-        let restored = lock(&self.protection).restore();
-        let restored = restored.and(lock(&self.guard).restore());
+        let restored = self.protection.lock().restore();
+        let restored = restored.and(self.guard.lock().restore());
         restored.and(self.shared.devices.restore())
     }
 
     fn needs_restore(&self) -> bool {
         self.shared.devices.needs_restore()
-            || lock(&self.protection).is_shield_gone()
-            || lock(&self.guard).is_gone()
+            || self.protection.lock().is_shield_gone()
+            || self.guard.lock().is_gone()
     }
 
     fn unshielded(&self) -> Option<String> {
-        let unshielded = lock(&self.protection).unshielded();
-        unshielded.or_else(|| lock(&self.guard).failure())
+        let unshielded = self.protection.lock().unshielded();
+        unshielded.or_else(|| self.guard.lock().failure())
     }
 
     fn port(&self) -> u32 {
-        lock(&self.protection).port()
+        self.protection.lock().port()
     }
 
     fn assign_address(&self, address: IpAddr) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).assign(address)?)
+        Ok(self.protection.lock().assign(address)?)
     }
 
     fn release_address(&self, address: IpAddr) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).release(address)?)
+        Ok(self.protection.lock().release(address)?)
     }
 
     fn send_ike(&self, ends: Endpoints, message: &[u8]) -> Result<(), PlaneError> {
@@ -484,19 +485,19 @@ impl DataPlane for Userspace {
     }
 
     fn shutdown(&self) {
-        lock(&self.protection).lower_shield();
+        self.protection.lock().lower_shield();
         // It fails if the pacer has stopped already.
         let _ = self.pacer.send(PacerCommand::Stop);
         if let Err(error) = self.shared.stop.stop() {
             log!(PlaneStopFailed, %error, "cannot stop the threads of the data plane");
             return;
         }
-        for thread in lock(&self.threads).drain(..) {
+        for thread in self.threads.lock().drain(..) {
             if thread.join().is_err() {
                 log!(PlaneThreadFailed, "a thread of the data plane had panicked");
             }
         }
-        lock(&self.guard).remove();
+        self.guard.lock().remove();
     }
 }
 

@@ -6,11 +6,12 @@
 
 use crate::{OuterEndpoints, userspace::link::NextHopCache};
 use arc_swap::ArcSwapOption;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -173,9 +174,8 @@ impl PathMtuCache {
         self.round.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Ignores poisoning: every operation leaves the state consistent.
     fn known(&self) -> MutexGuard<'_, MtuTable> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }
 

@@ -5,9 +5,10 @@
 //! order. Peers with a replay window of 32 packets would drop the overtaken ones.
 
 use crate::userspace::child::UserspaceChild;
+use evergate_sync::{Condvar, Mutex};
 use std::{
     sync::{
-        Arc, Condvar, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU8, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -95,11 +96,10 @@ impl HeldSenderLocks {
     pub(crate) fn wait(&mut self, child: &Arc<UserspaceChild>, waiters: &Waiters) {
         debug_assert!(self.children.is_empty());
         waiters.count.fetch_add(1, Ordering::AcqRel);
-        let mut lock = waiters.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lock = waiters.lock.lock();
         loop {
             // Others may have waited for longer: they have the first chance.
-            let waited = waiters.released.wait_timeout(lock, LOOK_AGAIN);
-            lock = waited.unwrap_or_else(PoisonError::into_inner).0;
+            lock = waiters.released.wait_timeout(lock, LOOK_AGAIN).0;
             if child.sender.claim(self.me, true) {
                 break;
             }
@@ -115,7 +115,7 @@ impl HeldSenderLocks {
             child.sender.release();
         }
         if waiters.any() {
-            let _lock = waiters.lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let _lock = waiters.lock.lock();
             waiters.released.notify_all();
         }
     }

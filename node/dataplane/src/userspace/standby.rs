@@ -1,6 +1,6 @@
 //! The warm standby of the plane in user space.
 
-use super::{Userspace, context::lock};
+use super::Userspace;
 use crate::{Activation, ChildSa, PlaneError, StandbyPlane, contract::ranges};
 use evergate_model::{Marks, Mode};
 use std::{net::IpAddr, time::Instant};
@@ -27,7 +27,7 @@ impl StandbyPlane for Userspace {
             && child.source_hint.set(source).is_ok()
         {
             let remote = ranges(&child.inbound.selectors().remote);
-            Self::follow_hint(lock(&self.protection).add_hint(&remote, source));
+            Self::follow_hint(self.protection.lock().add_hint(&remote, source));
         }
     }
 

@@ -9,10 +9,11 @@ use crate::{
 use arc_swap::ArcSwap;
 use evergate_esp::{Policies, PolicyId, Sad, Spd, SpdAction, SpdEntry, packet::PacketSelectors};
 use evergate_model::Lane;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -290,9 +291,8 @@ impl SaTables {
         self.writer().promote(child);
     }
 
-    /// Ignores poisoning: no operation stops halfway.
     fn writer(&self) -> MutexGuard<'_, SaTablesWriter> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 }
 

@@ -8,11 +8,12 @@ use super::{
     child::XfrmChild,
     children::Children,
     kernel::XfrmSocket,
-    lock, monitor,
+    monitor,
     states::{StateId, StateReport},
 };
 use crate::{ChildStats, DropReason, Drops};
-use std::{sync::Mutex, time::SystemTime};
+use evergate_sync::Mutex;
+use std::time::SystemTime;
 
 /// The kernel states that a Child SA has at one moment, inbound first.
 #[derive(PartialEq, Eq)]
@@ -48,7 +49,7 @@ pub(super) fn read(
     spi_in: u32,
 ) -> Option<ChildStats> {
     let before = Installed::of(shared.children().get(spi_in)?);
-    let mut reports = before.ask(&mut lock(queries));
+    let mut reports = before.ask(&mut queries.lock());
     let mut children = shared.children();
     let now = Installed::of(children.get(spi_in)?);
     if now != before {

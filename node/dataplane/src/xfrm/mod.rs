@@ -58,6 +58,7 @@ use evergate_host::{
     protection::{ProtectedPrefix, Restored, RouteProtection, TunnelDevice},
 };
 use evergate_model::{Endpoints, InterfaceId, Mark, TcpEnd};
+use evergate_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use ipnet::IpNet;
 use kernel::XfrmSocket;
 use leftovers::Leftovers;
@@ -67,7 +68,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::Arc,
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -208,7 +209,7 @@ impl Xfrm {
     fn spawn(&self, name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), PlaneError> {
         let thread = thread::Builder::new().name(name.into()).spawn(work);
         let thread = thread.map_err(|e| failed("start a thread", e))?;
-        lock(&self.threads).push(thread);
+        self.threads.lock().push(thread);
         Ok(())
     }
 
@@ -269,7 +270,7 @@ impl DataPlane for Xfrm {
         let hint = child.source_hint.map(|s| (ranges(&child.remote_ts), s));
         self.shared.children().install(child, Instant::now())?;
         if let Some((remote, source)) = hint {
-            Self::follow_hint(lock(&self.protection).add_hint(&remote, source));
+            Self::follow_hint(self.protection.lock().add_hint(&remote, source));
         }
         Ok(())
     }
@@ -287,7 +288,7 @@ impl DataPlane for Xfrm {
         let until = now.checked_add(grace).unwrap_or(now);
         let hint = self.shared.children().remove(spi_in, until, now)?;
         if let Some((remote, source)) = hint {
-            Self::follow_hint(lock(&self.protection).remove_hint(&ranges(&remote), source));
+            Self::follow_hint(self.protection.lock().remove_hint(&ranges(&remote), source));
         }
         Ok(())
     }
@@ -329,12 +330,12 @@ impl DataPlane for Xfrm {
     fn totals(&self) -> Totals {
         let (control, before) = (&self.shared.control, &self.before);
         let now = {
-            let mut protection = lock(&self.protection);
+            let mut protection = self.protection.lock();
             let TunnelDevice { netlink, index, .. } = protection.device();
             netlink.counters(*index)
         };
         let mut counts = self.shared.traffic.drops();
-        if let Some(statistics) = lock(&self.statistics).as_mut() {
+        if let Some(statistics) = self.statistics.lock().as_mut() {
             counts = counts.plus(statistics.drops());
         }
         Totals {
@@ -348,66 +349,72 @@ impl DataPlane for Xfrm {
             keepalives_out: control.keepalives_out.get(),
             tcp_connections: 0,
             preinstalled: 0,
-            drops: counts.and_guarded(lock(&self.guard).drops()),
+            drops: counts.and_guarded(self.guard.lock().drops()),
         }
     }
 
     fn protect(&self, prefixes: Vec<ProtectedPrefix>) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).protect(&prefixes)?)
+        Ok(self.protection.lock().protect(&prefixes)?)
     }
 
     fn unprotect_all(&self) -> Result<(), PlaneError> {
         let interfaces = self.set_interfaces(&[]);
-        lock(&self.protection).unprotect_all()?;
+        self.protection.lock().unprotect_all()?;
         interfaces
     }
 
     fn protect_more(&self, prefixes: &[ProtectedPrefix]) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).protect_more(prefixes)?)
+        Ok(self.protection.lock().protect_more(prefixes)?)
     }
 
     fn unprotect(&self, prefixes: &[IpNet]) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).unprotect(prefixes)?)
+        Ok(self.protection.lock().unprotect(prefixes)?)
     }
 
     fn guard(&self, rules: &GuardRules) {
-        lock(&self.guard).set(rules);
+        self.guard.lock().set(rules);
     }
 
     fn set_interfaces(&self, interfaces: &[InterfaceSpec]) -> Result<(), PlaneError> {
-        lock(&self.guard).set_interfaces(interfaces);
+        self.guard.lock().set_interfaces(interfaces);
         let ids = interfaces.iter().map(|spec| InterfaceId::of(&spec.name));
         let trapped = self.shared.children().set_interfaces(ids.collect());
-        lock(&self.interfaces).set(interfaces, &mut |name| self.make_interface(name))?;
+        self.interfaces
+            .lock()
+            .set(interfaces, &mut |name| self.make_interface(name))?;
         trapped
     }
 
     fn restore(&self) -> Restored {
-        let restored = lock(&self.protection).restore();
-        let restored = restored.and(lock(&self.guard).restore());
-        restored.and(lock(&self.interfaces).restore(&mut |name| self.make_interface(name)))
+        let restored = self.protection.lock().restore();
+        let restored = restored.and(self.guard.lock().restore());
+        restored.and(
+            self.interfaces
+                .lock()
+                .restore(&mut |name| self.make_interface(name)),
+        )
     }
 
     fn needs_restore(&self) -> bool {
-        let is_incomplete = lock(&self.interfaces).is_incomplete();
-        is_incomplete || lock(&self.protection).is_shield_gone() || lock(&self.guard).is_gone()
+        let is_incomplete = self.interfaces.lock().is_incomplete();
+        is_incomplete || self.protection.lock().is_shield_gone() || self.guard.lock().is_gone()
     }
 
     fn unshielded(&self) -> Option<String> {
-        let unshielded = lock(&self.protection).unshielded();
-        unshielded.or_else(|| lock(&self.guard).failure())
+        let unshielded = self.protection.lock().unshielded();
+        unshielded.or_else(|| self.guard.lock().failure())
     }
 
     fn port(&self) -> u32 {
-        lock(&self.protection).port()
+        self.protection.lock().port()
     }
 
     fn assign_address(&self, address: IpAddr) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).assign(address)?)
+        Ok(self.protection.lock().assign(address)?)
     }
 
     fn release_address(&self, address: IpAddr) -> Result<(), PlaneError> {
-        Ok(lock(&self.protection).release(address)?)
+        Ok(self.protection.lock().release(address)?)
     }
 
     fn send_ike(&self, ends: Endpoints, message: &[u8]) -> Result<(), PlaneError> {
@@ -484,7 +491,7 @@ impl DataPlane for Xfrm {
     }
 
     fn shutdown(&self) {
-        let threads: Vec<_> = lock(&self.threads).drain(..).collect();
+        let threads: Vec<_> = self.threads.lock().drain(..).collect();
         if threads.is_empty() {
             return;
         }
@@ -500,13 +507,13 @@ impl DataPlane for Xfrm {
         if let Err(error) = self.shared.children().clear() {
             log!(PlaneStopFailed, %error, "cannot remove XFRM states and policies");
         }
-        let mut protection = lock(&self.protection);
+        let mut protection = self.protection.lock();
         protection.lower_shield();
         let TunnelDevice { netlink, index, .. } = protection.device();
         if let Err(error) = netlink.remove_device(*index) {
             log!(PlaneStopFailed, %error, "cannot remove the XFRM device");
         }
-        lock(&self.guard).remove();
+        self.guard.lock().remove();
     }
 }
 
@@ -518,15 +525,15 @@ impl Drop for Xfrm {
 
 impl XfrmContext {
     fn children(&self) -> MutexGuard<'_, Children> {
-        lock(&self.children)
+        self.children.lock()
     }
 
     fn holds(&self) -> RwLockReadGuard<'_, Holds> {
-        self.holds.read().unwrap_or_else(PoisonError::into_inner)
+        self.holds.read()
     }
 
     fn holds_mut(&self) -> RwLockWriteGuard<'_, Holds> {
-        self.holds.write().unwrap_or_else(PoisonError::into_inner)
+        self.holds.write()
     }
 }
 
@@ -535,8 +542,4 @@ fn failed(what: &str, source: io::Error) -> PlaneError {
         what: what.to_owned(),
         source,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

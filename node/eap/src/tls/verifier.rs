@@ -1,6 +1,7 @@
 //! Checks the other end's handshake signature, and keeps it with the certificates for the caller.
 
 use super::TlsRole;
+use evergate_sync::{Mutex, MutexGuard};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -8,7 +9,6 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The credentials that the other end has presented. Nothing says yet that its certificate is
 /// trusted.
@@ -54,7 +54,7 @@ impl Fencer {
     }
 
     fn evidence(&self) -> MutexGuard<'_, TlsEvidence> {
-        self.evidence.lock().unwrap_or_else(PoisonError::into_inner)
+        self.evidence.lock()
     }
 
     fn note_chain(&self, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) {

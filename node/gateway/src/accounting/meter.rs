@@ -5,10 +5,8 @@ use crate::children::counters::ChildCounters;
 use evergate_dataplane::DataPlane;
 use evergate_model::SaId;
 use evergate_state::Traffic;
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::collections::HashMap;
 
 /// The traffic of a gateway's sessions, each known by its first IKE SA.
 #[derive(Default)]
@@ -100,7 +98,7 @@ impl Meter {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tallies> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,12 +1,13 @@
 //! Limits on half-open IKE SAs, per process and per source.
 
 use crate::admission::rate::PerSecondLimit;
+use evergate_sync::{Mutex, MutexGuard};
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, hash_map::Entry},
     fmt,
     net::{IpAddr, Ipv6Addr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -151,7 +152,7 @@ impl HalfOpenLimits {
     }
 
     fn counts(&self) -> MutexGuard<'_, HalfOpenCounts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock()
     }
 
     pub(crate) fn is_shared(&self, address: IpAddr) -> bool {
@@ -514,7 +515,7 @@ mod tests {
         let gone = Arc::new(Mutex::new(Vec::new()));
         let permit = |n: u32| {
             let gone = Arc::clone(&gone);
-            let evict = Box::new(move || gone.lock().unwrap().push(n));
+            let evict = Box::new(move || gone.lock().push(n));
             limits.permit(at("192.0.2.1"), evict)
         };
         let mut permits: Vec<Permit> = (1..=2).map(permit).collect();
@@ -524,6 +525,6 @@ mod tests {
         limits.make_room();
         assert!(permits[0].is_evicted() && !permits[1].is_evicted());
         (0..3).for_each(|_| limits.make_room());
-        assert_eq!(*gone.lock().unwrap(), [2, 3]);
+        assert_eq!(*gone.lock(), [2, 3]);
     }
 }

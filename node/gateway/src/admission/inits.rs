@@ -2,10 +2,11 @@
 
 use crate::admission::rate::PerSecondLimit;
 use evergate_model::SaId;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::{HashMap, hash_map::Entry},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
@@ -39,7 +40,7 @@ pub(crate) struct InitClaim {
 
 impl InitTable {
     fn known(&self) -> MutexGuard<'_, HashMap<InitKey, InitEntry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the SA of a request, if any, and whether the response may be retransmitted.

@@ -1,9 +1,9 @@
 //! Limits on what unauthenticated peers can cause: the number and length of log lines, and other
 //! rate-limited events.
 
+use evergate_sync::Mutex;
 use std::{
     fmt::{self, Write},
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -77,7 +77,7 @@ impl PerSecondLimit {
 
     /// If the event is allowed, returns the number suppressed since the last allowed one.
     pub fn pass(&self, now: Instant) -> Option<u64> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if now.saturating_duration_since(state.began) >= Duration::from_secs(1) {
             state.began = now;
             state.passed = 0;

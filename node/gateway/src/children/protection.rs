@@ -17,11 +17,12 @@ use evergate_ike::{
 };
 use evergate_model::{SaId, selector::TrafficSelector};
 use evergate_state::State;
+use evergate_sync::Mutex;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 /// The protected prefixes and their origins.
@@ -62,7 +63,7 @@ impl PrefixTracker {
     /// Replaces the protected prefixes with those of a new policy, plus those the cluster's SAs
     /// need.
     pub fn set_policy(&self, plane: &Arc<dyn DataPlane>, policy: &Policy, log: &ReplicatedLog) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.policy = ProtectedPrefixes::of(policy);
         inner.begun = true;
         let (seen, all) = log.read(|state| (state.changes(), all_records(state)));
@@ -82,7 +83,7 @@ impl PrefixTracker {
 
     /// Exempts the members' addresses, regardless of policy and SAs.
     pub fn except(&self, plane: &Arc<dyn DataPlane>, members: BTreeSet<IpAddr>) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let members = members.into_iter().map(IpNet::from).collect();
         if inner.members != members {
             inner.members = members;
@@ -94,13 +95,13 @@ impl PrefixTracker {
 
     /// Returns the exempt addresses.
     pub fn members(&self) -> BTreeSet<IpAddr> {
-        self.lock().members.iter().map(IpNet::addr).collect()
+        self.inner.lock().members.iter().map(IpNet::addr).collect()
     }
 
     /// Updates protection for SAs that changed since the last call, whichever member serves them:
     /// traffic to their peers may be routed through this member.
     pub fn follow(&self, plane: &Arc<dyn DataPlane>, log: &ReplicatedLog) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let seen = inner.seen;
         let (now, news) = log.read(|state| {
             let changed = state.changed_since(seen);
@@ -128,7 +129,7 @@ impl PrefixTracker {
         spi_in: u32,
         remote_ts: &[TrafficSelector],
     ) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let more = inner.hold(spi_in, remote_ts);
         if !more.is_empty() {
             report(plane.protect_more(&more));
@@ -137,12 +138,8 @@ impl PrefixTracker {
 
     /// Releases the prefixes of a removed Child SA.
     pub(crate) fn release(&self, plane: &Arc<dyn DataPlane>, spi_in: u32) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.release(spi_in).apply(plane);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, TrackerState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

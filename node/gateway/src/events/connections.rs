@@ -7,13 +7,8 @@ use evergate_ike::{
     record::Role,
     sa::{Diagnosis, Failure, FailureReason},
 };
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    net::SocketAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use evergate_sync::Mutex;
+use std::{collections::BTreeMap, fmt::Display, net::SocketAddr, time::Instant};
 
 evergate_catalog::limits! {
     /// Connections whose last failure a member remembers. Only configured ones get here, but
@@ -57,7 +52,7 @@ fn is_recent(at: Instant) -> bool {
 impl ConnectionFailures {
     /// The latest failure of each connection, by its name.
     pub fn all(&self) -> Vec<(String, LastFailure)> {
-        let all = self.lock();
+        let all = self.0.lock();
         let failed = |(name, t): (&String, &Trouble)| Some((name.clone(), t.last.clone()?));
         all.iter().filter_map(failed).collect()
     }
@@ -92,13 +87,13 @@ impl ConnectionFailures {
 
     /// Forgets the failures of a connection that has succeeded.
     pub(crate) fn succeeded(&self, connection: &str) {
-        self.lock().remove(connection);
+        self.0.lock().remove(connection);
     }
 
     /// Records that we begin an attempt, and returns whether it only repeats one that has just
     /// failed. One that an operator `asked` for never does.
     pub(crate) fn attempt(&self, connection: &str, asked: bool) -> bool {
-        self.lock().get_mut(connection).is_some_and(|trouble| {
+        self.0.lock().get_mut(connection).is_some_and(|trouble| {
             trouble.is_retried = !asked && trouble.own_failed.is_some_and(is_recent);
             trouble.is_retried
         })
@@ -106,7 +101,7 @@ impl ConnectionFailures {
 
     /// Returns the last result of [`Self::attempt`].
     pub(super) fn is_retried(&self, connection: &str) -> bool {
-        self.lock().get(connection).is_some_and(|t| t.is_retried)
+        self.0.lock().get(connection).is_some_and(|t| t.is_retried)
     }
 
     /// Whether a line of a log event about a connection differs from the last, or that was long
@@ -131,7 +126,7 @@ impl ConnectionFailures {
 
     /// Changes what is known of a connection, if there is room for it.
     fn update<R>(&self, connection: &str, change: impl FnOnce(&mut Trouble) -> R) -> Option<R> {
-        let (mut all, updated) = (self.lock(), Instant::now());
+        let (mut all, updated) = (self.0.lock(), Instant::now());
         if all.len() >= MAX_CONNECTIONS && !all.contains_key(connection) {
             all.retain(|_, trouble| is_recent(trouble.updated));
             if all.len() >= MAX_CONNECTIONS {
@@ -147,10 +142,6 @@ impl ConnectionFailures {
         });
         trouble.updated = updated;
         Some(change(trouble))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Trouble>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

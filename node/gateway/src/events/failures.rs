@@ -9,15 +9,13 @@ use evergate_ike::{
     sa::{Diagnosis, Failure, FailureReason},
 };
 use evergate_model::Endpoints;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
     net::IpAddr,
     ops::RangeInclusive,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
@@ -262,7 +260,7 @@ impl FailureLog {
     }
 
     fn causes(&self) -> MutexGuard<'_, Causes> {
-        self.causes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.causes.lock()
     }
 }
 

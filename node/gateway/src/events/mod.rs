@@ -33,11 +33,12 @@ use crate::{
 };
 use evergate_ike::{record::Record, sa};
 use evergate_model::{GatewayId, SaId};
+use evergate_sync::{Mutex, MutexGuard};
 use notices::Notices;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -192,7 +193,7 @@ impl EventBus {
     }
 
     fn served_now(&self) -> MutexGuard<'_, BTreeMap<GatewayId, u32>> {
-        self.served.lock().unwrap_or_else(PoisonError::into_inner)
+        self.served.lock()
     }
 
     fn send(&self, event: GatewayEvent) {

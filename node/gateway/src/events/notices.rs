@@ -5,10 +5,8 @@
 use super::{EventBus, SaEvent};
 use evergate_ike::sa::IkeEvent;
 use evergate_model::GatewayId;
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use evergate_sync::Mutex;
+use std::time::{Duration, Instant};
 use tokio::sync::broadcast::{self, error::RecvError};
 
 /// Refusals in a row that become notices, and the interval at which further ones do; the others
@@ -93,7 +91,7 @@ impl Notices {
 
     /// Passes on an event of an unauthenticated peer, if it is a failure.
     pub(super) fn of_unauthenticated_peer(&self, event: &SaEvent) {
-        let budget = || self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let budget = || self.refusals.lock();
         if matches!(event.what, IkeEvent::Failed { .. })
             && let Some(suppressed) = budget().pass(Instant::now())
         {

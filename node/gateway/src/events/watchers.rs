@@ -6,11 +6,8 @@
 
 use evergate_ike::sa::IkeEvent;
 use evergate_model::SaId;
-use std::{
-    collections::HashMap,
-    fmt,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::{collections::HashMap, fmt};
 use tokio::sync::oneshot;
 
 evergate_catalog::limits! {
@@ -81,7 +78,7 @@ pub(super) struct Watchers(Mutex<HashMap<SaId, Vec<OutcomeWatcher>>>);
 
 impl Watchers {
     fn lock(&self) -> MutexGuard<'_, HashMap<SaId, Vec<OutcomeWatcher>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a watcher. Returns false if the IKE SA has too many.

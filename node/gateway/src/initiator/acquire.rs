@@ -11,11 +11,8 @@ use evergate_model::{
     GatewayId, InterfaceId,
     selector::{SelectorTemplate, TrafficSelector, has_port_numbers},
 };
-use std::{
-    collections::HashMap,
-    net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::Mutex;
+use std::{collections::HashMap, net::IpAddr};
 use tokio::sync::Notify;
 
 evergate_catalog::limits! {
@@ -81,7 +78,7 @@ impl AcquireQueue {
     /// Adds a triggering packet for a child.
     pub(crate) fn put(&self, target: Target, packet: &TriggerPacket) {
         let flow = packet.flow();
-        let mut all = self.lock();
+        let mut all = self.flows.lock();
         let flows = all.entry(target).or_default();
         if flows.len() < MAX_FLOWS && !flows.contains(&flow) {
             flows.push(flow);
@@ -97,11 +94,7 @@ impl AcquireQueue {
 
     /// Takes all.
     pub(crate) fn take(&self) -> HashMap<Target, Vec<TriggerFlow>> {
-        std::mem::take(&mut *self.lock())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<Target, Vec<TriggerFlow>>> {
-        self.flows.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut *self.flows.lock())
     }
 }
 

@@ -1,11 +1,7 @@
 //! Child SAs that are configured to be up but are down.
 
-use std::{
-    collections::BTreeMap,
-    fmt::Display,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Instant,
-};
+use evergate_sync::Mutex;
+use std::{collections::BTreeMap, fmt::Display, time::Instant};
 
 /// The names of a connection and one of its children.
 pub type Target = (String, String);
@@ -42,7 +38,7 @@ pub struct Retries {
 impl DownChildren {
     /// Adds newly missing targets, and keeps earlier ones that are `still` missing.
     pub(crate) fn note(&self, news: Vec<Target>, still: impl Fn(&Target) -> bool) {
-        let mut lacking = self.lock();
+        let mut lacking = self.0.lock();
         lacking.retain(|target, _| still(target));
         for target in news {
             let lack = DownChild {
@@ -57,14 +53,14 @@ impl DownChildren {
 
     /// Updates the attempts of all missing Child SAs.
     pub(crate) fn retried(&self, retries: impl Fn(&Target) -> Option<Retries>) {
-        for (target, lack) in self.lock().iter_mut() {
+        for (target, lack) in self.0.lock().iter_mut() {
             lack.retries = retries(target).unwrap_or_default();
         }
     }
 
     /// Records why a connection attempt failed.
     pub(crate) fn failed(&self, connection: &str, why: &dyn Display) {
-        let mut lacking = self.lock();
+        let mut lacking = self.0.lock();
         let first = (connection.to_owned(), String::new());
         let of_it = lacking.range_mut(first..);
         for (_, lack) in of_it.take_while(|((name, _), _)| name == connection) {
@@ -74,11 +70,7 @@ impl DownChildren {
 
     /// Returns all missing Child SAs.
     pub fn all(&self) -> Vec<DownChild> {
-        self.lock().values().cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Target, DownChild>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().values().cloned().collect()
     }
 }
 

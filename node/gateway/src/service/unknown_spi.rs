@@ -16,11 +16,8 @@ use evergate_ike::{
 };
 use evergate_model::{Endpoints, Secret};
 use evergate_state::{Command, Outcome, SecretPurpose, State};
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -95,7 +92,7 @@ impl UnknownSpiQueue {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Vec<(UnknownSpi, Endpoints)>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

@@ -12,11 +12,12 @@ use evergate_ike::policy::{Policy, Pool, RedirectPolicy};
 use evergate_model::GatewayId;
 use evergate_ownership::balance::{Balancer, LoadedGateway, LoadedMember, Reachable};
 use evergate_state::State;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::BTreeMap,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -47,7 +48,7 @@ impl ClusterDestinations {
     }
 
     fn view(&self) -> MutexGuard<'_, LoadView> {
-        let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut view = self.view.lock();
         let now = boot_time();
         if now >= view.until {
             let (members, policy) = self.log.read(|state| {

@@ -3,9 +3,10 @@
 use super::{Coordinator, MemberContext};
 use evergate_catalog::log;
 use evergate_state::{Owner, State};
+use evergate_sync::Mutex;
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tracing::debug;
@@ -25,25 +26,21 @@ struct KnownDeaths {
 }
 
 impl Deaths {
-    fn lock(&self) -> MutexGuard<'_, KnownDeaths> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The dead processes.
     pub(super) fn all(&self) -> BTreeSet<Owner> {
-        self.lock().dead.clone()
+        self.0.lock().dead.clone()
     }
 
     /// Whether a certificate has just come.
     pub(super) fn is_recent(&self) -> bool {
-        self.lock().latest.is_some_and(|at| at.elapsed() < RECENT)
+        self.0.lock().latest.is_some_and(|at| at.elapsed() < RECENT)
     }
 
     /// Notes a certificate, and returns its process if that is one of these and was not known to be
     /// dead. Other processes are forgotten, which bounds the set.
     fn note(&self, incarnation: u128, processes: &BTreeSet<Owner>) -> Option<Owner> {
         let dead = processes.iter().find(|p| p.incarnation == incarnation)?;
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         known.dead.retain(|process| processes.contains(process));
         known.dead.insert(dead.clone()).then(|| {
             known.latest = Some(Instant::now());

@@ -3,7 +3,6 @@
 use super::{
     CoordinationError, Coordinator, MemberContext,
     lease::at,
-    lock,
     message::{LeaderRequest, decode, encode},
     now,
     timeline::Assignment,
@@ -19,10 +18,11 @@ use evergate_ownership::{
     placement::{Fitness, PlacementAction},
 };
 use evergate_state::{Command, Outcome, Owner, State};
+use evergate_sync::{Mutex, MutexGuard};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Weak},
 };
 use tokio::{
     sync::Notify,
@@ -50,7 +50,7 @@ impl Leader {
     }
 
     fn state(&self) -> MutexGuard<'_, Option<LeaderState>> {
-        lock(&self.state)
+        self.state.lock()
     }
 }
 

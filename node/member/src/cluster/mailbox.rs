@@ -1,7 +1,7 @@
 //! Typed messages between the lease keeper and the gateway supervisor.
 
-use super::lock;
-use std::{mem, sync::Mutex};
+use evergate_sync::Mutex;
+use std::mem;
 use tokio::sync::Notify;
 
 /// The messages for one task, which are variants of the enum `M`. A message replaces a waiting one
@@ -20,7 +20,7 @@ impl<M> Mailbox<M> {
     }
 
     pub(super) fn send(&self, message: M) {
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.retain(|older| mem::discriminant(older) != mem::discriminant(&message));
         waiting.push(message);
         drop(waiting);
@@ -34,7 +34,7 @@ impl<M> Mailbox<M> {
 
     /// Removes and returns the waiting messages, oldest first.
     pub(super) fn take(&self) -> Vec<M> {
-        mem::take(&mut lock(&self.waiting))
+        mem::take(&mut self.waiting.lock())
     }
 }
 

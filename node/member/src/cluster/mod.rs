@@ -58,7 +58,7 @@ pub use quorum::{ADVICE, Quorum};
 pub use realtime::Realtime;
 use std::{
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 pub use timeline::{TakeoverPhase, Timeline};
@@ -264,10 +264,6 @@ impl Coordinator {
         });
         own.collect()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn now() -> BootTime {

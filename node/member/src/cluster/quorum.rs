@@ -3,10 +3,8 @@
 use super::{Coordinator, now};
 use evergate_catalog::log;
 use evergate_ownership::lease::BootTime;
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use evergate_sync::Mutex;
+use std::time::{Duration, Instant};
 
 evergate_catalog::limits! {
     /// Delay before majority loss is reported. An election takes less.
@@ -35,43 +33,39 @@ struct QuorumLoss {
 }
 
 impl Quorum {
-    fn lock(&self) -> MutexGuard<'_, QuorumLoss> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns how long quorum has been lost, if longer than an election takes.
     pub fn lost_for(&self) -> Option<Duration> {
-        let since = self.lock().since?.elapsed();
+        let since = self.0.lock().since?.elapsed();
         (since > LONGER).then_some(since)
     }
 
     /// Whether a leader with a majority has granted a request for leases, even for none, and quorum
     /// has not been lost since. It then counts this process among the candidates for gateways.
     pub(crate) fn is_confirmed(&self) -> bool {
-        let is_heard = self.lock().heard.is_some();
+        let is_heard = self.0.lock().heard.is_some();
         is_heard && self.lost_for().is_none()
     }
 
     /// Records a reply from the leader.
     pub(super) fn heard(&self) {
-        self.lock().heard = Some(Instant::now());
+        self.0.lock().heard = Some(Instant::now());
     }
 
     /// Returns the time of a leader's last reply.
     pub(super) fn last_heard(&self) -> Option<Instant> {
-        self.lock().heard
+        self.0.lock().heard
     }
 
     /// Returns the end of the last outage that was more than an election.
     pub(super) fn returned(&self) -> Option<BootTime> {
-        self.lock().long_lost
+        self.0.lock().long_lost
     }
 
     /// Logs loss and recovery of quorum. A follower relies on its leader to count the majority.
     pub(super) fn look(&self, coordinator: &Coordinator) {
         let leads = coordinator.leads();
         let counted = leads && (coordinator.is_alone() || coordinator.has_majority());
-        let mut lost = self.lock();
+        let mut lost = self.0.lock();
         let there = match leads {
             true => counted,
             false => lost.heard.is_some_and(|at| at.elapsed() < HEARD),

@@ -3,11 +3,8 @@
 use evergate_catalog::log;
 use evergate_config::RealtimeSetting;
 use evergate_host::realtime;
-use std::{
-    collections::BTreeSet,
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::{collections::BTreeSet, io, sync::Arc};
 
 /// Whether this process asks for real-time treatment, and what it was refused. It runs on without.
 /// Clones share the refusals.
@@ -62,6 +59,6 @@ impl Realtime {
     }
 
     fn refused(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refused.lock()
     }
 }

@@ -7,15 +7,12 @@
 use crate::marked;
 use evergate_dns::dnssec::{DnssecError, SecureQuery};
 use evergate_ike::ipseckey::{self, DnsKeyError, KeyAnswer, KeyQuery};
+use evergate_sync::Mutex;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until, timeout},
@@ -82,7 +79,7 @@ impl DnsKeyCache {
     }
 
     fn lookup(&self, query: &KeyQuery) -> Result<Lookup, DnsKeyError> {
-        let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lookups = self.lookups.lock();
         let now = Instant::now();
         let is_current = |lookup: &Lookup| lookup.peek().is_none_or(|known| now < known.until);
         if let Some(lookup) = lookups.get(query).filter(|lookup| is_current(lookup)) {
@@ -228,7 +225,7 @@ mod tests {
         cache.get(&query("makes room", false)).await.unwrap();
         let flood = (0..2 * MAX_NAMES).map(|n| cache.lookup(&query(&format!("slow{n}"), false)));
         assert_eq!(flood.filter(Result::is_ok).count(), MAX_NAMES);
-        assert_eq!(cache.lookups.lock().unwrap().len(), MAX_NAMES);
+        assert_eq!(cache.lookups.lock().len(), MAX_NAMES);
         sleep(2 * SLOT_TIME).await;
         assert!(count.load(Relaxed) < MAX_NAMES / 4);
         assert_eq!(cache.get(&query("b", false)).await, Err(DnsKeyError::Busy));

@@ -15,10 +15,8 @@ use evergate_ike::{
     policy::{Policy, PrivateKey},
     signature::{Hash, KeyKind, MlDsa, Scheme},
 };
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::Mutex;
+use std::{collections::HashMap, sync::Arc};
 
 evergate_catalog::limits! {
     /// Cached parsed private keys. More than a gateway has.
@@ -160,12 +158,12 @@ impl KeyStore {
         octets: &[u8],
     ) -> Result<Vec<u8>, SignError> {
         let id = (key.spki.clone(), scheme);
-        let ready = self.lock().get(&id).cloned();
+        let ready = self.0.lock().get(&id).cloned();
         let signer = match ready {
             Some(signer) => signer,
             None => {
                 let signer = Arc::new(PreparedSigner::new(key, scheme)?);
-                let mut ready = self.lock();
+                let mut ready = self.0.lock();
                 if ready.len() >= MAX_READY {
                     ready.clear();
                 }
@@ -174,9 +172,5 @@ impl KeyStore {
             }
         };
         signer.sign(octets)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SignerCache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

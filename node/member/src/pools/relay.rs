@@ -9,12 +9,13 @@ use dhcproto::{
 };
 use evergate_gateway::dhcp::query::{DhcpError, DhcpGrant, DhcpQuery};
 use evergate_host::pool_rules::DHCP_SERVER_PORT;
+use evergate_sync::Mutex;
 use socket2::{Domain, Socket, Type};
 use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 use tokio::{net::UdpSocket, sync::broadcast, time::timeout};
@@ -82,7 +83,7 @@ impl DhcpRelay {
     }
 
     fn port(&self, relay: Ipv4Addr) -> io::Result<Arc<Port>> {
-        let mut ports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ports = self.0.lock();
         ports.retain(|_, port| port.strong_count() > 0);
         if let Some(open) = ports.get(&relay).and_then(Weak::upgrade) {
             return Ok(open);

@@ -4,7 +4,7 @@
 //! commits an order; their owners carry it out. The log also remembers the request, so a repeated
 //! or replayed one gets the same answer from any member, and does nothing.
 
-use super::{Group, Radius, UPKEEP_PERIOD, grant::MAX_CLASSES, lock, nas::NasPort};
+use super::{Group, Radius, UPKEEP_PERIOD, grant::MAX_CLASSES, nas::NasPort};
 use aws_lc_rs::digest::{Context, SHA256};
 use evergate_catalog::log;
 use evergate_gateway::{
@@ -17,12 +17,13 @@ use evergate_radius::{
     dynamic::{Changes, Criterion, ErrorCause, Request, respond},
 };
 use evergate_state::{Command, ORDER_WINDOW, SessionKey, SessionOrder, SessionTerms, State};
+use evergate_sync::Mutex;
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Instant,
@@ -59,7 +60,7 @@ pub(super) struct DaeStatus {
 
 impl DaeStatus {
     pub(super) fn troubles(&self) -> Vec<String> {
-        lock(&self.closed).values().cloned().collect()
+        self.closed.lock().values().cloned().collect()
     }
 }
 
@@ -111,7 +112,7 @@ impl Listeners {
             task.abort();
         }
         while self.tasks.try_join_next().is_some() {}
-        let mut closed = lock(&radius.dae.closed);
+        let mut closed = radius.dae.closed.lock();
         let before = std::mem::take(&mut *closed);
         for (port, ipv6) in ports.iter().flat_map(|p| [(*p, false), (*p, true)]) {
             if self.open.contains_key(&(port, ipv6)) {

@@ -22,17 +22,12 @@ use evergate_radius::{
     Client, ClientConfig, Network, ServerConfig, ServerStatus, TLS_SECRET, TlsConfig, is_local,
 };
 use evergate_state::{Command, MAX_ALERTS, Owner};
+use evergate_sync::Mutex;
 use futures::{
     FutureExt,
     future::{BoxFuture, join_all},
 };
-use std::{
-    collections::BTreeMap,
-    io,
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// Interval between looks at the policy and at silent servers.
@@ -197,7 +192,7 @@ impl Radius {
 
     /// The clients of a group. Requests that are under way when it changes keep the old ones.
     fn group(&self, config: &RadiusGroup, policy: &Policy) -> Arc<Group> {
-        let (mut groups, key) = (lock(&self.groups), key_of(config, policy));
+        let (mut groups, key) = (self.groups.lock(), key_of(config, policy));
         match groups.get(&config.name) {
             Some(group) if group.config == *config && group.key.as_ref() == key => {
                 Arc::clone(group)
@@ -224,7 +219,9 @@ impl Radius {
             loop {
                 sleep(UPKEEP_PERIOD).await;
                 let policy = parts.policy.load_full();
-                lock(&self.groups).retain(|name, _| policy.radius_group(name).is_some());
+                self.groups
+                    .lock()
+                    .retain(|name, _| policy.radius_group(name).is_some());
                 self.report_silent(&policy, &parts.log).await;
                 let groups = self.groups(&policy);
                 let clients = groups.iter().flat_map(|group| group.clients(&policy));
@@ -255,8 +252,4 @@ impl Radius {
             let _ = log.propose(command).await;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,11 +2,8 @@
 
 use crate::progress::Progress;
 use evergate_ownership::placement::Fitness;
-use std::{
-    collections::BTreeSet,
-    net::IpAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::{collections::BTreeSet, net::IpAddr};
 
 /// Something that keeps this member from serving a gateway well.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -51,7 +48,7 @@ impl Uplinks {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Checked> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,13 +1,8 @@
 //! An in-memory store with fault injection, for tests.
 
 use super::{Meta, OpenedStore, SnapshotStore, Store, StoreError};
-use std::{
-    collections::BTreeMap,
-    fmt,
-    ops::Range,
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, fmt, ops::Range, path::PathBuf, sync::Arc};
 
 /// A simulated disk that survives crashes. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -229,7 +224,7 @@ impl Disk {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskContent> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -7,12 +7,8 @@ use evergate_ike::{
     sa::IkeEvent,
 };
 use evergate_store::Histogram;
-use std::{
-    collections::BTreeMap,
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use evergate_sync::{Mutex, MutexGuard};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 /// Time for which events gather, so that a busy gateway does not wake this thread for each. The
 /// stream holds far more than arrive meanwhile.
@@ -114,6 +110,6 @@ impl EventCounts {
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock()
     }
 }

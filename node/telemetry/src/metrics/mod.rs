@@ -21,16 +21,14 @@ use events::EventCounts;
 use evergate_catalog::log;
 use evergate_config::TelemetryTable;
 use evergate_member::{marked, running::RunningMember};
+use evergate_sync::Mutex;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, prometheus_text},
     registry::Registry,
 };
 use sheet::Sheet;
-use std::{
-    fmt, io,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fmt, io, sync::Arc};
 use tokio::net::TcpListener;
 use traffic::Traffic;
 
@@ -88,10 +86,7 @@ impl fmt::Debug for MemberCollector {
 impl Collector for MemberCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (member, sheet) = (&*self.member, &mut Sheet(encoder));
-        let mut remembered = self
-            .remembered
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut remembered = self.remembered.lock();
         let (certificates, traffic) = &mut *remembered;
         let policy = member.gateways.parts.policy.load_full();
         let served: Vec<_> = member.gateways.all().iter().map(|s| s.gateway).collect();

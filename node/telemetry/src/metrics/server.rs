@@ -1,6 +1,7 @@
 //! The HTTP server for scrapes. Anyone who reaches its port can use it, so connections, their
 //! lifetime, requests and the work for them are bounded.
 
+use evergate_sync::Mutex;
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -16,7 +17,7 @@ use std::{
     convert::Infallible,
     fmt,
     future::ready,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -55,7 +56,7 @@ struct Page<F> {
 
 impl<F: Fn() -> Result<String, fmt::Error>> Page<F> {
     fn text(&self) -> Result<Bytes, fmt::Error> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let began = Instant::now();
         if let Some((_, text)) = last.as_ref().filter(|(until, _)| began < *until) {
             return Ok(text.clone());

@@ -21,6 +21,7 @@ use evergate_ownership::{Acks, Promise, paths::split};
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, member_client::MemberClient,
 };
+use evergate_sync::Mutex;
 use futures::{
     StreamExt,
     future::join_all,
@@ -31,7 +32,7 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use std::{
     collections::HashMap,
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{sync::mpsc, time};
@@ -168,7 +169,7 @@ impl MemberClients {
 
     fn channel(&self, to: Target<'_>, purpose: Purpose) -> Channel {
         let key = (to.0.to_owned(), to.1.to_owned(), purpose);
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.channels.lock();
         // Channels of removed members are never dropped: there are few, and they cost nothing when
         // unused.
         channels

@@ -4,12 +4,13 @@
 //! shows only as a connection that ends without a byte.
 
 use evergate_catalog::log;
+use evergate_sync::Mutex;
 use std::{
     collections::HashMap,
     fmt::Display,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -39,7 +40,7 @@ impl Attempt {
     }
 
     fn failed(&self, what: &str, why: &dyn Display) {
-        let mut all = (self.refusals.0.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.refusals.0.lock();
         let count = all.entry(self.address.clone()).or_default();
         *count = count.saturating_add(1);
         if *count == REPORTED {
@@ -53,7 +54,7 @@ impl Attempt {
     }
 
     fn succeeded(&self) {
-        let mut all = (self.refusals.0.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.refusals.0.lock();
         all.remove(&self.address);
     }
 

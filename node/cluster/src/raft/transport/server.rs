@@ -36,6 +36,7 @@ use evergate_store::{
     Generation, KeyRing,
     seal::{BlobKind, Sealer},
 };
+use evergate_sync::Mutex;
 use futures::{
     Stream, StreamExt,
     stream::{self, BoxStream},
@@ -50,7 +51,7 @@ use openraft::{
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tokio::{sync::watch, time};
@@ -208,7 +209,7 @@ impl RpcHandler {
             ));
         }
         let mut blob = batch.sealed.to_vec();
-        let mut opener = self.opener.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opener = self.opener.lock();
         let understood = opener
             .open(BlobKind::Entry, batch.position(), &mut blob)
             .map(|plain| entry::decode(plain, self.format_version).is_some());

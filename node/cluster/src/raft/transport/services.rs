@@ -3,8 +3,9 @@
 use super::ForwardHandler;
 use crate::raft::machine::SnapshotManager;
 use bytes::Bytes;
+use evergate_sync::RwLock;
 use futures::{future::BoxFuture, stream::BoxStream};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 /// The error of a handler. Its type is up to the handler; the caller receives its message.
 pub type HandlerRefusal = Box<dyn std::error::Error + Send + Sync>;
@@ -38,11 +39,11 @@ pub(crate) struct HandlerSlot<T>(Arc<RwLock<Option<T>>>);
 
 impl<T: Clone> HandlerSlot<T> {
     pub(crate) fn set(&self, value: T) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = Some(value);
+        *self.0.write() = Some(value);
     }
 
     pub(crate) fn get(&self) -> Option<T> {
-        let value = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let value = self.0.read();
         value.clone()
     }
 }

@@ -20,13 +20,14 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use bypass::Bypass;
 use evergate_catalog::log;
 use evergate_host::hop::{EthernetDevice, Hop, HopResolver};
+use evergate_sync::{Mutex, MutexGuard};
 pub(crate) use header::{OuterIpHeader, V4, V6, parse};
 use std::{
     collections::HashSet,
     io,
     net::IpAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -157,9 +158,8 @@ impl LinkDevices {
         hop
     }
 
-    /// Ignores poisoning: every operation leaves the state consistent.
     fn resolver(&self) -> MutexGuard<'_, HopResolver> {
-        self.resolver.lock().unwrap_or_else(PoisonError::into_inner)
+        self.resolver.lock()
     }
 }
 

@@ -4,7 +4,7 @@ use super::{
     inner::{Delivery, tunnelled},
     tun_writer::TunWriter,
 };
-use crate::{DropReason, userspace::context::lock};
+use crate::DropReason;
 use evergate_esp::aggfrag::Block;
 
 impl Delivery<'_> {
@@ -19,20 +19,23 @@ impl Delivery<'_> {
         let Some(iptfs) = &child.iptfs else {
             return;
         };
-        let decoded = lock(&iptfs.decoder).decode(seq, payload, |block| match block {
-            Block::Whole(packet) => self.inner(packet, seq, tun_writer),
-            Block::Joined(packet) => match tun_writer.keep(packet) {
-                Some(copy) => self.inner(copy, seq, tun_writer),
-                None => {
-                    // The packet must not overtake those that wait, and cannot wait itself.
-                    tun_writer.flush(shared);
-                    let mut alone = TunWriter::default();
-                    self.inner(packet, seq, &mut alone);
-                    alone.flush(shared);
-                }
-            },
-            Block::Lost => child.dropped(DropReason::Reassembly, &shared.traffic),
-        });
+        let decoded = iptfs
+            .decoder
+            .lock()
+            .decode(seq, payload, |block| match block {
+                Block::Whole(packet) => self.inner(packet, seq, tun_writer),
+                Block::Joined(packet) => match tun_writer.keep(packet) {
+                    Some(copy) => self.inner(copy, seq, tun_writer),
+                    None => {
+                        // The packet must not overtake those that wait, and cannot wait itself.
+                        tun_writer.flush(shared);
+                        let mut alone = TunWriter::default();
+                        self.inner(packet, seq, &mut alone);
+                        alone.flush(shared);
+                    }
+                },
+                Block::Lost => child.dropped(DropReason::Reassembly, &shared.traffic),
+            });
         if decoded.is_err() {
             child.dropped(DropReason::MalformedPayload, &shared.traffic);
         }

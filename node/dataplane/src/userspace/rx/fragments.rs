@@ -7,7 +7,7 @@ use crate::{
     DropReason,
     userspace::{
         child::UserspaceChild,
-        context::{BatchTime, PlaneContext, lock},
+        context::{BatchTime, PlaneContext},
     },
 };
 use evergate_esp::{
@@ -47,7 +47,10 @@ pub(super) fn due(
         Fragment::First => vec![packet.to_vec()],
     };
     let origin = Origin::Sa(child.spi_in);
-    let (outcome, given_up) = lock(&shared.fragments_in).add(origin, packet, inner, clock.ms);
+    let (outcome, given_up) = shared
+        .fragments_in
+        .lock()
+        .add(origin, packet, inner, clock.ms);
     shared
         .traffic
         .dropped_many(DropReason::Reassembly, given_up);

@@ -6,15 +6,13 @@ use super::{
 };
 use crate::sys;
 use evergate_model::TcpEnd;
+use evergate_sync::{Mutex, MutexGuard};
 use socket2::{Domain, Protocol, SockAddr, Socket, TcpKeepalive, Type};
 use std::{
     io::{self, Read},
     net::{IpAddr, Shutdown, SocketAddr},
     os::fd::{AsFd, BorrowedFd},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU8, Ordering},
-    },
+    sync::atomic::{AtomicU8, Ordering},
     time::Duration,
 };
 
@@ -238,7 +236,7 @@ impl TcpConnection {
     }
 
     fn out(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.out.lock().unwrap_or_else(PoisonError::into_inner)
+        self.out.lock()
     }
 }
 

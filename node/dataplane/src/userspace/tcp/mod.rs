@@ -19,6 +19,7 @@ pub(crate) use run::TcpWorker;
 use crate::{PlaneConfig, PlaneError};
 use connection::{TcpConnection, WAITING, WAITING_IKE};
 use evergate_model::TcpEnd;
+use evergate_sync::{Mutex, MutexGuard};
 use nix::sys::{
     epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags},
     eventfd::{EfdFlags, EventFd},
@@ -29,7 +30,7 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsFd,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -114,7 +115,7 @@ impl TcpConnections {
     }
 
     fn table(&self) -> MutexGuard<'_, TcpTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     fn watch(&self, fd: impl AsFd, token: u64, flags: EpollFlags) -> io::Result<()> {

@@ -11,7 +11,6 @@ use crate::{
     tap::MaybeTapped,
     userspace::{
         child::UserspaceChild,
-        context::lock,
         iptfs::{Carried, Iptfs},
         tx::egress::TxDestination,
     },
@@ -137,7 +136,7 @@ impl TxWorker {
         if packet.len() > child.max_inner(&path.outer, self.path_mtu(child)) {
             // An outer packet of another size would show.
             self.refused(child, DropReason::TooBig, 1, packet);
-        } else if lock(&iptfs.backlog).push(self.lane, packet, most) {
+        } else if iptfs.backlog.lock().push(self.lane, packet, most) {
             self.tapped.clear(child.spi_in, true, packet, None);
         } else {
             self.refused(child, DropReason::IptfsQueueFull, 1, packet);

@@ -4,11 +4,7 @@
 //! name some (RFC 4301 §7). Such SAs carry the whole packet, as do those in transport mode.
 
 use super::TxWorker;
-use crate::{
-    DropReason,
-    hold::Holds,
-    userspace::{child::UserspaceChild, context::lock},
-};
+use crate::{DropReason, hold::Holds, userspace::child::UserspaceChild};
 use evergate_esp::{
     packet::{self, InnerPacket},
     reassembly::{Fragments, Origin, ReassemblyOutcome},
@@ -30,7 +26,11 @@ impl TxWorker {
     /// Keeps a fragment, and sends its packet if it was the last.
     pub(super) fn collect(&mut self, bytes: &[u8], inner: &InnerPacket, holds: &Holds) {
         let (origin, now) = (Origin::Lane(self.lane), self.clock.ms);
-        let (outcome, given_up) = lock(&self.shared.fragments_out).add(origin, bytes, inner, now);
+        let (outcome, given_up) = self
+            .shared
+            .fragments_out
+            .lock()
+            .add(origin, bytes, inner, now);
         let lost = given_up + usize::from(outcome == ReassemblyOutcome::Lost);
         self.shared
             .traffic

@@ -8,10 +8,7 @@ use crate::{
     DropReason, HeldPacket,
     hold::Holds,
     userspace::{
-        child::UserspaceChild,
-        context::{PlaneContext, lock},
-        direction::ThreadRole,
-        iptfs::Iptfs,
+        child::UserspaceChild, context::PlaneContext, direction::ThreadRole, iptfs::Iptfs,
     },
 };
 use evergate_esp::aggfrag::Encoder;
@@ -107,7 +104,7 @@ impl Pacer {
     fn may_send(&self, child: &UserspaceChild, iptfs: &Iptfs, holds: &Holds) -> bool {
         let TxWorker { shared, clock, .. } = &self.sender;
         let waiting = || {
-            let packets = mem::take(&mut *lock(&iptfs.backlog)).into_packets();
+            let packets = mem::take(&mut *iptfs.backlog.lock()).into_packets();
             packets.map(|(lane, bytes)| HeldPacket::inner(lane, bytes))
         };
         if let Some(hold) = holds.of(child.path.load().outer.local.ip()) {
@@ -148,7 +145,7 @@ impl Pacer {
                 return None;
             };
             self.encoder.begin(capacity, iptfs.settings.fragmentation);
-            let carried = lock(&iptfs.backlog).fill(&mut self.encoder);
+            let carried = iptfs.backlog.lock().fill(&mut self.encoder);
             self.encoder.pad();
             let content = (&self.encoder, carried);
             self.sender.seal_aggregate(child, to, number, content);

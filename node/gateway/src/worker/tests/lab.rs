@@ -31,13 +31,14 @@ use evergate_ike::{
 };
 use evergate_model::{Endpoints, GatewayId, SaId, Secret, UnixMillis};
 use evergate_state::{Command, Entry, FormatVersion, Outcome, SecretPurpose, State};
+use evergate_sync::{Mutex, RwLock};
 use futures::{FutureExt, future::BoxFuture};
 use std::{
     future::Future,
     io,
     net::IpAddr,
     sync::{
-        Arc, Mutex, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -65,7 +66,7 @@ struct OnDisk {
 impl Disk {
     /// Lets a command into the log just ahead of the next record of an established SA.
     pub(super) fn overtake_with(&self, rival: Command) {
-        *self.0.rival.lock().unwrap() = Some(rival);
+        *self.0.rival.lock() = Some(rival);
     }
 
     /// Leaves all further proposals undecided.
@@ -97,14 +98,14 @@ impl Disk {
             at: calendar(),
             commands: vec![command],
         };
-        let outcome = self.0.state.write().unwrap().apply(&entry).remove(0);
+        let outcome = self.0.state.write().apply(&entry).remove(0);
         self.0.applied.send_modify(|index| *index += 1);
         Ok(outcome)
     }
 
     /// Assigns the gateway to a new process of a member and returns its epoch.
     pub(super) fn take(&self, member: &str) -> u32 {
-        let epoch = self.0.state.read().unwrap().epoch(GATEWAY);
+        let epoch = self.0.state.read().epoch(GATEWAY);
         let (member, incarnation) = (member.to_owned(), u128::from(epoch) + 1);
         let commands = [
             Command::RegisterMember {
@@ -138,7 +139,7 @@ impl Replicated for Disk {
             drop(disk.0.hangs.subscribe().wait_for(|hangs| !hangs).await);
             if let Command::PutSas { records, .. } = &command
                 && matches!(records[0].phase, Phase::Established(_))
-                && let Some(rival) = disk.0.rival.lock().unwrap().take()
+                && let Some(rival) = disk.0.rival.lock().take()
             {
                 disk.commit(rival)?;
             }
@@ -151,7 +152,7 @@ impl Replicated for Disk {
     }
 
     fn show(&self, to: &mut dyn FnMut(&State)) {
-        to(&self.0.state.read().unwrap());
+        to(&self.0.state.read());
     }
 }
 
@@ -361,7 +362,7 @@ impl Spare {
     /// Catches up with the log, and returns the SPIs of the preinstalled Child SAs.
     pub(super) fn follow(&mut self) -> Vec<u32> {
         self.standby.follow(&[GATEWAY].into());
-        let all = self.plane.preinstalled.lock().unwrap();
+        let all = self.plane.preinstalled.lock();
         all.keys().copied().collect()
     }
 
@@ -381,7 +382,7 @@ impl Spare {
         assert_eq!(self.disk.commit(set).unwrap(), Outcome::Applied);
         let (sender, events) = mpsc::channel(1024);
         let ip: IpAddr = self.address.parse().unwrap();
-        net.ends.lock().unwrap().insert(ip, sender);
+        net.ends.lock().insert(ip, sender);
         let preinstalled = self.standby.take(GATEWAY);
         let service = preinstalled.new_service(&self.parts, GATEWAY, epoch);
         service.gate.open_until(Duration::MAX);
@@ -450,10 +451,7 @@ impl Host {
     /// Kills the member.
     pub(super) async fn kill(&self, net: &Net) {
         // Simulate death: the old process can no longer commit, and nothing it sends arrives.
-        net.ends
-            .lock()
-            .unwrap()
-            .remove(&self.address.parse().unwrap());
+        net.ends.lock().remove(&self.address.parse().unwrap());
         self.service.passive.cancel();
         self.stop().await;
     }
@@ -489,7 +487,7 @@ impl Host {
 
     /// SPIs in and out of the Child SAs that are installed and send.
     pub(super) fn sending(&self) -> Vec<(u32, u32)> {
-        let children = self.plane.children.lock().unwrap();
+        let children = self.plane.children.lock();
         children
             .values()
             .filter(|c| c.outbound_active)

@@ -28,12 +28,13 @@ use evergate_ike::{
 };
 use evergate_model::SaId;
 use evergate_state::{Command, SaKey};
+use evergate_sync::Mutex;
 use lab::{A, B, Host, config, limits, until};
 use net::Net;
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 use tokio::sync::oneshot;
@@ -102,7 +103,7 @@ async fn agree(a: &Host, b: &Host) {
     until("both ends send on the same Child SA", || {
         let (of_a, of_b) = (a.sending(), b.sending());
         let turned: Vec<(u32, u32)> = of_b.iter().map(|(i, o)| (*o, *i)).collect();
-        of_a.len() == 1 && of_a == turned && a.plane.children.lock().unwrap().len() == 1
+        of_a.len() == 1 && of_a == turned && a.plane.children.lock().len() == 1
     })
     .await;
 }
@@ -126,10 +127,7 @@ async fn a_child_is_up_when_initiate_says_so() {
     let made = up(&a).await.unwrap();
     assert_eq!(a.only(), made);
     agree(&a, &b).await;
-    let (of_a, of_b) = (
-        a.plane.children.lock().unwrap(),
-        b.plane.children.lock().unwrap(),
-    );
+    let (of_a, of_b) = (a.plane.children.lock(), b.plane.children.lock());
     let (of_a, of_b) = (of_a.values().next().unwrap(), of_b.values().next().unwrap());
     assert_eq!((&of_a.key_in, &of_a.key_out), (&of_b.key_out, &of_b.key_in));
 }
@@ -222,7 +220,7 @@ async fn nothing_leaves_before_it_is_committed() {
                 })
             });
             assert!(known, "{header:?} left before its commit");
-            seen.lock().unwrap().insert(message.to_vec());
+            seen.lock().insert(message.to_vec());
         });
     }
     up(&a).await.unwrap();
@@ -231,14 +229,12 @@ async fn nothing_leaves_before_it_is_committed() {
     agree(&a, &b).await;
     assert_eq!(down(&a).await, 1);
     until("nothing is installed", || {
-        [&a, &b]
-            .iter()
-            .all(|h| h.plane.children.lock().unwrap().is_empty())
+        [&a, &b].iter().all(|h| h.plane.children.lock().is_empty())
     })
     .await;
     // IKE_SA_INIT, IKE_AUTH and its response, a rekey and a delete with their responses, and the
     // last delete with its own.
-    assert_eq!(seen.lock().unwrap().len(), 1 + 2 + 4 + 2);
+    assert_eq!(seen.lock().len(), 1 + 2 + 4 + 2);
 }
 
 fn sa_id(spi: u64) -> SaId {
@@ -248,11 +244,11 @@ fn sa_id(spi: u64) -> SaId {
 #[tokio::test]
 async fn a_killed_member_goes_on_with_the_same_sas_and_other_sequence_numbers() {
     let (net, a, b) = tunnel().await;
-    let (before, old) = (b.only(), b.plane.reservations.lock().unwrap()[0].clone());
+    let (before, old) = (b.only(), b.plane.reservations.lock()[0].clone());
     let b = b.killed_and_started(&net).await;
     assert_eq!(b.only(), before);
     agree(&a, &b).await;
-    let new = b.plane.reservations.lock().unwrap()[0].clone();
+    let new = b.plane.reservations.lock()[0].clone();
     assert_eq!(new.0, old.0);
     assert!(
         new.1.start >= old.1.end && !new.1.is_empty(),
@@ -277,7 +273,7 @@ async fn virtual_addresses_are_leased_and_taken_again_after_a_restart() {
     let b = Host::start(&net, B, &(text + pool)).await;
     up(&a).await.unwrap();
     let ours = |host: &Host| -> Vec<String> {
-        let addresses = host.plane.addresses.lock().unwrap();
+        let addresses = host.plane.addresses.lock();
         addresses.iter().map(ToString::to_string).collect()
     };
     assert_eq!(ours(&a), ["10.9.0.1"]);
@@ -299,7 +295,7 @@ async fn who_lost_the_gateway_sends_nothing_any_more() {
     assert!(rekey_child(&b, spi).await.is_err());
     until("the member is passive", || b.service.passive.is_cancelled()).await;
     until("its data plane is empty", || {
-        b.plane.children.lock().unwrap().is_empty()
+        b.plane.children.lock().is_empty()
     })
     .await;
     // The peer's requests stay unanswered.

@@ -3,10 +3,10 @@
 use evergate_dataplane::PlaneEvent;
 use evergate_ike::wire::Header;
 use evergate_model::Endpoints;
+use evergate_sync::Mutex;
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
-    sync::Mutex,
 };
 use tokio::sync::mpsc;
 
@@ -36,7 +36,6 @@ impl Net {
     pub(super) fn check(&self, from: &str, check: impl Fn(&[u8]) + Send + Sync + 'static) {
         self.checks
             .lock()
-            .unwrap()
             .insert(from.parse().unwrap(), Box::new(check));
     }
 
@@ -44,7 +43,6 @@ impl Net {
         let from: IpAddr = from.parse().unwrap();
         self.sent
             .lock()
-            .unwrap()
             .iter()
             .filter(|(f, ..)| f.ip() == from)
             .map(|(_, _, m)| m.clone())
@@ -53,14 +51,11 @@ impl Net {
 
     /// Puts a message on the wire.
     pub(super) fn send(&self, local: SocketAddr, remote: SocketAddr, message: &[u8]) {
-        if let Some(check) = self.checks.lock().unwrap().get(&local.ip()) {
+        if let Some(check) = self.checks.lock().get(&local.ip()) {
             check(message);
         }
-        self.sent
-            .lock()
-            .unwrap()
-            .push((local, remote, message.to_vec()));
-        let mut swaps = self.swaps.lock().unwrap();
+        self.sent.lock().push((local, remote, message.to_vec()));
+        let mut swaps = self.swaps.lock();
         let first = match swaps.get_mut(&local.ip()) {
             Some(swap @ None) => {
                 *swap = Some((local, remote, message.to_vec()));
@@ -77,35 +72,35 @@ impl Net {
 
     /// Loses the chosen messages from now on.
     pub(super) fn lose(&self, chosen: impl Fn(Header) -> bool + Send + 'static) {
-        *self.lost.lock().unwrap() = Some(Box::new(chosen));
+        *self.lost.lock() = Some(Box::new(chosen));
     }
 
     /// Swaps this member's next two messages.
     pub(super) fn swap_next(&self, from: &str) {
-        let mut swaps = self.swaps.lock().unwrap();
+        let mut swaps = self.swaps.lock();
         swaps.insert(from.parse().unwrap(), None);
     }
 
     /// Puts a host behind a NAT that changes only its ports.
     pub(super) fn translate(&self, host: &str, by: u16) {
-        let mut translated = self.translated.lock().unwrap();
+        let mut translated = self.translated.lock();
         translated.insert(host.parse().unwrap(), by);
     }
 
     fn deliver(&self, mut local: SocketAddr, mut remote: SocketAddr, message: &[u8]) {
-        if let Some(is_lost) = &*self.lost.lock().unwrap()
+        if let Some(is_lost) = &*self.lost.lock()
             && Header::parse(message).is_ok_and(is_lost)
         {
             return;
         }
-        let by = |ip| self.translated.lock().unwrap().get(&ip).copied();
+        let by = |ip| self.translated.lock().get(&ip).copied();
         if let Some(by) = by(local.ip()) {
             local.set_port(local.port() + by);
         }
         if let Some(by) = by(remote.ip()) {
             remote.set_port(remote.port().saturating_sub(by));
         }
-        if let Some(end) = self.ends.lock().unwrap().get(&remote.ip()) {
+        if let Some(end) = self.ends.lock().get(&remote.ip()) {
             let _ = end.try_send(PlaneEvent::Ike {
                 ends: Endpoints::udp(remote, local),
                 bytes: message.to_vec(),

@@ -32,7 +32,7 @@ async fn an_address_outside_every_pool_has_no_tunnel_before_its_rules() {
     agree(&a, &b).await;
     // Only the end that gave the address holds its peer's ICMP errors to it.
     for (host, has_client) in [(&a, false), (&b, true)] {
-        let children = host.plane.children.lock().unwrap();
+        let children = host.plane.children.lock();
         assert!(children.values().all(|c| c.peer_is_client == has_client));
     }
 }

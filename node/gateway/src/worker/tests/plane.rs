@@ -7,12 +7,13 @@ use evergate_dataplane::{
 };
 use evergate_host::protection::ProtectedPrefix;
 use evergate_model::{Endpoints, TcpEnd};
+use evergate_sync::Mutex;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
     ops::Range,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -41,19 +42,19 @@ pub(super) struct Plane {
 
 impl StandbyPlane for Plane {
     fn preinstall(&self, child: ChildSa) -> Result<(), PlaneError> {
-        self.ever_preinstalled.lock().unwrap().push(child.spi_in);
-        let mut all = self.preinstalled.lock().unwrap();
+        self.ever_preinstalled.lock().push(child.spi_in);
+        let mut all = self.preinstalled.lock();
         assert!(all.insert(child.spi_in, child).is_none());
         Ok(())
     }
     fn activate(&self, spi_in: u32, activation: Activation) -> Result<(), PlaneError> {
-        self.activated.lock().unwrap().push(spi_in);
-        let child = self.preinstalled.lock().unwrap().remove(&spi_in).unwrap();
+        self.activated.lock().push(spi_in);
+        let child = self.preinstalled.lock().remove(&spi_in).unwrap();
         self.install(child.with(activation))
     }
     fn set_source_hint(&self, _: u32, _: IpAddr) {}
     fn discard(&self, spi_in: u32) {
-        self.preinstalled.lock().unwrap().remove(&spi_in).unwrap();
+        self.preinstalled.lock().remove(&spi_in).unwrap();
     }
 }
 
@@ -81,15 +82,14 @@ impl DataPlane for Plane {
     fn install(&self, child: ChildSa) -> Result<(), PlaneError> {
         self.reservations
             .lock()
-            .unwrap()
             .push((child.spi_in, child.reservation.clone()));
-        match self.children.lock().unwrap().insert(child.spi_in, child) {
+        match self.children.lock().insert(child.spi_in, child) {
             None => Ok(()),
             Some(before) => Err(PlaneError::SpiInUse(before.spi_in)),
         }
     }
     fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError> {
-        let mut children = self.children.lock().unwrap();
+        let mut children = self.children.lock();
         children
             .get_mut(&spi_in)
             .ok_or(PlaneError::NoSuchChild(spi_in))?
@@ -97,7 +97,7 @@ impl DataPlane for Plane {
         Ok(())
     }
     fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError> {
-        let mut children = self.children.lock().unwrap();
+        let mut children = self.children.lock();
         children
             .get_mut(&spi_in)
             .ok_or(PlaneError::NoSuchChild(spi_in))?
@@ -105,45 +105,44 @@ impl DataPlane for Plane {
         Ok(())
     }
     fn remove(&self, spi_in: u32, _: Duration) -> Result<(), PlaneError> {
-        let removed = self.children.lock().unwrap().remove(&spi_in);
+        let removed = self.children.lock().remove(&spi_in);
         removed.map(drop).ok_or(PlaneError::NoSuchChild(spi_in))
     }
     fn extend(&self, spi_in: u32, range: Range<u64>) -> Result<(), PlaneError> {
-        self.reservations.lock().unwrap().push((spi_in, range));
+        self.reservations.lock().push((spi_in, range));
         Ok(())
     }
     fn replay_edges(&self, _: &[u32]) -> Vec<(u32, u64)> {
         Vec::new()
     }
     fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError> {
-        self.skipped.lock().unwrap().push((spi_in, count));
+        self.skipped.lock().push((spi_in, count));
         Ok(())
     }
 
     fn raise_replay_edge(&self, spi_in: u32, edge: u64) -> Result<(), PlaneError> {
-        self.edge_error.lock().unwrap().take().map_or(Ok(()), Err)?;
-        let mut children = self.children.lock().unwrap();
+        self.edge_error.lock().take().map_or(Ok(()), Err)?;
+        let mut children = self.children.lock();
         let child = children.get_mut(&spi_in);
         child.ok_or(PlaneError::NoSuchChild(spi_in))?.replay_edge = Some(edge);
         Ok(())
     }
 
     fn last_packets(&self, spi_in: u32) -> Option<LastPackets> {
-        self.reads.lock().unwrap().1 += 1;
-        self.children.lock().unwrap().get(&spi_in)?;
-        let stats = self.stats.lock().unwrap();
+        self.reads.lock().1 += 1;
+        self.children.lock().get(&spi_in)?;
+        let stats = self.stats.lock();
         Some(LastPackets {
             inbound: stats.last_inbound,
             outbound: stats.last_outbound,
         })
     }
     fn stats(&self, spi_in: u32) -> Option<ChildStats> {
-        self.reads.lock().unwrap().0 += 1;
+        self.reads.lock().0 += 1;
         self.children
             .lock()
-            .unwrap()
             .get(&spi_in)
-            .map(|_| self.stats.lock().unwrap().clone())
+            .map(|_| self.stats.lock().clone())
     }
     fn totals(&self) -> Totals {
         Totals::default()
@@ -158,11 +157,11 @@ impl DataPlane for Plane {
         Ok(())
     }
     fn assign_address(&self, address: IpAddr) -> Result<(), PlaneError> {
-        self.addresses.lock().unwrap().insert(address);
+        self.addresses.lock().insert(address);
         Ok(())
     }
     fn release_address(&self, address: IpAddr) -> Result<(), PlaneError> {
-        self.addresses.lock().unwrap().remove(&address);
+        self.addresses.lock().remove(&address);
         Ok(())
     }
     fn send_ike(&self, ends: Endpoints, message: &[u8]) -> Result<(), PlaneError> {

@@ -17,21 +17,18 @@ use std::{sync::Arc, time::Instant};
 async fn a_successor_starts_beyond_what_was_skipped() {
     let (net, a, b) = tunnel().await;
     let (sa, spi_in) = a.only();
-    let before = b.plane.reservations.lock().unwrap()[0].1.end;
+    let before = b.plane.reservations.lock()[0].1.end;
     let edges = vec![ReplayEdge { spi_in, number: 7 }];
     a.service
         .workers
         .command(sa, SaCommand::SyncReplayCounters(edges))
         .await;
-    let edge = || a.plane.children.lock().unwrap()[&spi_in].replay_edge;
+    let edge = || a.plane.children.lock()[&spi_in].replay_edge;
     until("the window is closed", || edge().is_some()).await;
     let delta = edge().unwrap() - 7;
-    assert_eq!(*b.plane.skipped.lock().unwrap(), [(b.only().1, delta)]);
+    assert_eq!(*b.plane.skipped.lock(), [(b.only().1, delta)]);
     let b = b.killed_and_started(&net).await;
-    assert_eq!(
-        b.plane.reservations.lock().unwrap()[0].1.start,
-        before + delta
-    );
+    assert_eq!(b.plane.reservations.lock()[0].1.start, before + delta);
 }
 
 #[tokio::test]
@@ -53,7 +50,7 @@ async fn a_child_sa_that_cannot_skip_that_far_is_rekeyed() {
         for delta in deltas {
             skip(&b.service, spi_in, *delta).await;
         }
-        assert_eq!(b.plane.skipped.lock().unwrap().len(), skips);
+        assert_eq!(b.plane.skipped.lock().len(), skips);
         until("another Child SA sends", || {
             b.sending().iter().any(|(spi, _)| *spi != spi_in)
         })
@@ -65,7 +62,7 @@ async fn a_child_sa_that_cannot_skip_that_far_is_rekeyed() {
 async fn a_child_sa_whose_window_cannot_be_closed_is_rekeyed() {
     let (_net, _a, b) = tunnel().await;
     let (_, spi_in) = b.only();
-    *b.plane.edge_error.lock().unwrap() = Some(PlaneError::Limit("states"));
+    *b.plane.edge_error.lock() = Some(PlaneError::Limit("states"));
     close_window(Arc::clone(&b.service), ReplayEdge { spi_in, number: 7 }).await;
     until("another Child SA sends", || {
         b.sending().iter().any(|(spi, _)| *spi != spi_in)
@@ -77,7 +74,7 @@ async fn a_child_sa_whose_window_cannot_be_closed_is_rekeyed() {
 async fn closed_windows_are_looked_at_one_after_the_other() {
     let (_net, _a, b) = tunnel().await;
     let (_, spi_in) = b.only();
-    b.plane.stats.lock().unwrap().replay_edge = 8;
+    b.plane.stats.lock().replay_edge = 8;
     let close = |_| close_window(Arc::clone(&b.service), ReplayEdge { spi_in, number: 7 });
     let began = Instant::now();
     join_all((0..50).map(close)).await;

@@ -8,11 +8,7 @@ async fn a_takeover_activates_with_the_numbers_and_the_edge_of_its_own_epoch() {
     let (net, a, b) = tunnel().await;
     let ((_, spi), mut spare) = (b.only(), b.spare(&net, 10));
     assert_eq!(spare.follow(), [spi]);
-    assert!(
-        spare.plane.preinstalled.lock().unwrap()[&spi]
-            .reservation
-            .is_empty()
-    );
+    assert!(spare.plane.preinstalled.lock()[&spi].reservation.is_empty());
     let (gateway, epoch, edges) = (b.service.gateway, b.service.epoch, vec![(spi, 77)]);
     let report = Command::ReportReplayEdges {
         gateway,
@@ -35,12 +31,12 @@ async fn a_takeover_activates_with_the_numbers_and_the_edge_of_its_own_epoch() {
         })
         .unwrap();
     assert_ne!(before, b.established()[0]);
-    let (_, old) = b.plane.reservations.lock().unwrap()[0].clone();
+    let (_, old) = b.plane.reservations.lock()[0].clone();
     b.kill(&net).await;
 
     let b = spare.take_over(&net);
-    assert_eq!(*b.plane.activated.lock().unwrap(), [spi]);
-    let child = b.plane.children.lock().unwrap()[&spi].clone();
+    assert_eq!(*b.plane.activated.lock(), [spi]);
+    let child = b.plane.children.lock()[&spi].clone();
     assert!(child.reservation.start >= old.end && !child.reservation.is_empty());
     assert_eq!(child.replay_edge, Some(77));
     assert!(Arc::ptr_eq(&child.gate, &b.service.gate));
@@ -68,7 +64,7 @@ async fn it_follows_rekeys_and_deletions_and_redoes_nothing_else() {
     // The record changes, and this Child SA does not.
     let (_, third) = up(&b).await.unwrap();
     assert_eq!(spare.follow().len(), 2);
-    let ever = spare.plane.ever_preinstalled.lock().unwrap().clone();
+    let ever = spare.plane.ever_preinstalled.lock().clone();
     assert_eq!(ever, [first, second, second, third]);
 
     down(&a).await;
@@ -88,11 +84,8 @@ async fn what_changed_since_its_last_look_is_installed_anew() {
     b.kill(&net).await;
     let b = spare.take_over(&net);
     agree(&a, &b).await;
-    assert_eq!(
-        b.plane.children.lock().unwrap().keys().collect::<Vec<_>>(),
-        [&new]
-    );
-    assert!(b.plane.preinstalled.lock().unwrap().is_empty());
+    assert_eq!(b.plane.children.lock().keys().collect::<Vec<_>>(), [&new]);
+    assert!(b.plane.preinstalled.lock().is_empty());
 }
 
 #[tokio::test]
@@ -104,10 +97,7 @@ async fn a_new_policy_reaches_what_is_preinstalled() {
     let config = evergate_config::parse(&text, std::path::Path::new(".")).unwrap();
     spare.parts.policy.store(Arc::new(config.policy));
     spare.follow();
-    assert_eq!(
-        spare.plane.preinstalled.lock().unwrap()[&spi].replay_window,
-        64
-    );
+    assert_eq!(spare.plane.preinstalled.lock()[&spi].replay_window, 64);
 }
 
 #[tokio::test]
@@ -117,10 +107,10 @@ async fn it_keeps_to_its_limit_and_the_takeover_installs_the_rest() {
     let mut spare = b.spare(&net, 1);
     assert_eq!(spare.follow().len(), 1);
     spare.standby.follow(&BTreeSet::new());
-    assert!(spare.plane.preinstalled.lock().unwrap().is_empty());
+    assert!(spare.plane.preinstalled.lock().is_empty());
     let preinstalled = spare.follow();
     b.kill(&net).await;
     let b = spare.take_over(&net);
-    assert_eq!(*b.plane.activated.lock().unwrap(), preinstalled);
+    assert_eq!(*b.plane.activated.lock(), preinstalled);
     assert_eq!((preinstalled.len(), b.sending().len()), (1, 2));
 }

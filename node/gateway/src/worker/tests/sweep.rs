@@ -13,16 +13,16 @@ fn config_with(connection: &str, child: &str) -> String {
 }
 
 fn carry(host: &Host, bytes: u64) {
-    let mut stats = host.plane.stats.lock().unwrap();
+    let mut stats = host.plane.stats.lock();
     stats.bytes_in = bytes;
     stats.last_inbound = Some(SystemTime::now());
 }
 
 /// Runs one round. Returns whether the sweep is needed, and the reads of the data plane.
 async fn round(host: &Host) -> (bool, (usize, usize)) {
-    *host.plane.reads.lock().unwrap() = (0, 0);
+    *host.plane.reads.lock() = (0, 0);
     let is_needed = Sweep::default().round(&host.service, 0..=u64::MAX).await;
-    (is_needed, *host.plane.reads.lock().unwrap())
+    (is_needed, *host.plane.reads.lock())
 }
 
 #[tokio::test]
@@ -58,9 +58,9 @@ async fn the_sweep_sleeps_until_a_policy_has_a_limit() {
     b.stop().await;
     let script = async {
         until("the sweep sleeps", || b.disk.watchers() == 1).await;
-        *b.plane.reads.lock().unwrap() = (0, 0);
+        *b.plane.reads.lock() = (0, 0);
         b.apply(&config_with("", "inactivity = '1h'")).await;
-        until("it goes on", || b.plane.reads.lock().unwrap().1 > 20).await;
+        until("it goes on", || b.plane.reads.lock().1 > 20).await;
     };
     tokio::select! {
         () = sweep_every(&b.service, Duration::from_millis(1)) => unreachable!("it never returns"),

@@ -60,6 +60,6 @@ async fn a_child_that_was_stopped_is_not_installed_again() {
             .read(|state| state.spi_owner(old).is_none())
     };
     until("the old Child SA is deleted", is_deleted).await;
-    let given = a.plane.reservations.lock().unwrap();
+    let given = a.plane.reservations.lock();
     assert_eq!(given.iter().filter(|(spi, _)| *spi == old).count(), 1);
 }

@@ -35,7 +35,7 @@ async fn first_message_with(
     .await;
     // Prevent retransmissions.
     host.kill(net).await;
-    let sent = net.sent.lock().unwrap();
+    let sent = net.sent.lock();
     sent.iter()
         .find(|(from, ..)| from.ip().to_string() == remote)
         .unwrap()
@@ -107,7 +107,7 @@ async fn unauthenticated_key_exchanges_keep_no_peer_waiting() {
     // The original sender may also get its response in the meantime.
     let is_theirs = |to: SocketAddr| (0..ATTACKERS).any(|host| to.ip() == at(host));
     let answered = || {
-        let sent = net.sent.lock().unwrap();
+        let sent = net.sent.lock();
         sent.iter().filter(|(_, to, _)| is_theirs(*to)).count()
     };
     assert!(answered() < usize::from(ATTACKERS), "the peer came last");
@@ -198,7 +198,7 @@ async fn who_fails_leaves_nothing_that_is_replicated_and_counts_as_half_open() {
     }
     // The response can still be retransmitted.
     let (from, to, request) = {
-        let sent = net.sent.lock().unwrap();
+        let sent = net.sent.lock();
         let is_auth = |m: &[u8]| Header::parse(m).unwrap().exchange == ExchangeType::IKE_AUTH;
         let mut of_a = sent.iter().filter(|(from, ..)| from.ip().to_string() == A);
         of_a.rfind(|(.., m)| is_auth(m)).unwrap().clone()

@@ -7,15 +7,13 @@ mod keeper;
 pub(super) use duration::follow_measurements;
 pub(super) use keeper::{at, spawn};
 
-use super::{lock, mailbox::Mailbox, now};
+use super::{mailbox::Mailbox, now};
 use evergate_model::GatewayId;
 use evergate_ownership::lease::{BootTime, Delays, Holder, LeaseTiming};
 use evergate_state::Owner;
+use evergate_sync::{Mutex, MutexGuard};
 use std::{
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 use tokio::{
@@ -99,7 +97,7 @@ impl Leases {
 
     /// Returns the longest recent delay of a renewal, and for how long renewals were observed.
     pub(super) fn renewal_delay(&self) -> (Duration, Duration) {
-        let delays = lock(&self.delays);
+        let delays = self.delays.lock();
         (delays.longest(), delays.observed(now()))
     }
 
@@ -119,10 +117,10 @@ impl Leases {
     }
 
     fn note_delay(&self, delay: Duration) {
-        lock(&self.delays).note(delay, now());
+        self.delays.lock().note(delay, now());
     }
 
     fn holder(&self) -> MutexGuard<'_, Holder> {
-        lock(&self.holder)
+        self.holder.lock()
     }
 }

@@ -2,11 +2,8 @@
 //! requests for one key share the fetch.
 
 use evergate_model::UnixMillis;
-use std::{
-    collections::HashMap,
-    hash::Hash,
-    sync::{Arc, Mutex, PoisonError},
-};
+use evergate_sync::Mutex;
+use std::{collections::HashMap, hash::Hash, sync::Arc};
 
 /// The data of one key.
 #[derive(Default)]
@@ -32,7 +29,7 @@ impl<K: Clone + Eq + Hash, V: Default, const CAPACITY: usize> FetchCache<K, V, C
     /// Returns or creates the entry of a key. A full cache evicts the unused entry that is due
     /// first, and passes its key to `evicted`. Returns `None` if all entries are in use.
     pub(super) fn entry(&self, key: &K, evicted: impl FnOnce(&K)) -> Option<SharedEntry<V>> {
-        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.0.lock();
         if entries.len() >= CAPACITY && !entries.contains_key(key) {
             let unused = entries.iter().filter(|(_, e)| Arc::strong_count(e) == 1);
             let due =
@@ -46,7 +43,7 @@ impl<K: Clone + Eq + Hash, V: Default, const CAPACITY: usize> FetchCache<K, V, C
 
     /// All entries, with their keys.
     pub(super) fn all(&self) -> Vec<(K, SharedEntry<V>)> {
-        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.0.lock();
         entries
             .iter()
             .map(|(key, entry)| (key.clone(), Arc::clone(entry)))

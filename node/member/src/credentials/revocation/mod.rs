@@ -19,12 +19,9 @@ use evergate_catalog::log;
 use evergate_gateway::service::authenticator::FetchedCrls;
 use evergate_ike::certificate::Crl;
 use evergate_model::UnixMillis;
+use evergate_sync::Mutex;
 use futures::future::join_all;
-use std::{
-    collections::HashSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 use tokio::{
     fs,
     sync::{Notify, watch},
@@ -98,10 +95,7 @@ impl CrlCache {
 
     /// Logs why a CRL is of no use, once.
     pub(crate) fn complain(&self, text: String) {
-        let mut said = self
-            .complaints
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.complaints.lock();
         if said.len() >= MAX_COMPLAINTS {
             said.clear();
         }
