@@ -23,7 +23,7 @@ mod unsent;
 use anyhow::Context;
 use evergate_cluster::raft::RaftConfig;
 use evergate_dataplane::PlaneEvent;
-use evergate_fencer::Post;
+use evergate_fencer::FenceHost;
 use evergate_gateway::{
     clock::{ClusterClock, calendar},
     log::ReplicatedLog,
@@ -73,10 +73,10 @@ impl Faults {
     }
 
     /// Wraps the post of a fencer.
-    pub fn fencer(&self, post: Box<dyn Post>) -> Box<dyn Post> {
+    pub fn fencer(&self, fence_host: Box<dyn FenceHost>) -> Box<dyn FenceHost> {
         match self.plant {
-            Some(Plant::Fencer) => Box::new(plant::HastyFencer(post, 0)),
-            _ => post,
+            Some(Plant::Fencer) => Box::new(plant::HastyFencer(fence_host, 0)),
+            _ => fence_host,
         }
     }
 

@@ -6,7 +6,7 @@ use crate::{
     unsent::SendHistory,
 };
 use evergate_cluster::{ApplyEntry, raft::sealed_proposals};
-use evergate_fencer::{Ending, FencerError, Post};
+use evergate_fencer::{Ending, FenceHost, FencerError};
 use evergate_gateway::{
     log::{Replicated, ReplicatedLog},
     service::ServiceParts,
@@ -279,9 +279,9 @@ impl Switch for LateSwitch {
 }
 
 /// A fencer that tells first and fences afterwards, with the number of members that it has told.
-pub(crate) struct HastyFencer(pub(crate) Box<dyn Post>, pub(crate) usize);
+pub(crate) struct HastyFencer(pub(crate) Box<dyn FenceHost>, pub(crate) usize);
 
-impl Post for HastyFencer {
+impl FenceHost for HastyFencer {
     fn await_end(&mut self) -> Ending {
         self.0.await_end()
     }

@@ -9,8 +9,8 @@ use crate::{
     world::{World, world},
 };
 use evergate_faults::Faults;
-use evergate_fencer::{Ending, FencerError, Post, testify};
-use evergate_links::{DeathCertificate, Links};
+use evergate_fencer::{Ending, FenceHost, FencerError, fence_and_notify};
+use evergate_links::{FenceProof, Links};
 use std::{sync::Arc, time::Duration};
 use tokio::io::AsyncWriteExt;
 
@@ -33,7 +33,7 @@ pub(crate) enum FencerFault {
     Late,
     /// It reaches only some members.
     CutOff,
-    /// Somebody repeats its certificate seconds later.
+    /// Somebody repeats its proof seconds later.
     Replayed,
     /// It takes the member's next process, which has the same process ID, for its own. The real one
     /// has descriptors and cannot, but nothing may rest on that.
@@ -48,14 +48,14 @@ const FAULTS: [(FencerFault, &str); 10] = [
     (FencerFault::Stopped, "stopped fencer"),
     (FencerFault::DiesAtFence, "fencer dies before the fence"),
     (FencerFault::DiesUnheard, "fencer dies after the fence"),
-    (FencerFault::Late, "late certificate"),
+    (FencerFault::Late, "late proof"),
     (FencerFault::CutOff, "fencer cut off"),
-    (FencerFault::Replayed, "replayed certificate"),
+    (FencerFault::Replayed, "replayed proof"),
     (FencerFault::ReusedPid, "reused process ID"),
 ];
 
 /// Runs the fencer of a process that has just died, as a process of its own.
-pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) {
+pub(crate) fn start(world: &World, host: HostId, proof: FenceProof) {
     let chosen = world.scene().next_fencer.take();
     let chosen = FAULTS.iter().find(|(fault, _)| Some(*fault) == chosen);
     let (fault, what) = *chosen.unwrap_or_else(|| world.scene().random.pick(&FAULTS));
@@ -63,27 +63,27 @@ pub(crate) fn start(world: &World, host: HostId, certificate: DeathCertificate) 
     let name = format!("w{}", host + 1);
     let process = conductor::new_process();
     trace::name(process, &name);
-    let post = SimulatedPost {
+    let fence_host = SimulatedFenceHost {
         host,
         process,
         fault,
-        certificate,
+        proof,
     };
     conductor::spawn(process, name, move || {
         say!("{what}");
         let faults = Faults::from_env().expect("the faults of the members");
-        testify(&mut *faults.fencer(Box::new(post)));
+        fence_and_notify(&mut *faults.fencer(Box::new(fence_host)));
     });
 }
 
-struct SimulatedPost {
+struct SimulatedFenceHost {
     host: HostId,
     process: Pid,
     fault: FencerFault,
-    certificate: DeathCertificate,
+    proof: FenceProof,
 }
 
-impl SimulatedPost {
+impl SimulatedFenceHost {
     /// Lets a step take its time, which is up to four seconds if the fencer has this fault.
     fn delay(&self, stalls: FencerFault) {
         let (least, most) = match self.fault == stalls {
@@ -130,7 +130,7 @@ impl SimulatedPost {
         addresses
     }
 
-    /// Sends the certificate, and returns how many members took it.
+    /// Sends the proof, and returns how many members took it.
     fn send(&self) -> usize {
         let wires = &Wires {
             host: self.host,
@@ -139,7 +139,7 @@ impl SimulatedPost {
         };
         let all = self.contacts().into_iter().map(|address| async move {
             let mut link = wires.dial(address).await?;
-            link.write_all(self.certificate.reveal()).await
+            link.write_all(self.proof.reveal()).await
         });
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build().expect("a runtime");
@@ -148,7 +148,7 @@ impl SimulatedPost {
     }
 }
 
-impl Post for SimulatedPost {
+impl FenceHost for SimulatedFenceHost {
     fn await_end(&mut self) -> Ending {
         self.dies_if(FencerFault::Absent);
         if self.fault == FencerFault::ReusedPid && !self.outlives_next_process() {

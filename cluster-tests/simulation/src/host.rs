@@ -23,7 +23,7 @@ use evergate_faults::Faults;
 use evergate_gateway::operations::{self, RekeyKind};
 use evergate_host::{HostError, Switch};
 use evergate_ike::{policy::Policy, record::ChildState};
-use evergate_links::{DeathCertificate, TlsCredentials};
+use evergate_links::{FenceProof, TlsCredentials};
 use evergate_member::{
     arbiter, failure,
     machine::{self, AddressControl, AddressManager, ConflictDetector, Machine},
@@ -106,8 +106,8 @@ pub(crate) struct Host {
     pub(crate) off: BTreeSet<Pid>,
     /// Addresses guarded by the dead-man switch.
     pub(crate) guarded: BTreeSet<IpAddr>,
-    /// The certificate that the process has left to its fencer.
-    pub(crate) will: Option<DeathCertificate>,
+    /// The proof that the process has left to its fencer.
+    pub(crate) fence_order: Option<FenceProof>,
     /// Whether the fencer of a dead process has the switch, which the next process waits for.
     pub(crate) is_switch_held: bool,
     pub(crate) deadly_send: Option<CrashTrigger>,
@@ -146,7 +146,7 @@ impl Host {
             disk: this.disk.clone(),
             credentials: this.credentials.clone(),
             address: this.address,
-            certificate: OnceLock::new(),
+            proof: OnceLock::new(),
         };
         let (text, directory, name) =
             (this.text.clone(), this.directory.clone(), this.name.clone());
@@ -174,7 +174,7 @@ impl Host {
             disk: Disk::new(),
             credentials: this.credentials.clone(),
             address: None,
-            certificate: OnceLock::new(),
+            proof: OnceLock::new(),
         };
         let (text, directory) = (this.text.clone(), this.directory.clone());
         drop(scene);
@@ -204,16 +204,16 @@ impl Host {
             this.orders.take(),
         ));
         (this.deadly_send, this.deadly_append) = (None, None);
-        let will = this.will.take().filter(|_| !machine);
-        this.is_switch_held |= will.is_some();
+        let fence_order = this.fence_order.take().filter(|_| !machine);
+        this.is_switch_held |= fence_order.is_some();
         if machine {
             this.off.insert(process);
             scene.taken.retain(|_, at| *at != host);
         }
         scene.claims.died(host, machine);
         drop(scene);
-        if let Some(certificate) = will {
-            world.schedule(conductor::now(), Event::Death(host, certificate));
+        if let Some(proof) = fence_order {
+            world.schedule(conductor::now(), Event::Death(host, proof));
         }
         end_process(world, process, machine);
     }
@@ -457,7 +457,7 @@ struct SimulatedMachine {
     disk: Disk,
     credentials: Option<TlsCredentials>,
     address: Option<IpAddr>,
-    certificate: OnceLock<DeathCertificate>,
+    proof: OnceLock<FenceProof>,
 }
 
 impl Machine for SimulatedMachine {
@@ -478,8 +478,8 @@ impl Machine for SimulatedMachine {
         Ok(self.credentials.clone().map(source))
     }
 
-    fn entrust(&self, certificate: DeathCertificate) {
-        self.certificate.get_or_init(|| certificate);
+    fn keep_fence_proof(&self, proof: FenceProof) {
+        self.proof.get_or_init(|| proof);
     }
 
     fn plane(&self) -> Result<machine::Plane, PlaneError> {
@@ -503,7 +503,7 @@ impl Machine for SimulatedMachine {
         while world().scene().hosts[self.host].is_switch_held {
             conductor::sleep_until(conductor::now() + 10 * conductor::MILLI);
         }
-        world().scene().hosts[self.host].will = self.certificate.get().filter(|_| !alone).cloned();
+        world().scene().hosts[self.host].fence_order = self.proof.get().filter(|_| !alone).cloned();
         let switch = SimulatedSwitch(self.host);
         let all: Vec<IpAddr> = policy
             .gateways
@@ -609,6 +609,6 @@ impl Switch for SimulatedSwitch {
     }
 
     fn close(self: Box<Self>) {
-        world().scene().hosts[self.0].will = None;
+        world().scene().hosts[self.0].fence_order = None;
     }
 }

@@ -200,7 +200,7 @@ fn host(name: String, directory: PathBuf, random: &mut Random) -> Host {
         orders: None,
         off: BTreeSet::new(),
         guarded: BTreeSet::new(),
-        will: None,
+        fence_order: None,
         is_switch_held: false,
         deadly_send: None,
         deadly_append: None,

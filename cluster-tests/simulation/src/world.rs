@@ -16,7 +16,7 @@ use crate::{
     trace::say,
     wire::{AcceptQueue, Connection},
 };
-use evergate_links::DeathCertificate;
+use evergate_links::FenceProof;
 use evergate_member::running::RunningMember;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{
@@ -48,7 +48,7 @@ pub(crate) enum Event {
     /// A datagram that passed the gate before its process was paused.
     Late(Datagram),
     /// A process has died, and left this to its fencer.
-    Death(HostId, DeathCertificate),
+    Death(HostId, FenceProof),
     /// A scripted action.
     Act(Act),
 }
@@ -267,7 +267,7 @@ impl World {
             Event::Part(connection, side) => connection.arrive(side, self),
             Event::Arrival(datagram) => self.arrive(datagram),
             Event::Late(datagram) => self.leave(datagram, true),
-            Event::Death(host, certificate) => fencer::start(self, host, certificate),
+            Event::Death(host, proof) => fencer::start(self, host, proof),
             Event::Act(act) => act.perform(self),
         }
     }

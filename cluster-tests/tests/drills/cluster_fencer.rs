@@ -1,4 +1,4 @@
-//! A member dies in front of its fencer. Leases last for 90 s here, so only a certificate can
+//! A member dies in front of its fencer. Leases last for 90 s here, so only a proof can
 //! bring a takeover about, and only the fencer can have silenced the dead member's kernel.
 
 use anyhow::{Context, ensure};
@@ -26,7 +26,7 @@ use std::time::Duration;
 
 const G: &str = "g1";
 
-/// A certificate begins with this, and is 40 bytes long.
+/// A proof begins with this, and is 40 bytes long.
 const LABEL: &[u8] = b"EVGDEAD1";
 
 /// A cluster, its tunnel, and traffic through it.
@@ -115,7 +115,7 @@ impl Run {
         self.trio.has_caught_up(n)
     }
 
-    /// Ends the active member, and returns it with the microseconds from its certificate to the
+    /// Ends the active member, and returns it with the microseconds from its proof to the
     /// next leader, if it led.
     fn round(
         &mut self,
@@ -153,7 +153,7 @@ impl Run {
         Ok((dead, election))
     }
 
-    /// Records the certificates that cross the members' network.
+    /// Records the proofs that cross the members' network.
     fn eavesdrop(&self) -> Result<Process> {
         let (lab, filter) = (&self.trio.lab, "tcp[(tcp[12] >> 4) * 4:4] = 0x45564744");
         let (namespace, file) = (lab.namespace("gw"), lab.dir().join("certificates"));
@@ -167,20 +167,20 @@ impl Run {
         Ok(tcpdump)
     }
 
-    /// Sends every member all recorded certificates again, and some that are made up.
-    fn ignores_false_certificates(&mut self, deaths: usize) -> Result<()> {
+    /// Sends every member all recorded proofs again, and some that are made up.
+    fn ignores_false_proofs(&mut self, deaths: usize) -> Result<()> {
         let recorded = fs::read(self.trio.lab.dir().join("certificates"))?;
         let real = recorded.windows(40).filter(|w| w.starts_with(LABEL));
         let mut all: BTreeSet<Vec<u8>> = real.map(Vec::from).collect();
-        ensure!(all.len() == deaths, "{} certificates", all.len());
+        ensure!(all.len() == deaths, "{} proofs", all.len());
         all.extend([[LABEL, &[0; 32]].concat(), vec![b'E'; 40]]);
         let since = now();
-        for (n, certificate) in (0..MEMBERS).flat_map(|n| all.iter().map(move |c| (n, c))) {
+        for (n, proof) in (0..MEMBERS).flat_map(|n| all.iter().map(move |c| (n, c))) {
             let port = format!("10.77.0.{}:4510", 11 + n);
             let from = host((n + 1) % MEMBERS);
             let mut stream = self.trio.lab.on(&from, || Ok(TcpStream::connect(&port)?))?;
             stream.set_read_timeout(Some(secs(20)))?;
-            stream.write_all(certificate)?;
+            stream.write_all(proof)?;
             // The member closes the connection when it has judged.
             ensure!(stream.read(&mut [0])? == 0, "an answer");
         }
@@ -188,7 +188,7 @@ impl Run {
         for member in &self.trio.members {
             for event in ["member-dead", "assigning"] {
                 let is_ignored = log::first(&member.log()?, event, since).is_none();
-                Promise::Owner.kept(is_ignored, format_args!("{event} by a false certificate"))?;
+                Promise::Owner.kept(is_ignored, format_args!("{event} by a false proof"))?;
             }
         }
         Ok(())
@@ -203,7 +203,7 @@ impl Run {
 }
 
 #[test]
-fn any_death_is_certified_and_no_false_certificate_counts() -> Result<()> {
+fn any_death_is_certified_and_no_false_proof_counts() -> Result<()> {
     let mut run = Run::start(Run::unstarted()?, [&[WITH_FENCER]; MEMBERS])?;
     let eavesdropper = run.eavesdrop()?;
 
@@ -233,7 +233,7 @@ fn any_death_is_certified_and_no_false_certificate_counts() -> Result<()> {
     let fastest = rounds.iter().filter_map(|(_, election)| *election).min();
     ensure!(fastest.is_some_and(|us| us < 400_000), "{rounds:?}");
 
-    // The worst moment for an old certificate: its member leads and serves again.
+    // The worst moment for an old proof: its member leads and serves again.
     for _ in 0..MEMBERS {
         let leader = run.trio.leader()?;
         if rounds.iter().all(|(dead, _)| *dead != leader) {
@@ -242,7 +242,7 @@ fn any_death_is_certified_and_no_false_certificate_counts() -> Result<()> {
     }
     place(&mut run.trio.members, G, true)?;
     drop(eavesdropper);
-    run.ignores_false_certificates(rounds.len())?;
+    run.ignores_false_proofs(rounds.len())?;
     run.finish()
 }
 
@@ -275,7 +275,7 @@ fn a_fencer_outlives_containers_and_restarts_its_member() -> Result<()> {
             std::thread::sleep(millis(500));
             let is_taken = run.trio.serves(1, G)? || run.trio.serves(2, G)?;
             fencer.signal(Signal::SIGCONT)?;
-            Promise::Owner.kept(!is_taken, "a takeover without a certificate")?;
+            Promise::Owner.kept(!is_taken, "a takeover without a proof")?;
         }
         run.goes_on_without(0, since)?;
         run.start_again(0, &contained)?;

@@ -108,14 +108,14 @@ async fn supervise() -> Result<i32> {
         .process_group(0)
         .spawn()
         .context("cannot start a process in the new namespaces")?;
-    let lifeline = child.stdin.take();
+    let exit_watch = child.stdin.take();
     let interrupted = tokio::select! {
         status = child.wait() => return Ok(status?.code().unwrap_or(1)),
         _ = interrupt.recv() => INTERRUPTED,
         _ = hangup.recv() => INTERRUPTED,
         _ = terminate.recv() => INTERRUPTED,
     };
-    drop(lifeline);
+    drop(exit_watch);
     child.wait().await?;
     let _ = writeln!(io::stderr(), "\ninterrupted; nothing is left behind");
     Ok(interrupted)

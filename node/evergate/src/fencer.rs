@@ -6,7 +6,7 @@ use crate::{
 };
 use anyhow::Context;
 use clap::ValueEnum;
-use evergate_fencer::{FencerChannel, attend, serve, supervise};
+use evergate_fencer::{FencerChannel, run_as_child, serve, supervise};
 use evergate_member::{fencer::FencerSource, privileges::reduce_for_parent};
 use nix::sys::{
     prctl,
@@ -117,7 +117,7 @@ fn watch_parent() -> anyhow::Result<()> {
     // Not the member's name, which a kill by name would match.
     prctl::set_name(c"fencer")?;
     let channel = FencerChannel::inherited().context("no member is at the standard input")?;
-    Ok(attend(channel)?)
+    Ok(run_as_child(channel)?)
 }
 
 /// Becomes the fencer of a member with this process's arguments, and starts it again when it dies.

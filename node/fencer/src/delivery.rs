@@ -1,6 +1,6 @@
-//! Sends a death certificate to several members at once, so that one that is gone too delays none.
+//! Sends a fence proof to several members at once, so that one that is gone too delays none.
 
-use evergate_links::DeathCertificate;
+use evergate_links::FenceProof;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, Socket, Type};
 use std::{
@@ -11,10 +11,10 @@ use std::{
 };
 use tracing::debug;
 
-/// Connects to each member with a firewall mark, and returns those to which the certificate has
+/// Connects to each member with a firewall mark, and returns those to which the proof has
 /// left within the limit.
 pub(crate) fn deliver(
-    certificate: &DeathCertificate,
+    proof: &FenceProof,
     members: &[SocketAddr],
     mark: u32,
     limit: Duration,
@@ -28,7 +28,7 @@ pub(crate) fn deliver(
     let mut told = Vec::new();
     loop {
         calls.retain(|(member, socket)| {
-            match socket.send_with_flags(certificate.reveal(), libc::MSG_NOSIGNAL) {
+            match socket.send_with_flags(proof.reveal(), libc::MSG_NOSIGNAL) {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return true,
                 Err(error) => debug!(%member, %error, "no connection"),
                 Ok(_) => told.push(*member),

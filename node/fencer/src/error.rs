@@ -12,8 +12,8 @@ pub enum FencerError {
     /// The kernel refused a change of the network.
     #[error("cannot {0}")]
     Host(#[from] HostError),
-    /// The member's message is not a will that this version knows.
-    #[error("the member's will cannot be read: member and fencer must be of one version")]
+    /// The member's message is not a fence order that this version knows.
+    #[error("the member's fence order cannot be read: member and fencer must be of one version")]
     Unreadable,
 }
 

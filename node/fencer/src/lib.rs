@@ -1,26 +1,26 @@
 //! The fencer: a second process of a member, which says when the first is dead.
 //!
-//! The member leaves it a [`Will`]. When the member's [`Lifeline`] is cut, the fencer closes the
-//! dead-man switch, removes the addresses, and only then sends the member's death certificate to
-//! the others ([`testify`]), so that they need not wait for a lease. If any of that fails, leases
-//! decide as if there were no fencer.
+//! The member leaves it a [`FenceOrder`]. When the member's [`ExitWatch`] fires, the fencer closes
+//! the dead-man switch, removes the addresses, and only then sends the member's fence proof to
+//! the others ([`fence_and_notify`]), so that they need not wait for a lease. If any of that fails,
+//! leases decide as if there were no fencer.
 //!
-//! A fencer is the member's child or stands alone ([`attend`], [`serve`]), or it is its parent and
-//! starts it again ([`supervise`]).
+//! A fencer is the member's child or stands alone ([`run_as_child`], [`serve`]), or it is its
+//! parent and starts it again ([`supervise`]).
 
 mod confine;
 mod delivery;
-mod duty;
 mod error;
-mod lifeline;
+mod exit_watch;
+mod fence_host;
+mod fence_order;
 mod log_events;
-mod post;
+mod procedure;
 mod restart;
-mod will;
 
-pub use duty::{Ending, Post, testify};
 pub use error::FencerError;
-pub use lifeline::Lifeline;
-pub use post::{attend, serve};
+pub use exit_watch::ExitWatch;
+pub use fence_host::{run_as_child, serve};
+pub use fence_order::{Contacts, FenceOrder, FencerChannel};
+pub use procedure::{Ending, FenceHost, fence_and_notify};
 pub use restart::{TRY_AGAIN, supervise};
-pub use will::{Contacts, FencerChannel, Will};

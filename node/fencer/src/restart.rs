@@ -1,7 +1,7 @@
 //! A fencer that is its member's parent, and starts it again. It does what a container expects of
 //! its first process: it passes signals on, and reaps orphans.
 
-use crate::{FencerChannel, FencerError, attend, error::cannot};
+use crate::{FencerChannel, FencerError, error::cannot, run_as_child};
 use evergate_catalog::log;
 use nix::{
     errno::Errno,
@@ -101,7 +101,7 @@ pub fn supervise(member: impl Fn() -> Command) -> Result<u8, FencerError> {
 fn start(mut member: Command) -> Result<Pid, FencerError> {
     let (channel, other) = FencerChannel::pair().map_err(cannot("open a socket"))?;
     let watch = move || {
-        if let Err(e) = attend(channel) {
+        if let Err(e) = run_as_child(channel) {
             log!(FencerFailed, "the fencer cannot watch its member: {e}");
         }
     };

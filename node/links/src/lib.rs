@@ -3,10 +3,10 @@
 //! A member is reached over any byte stream ([`Links`]). Both ends present certificates from the
 //! cluster's own CA ([`tls`]), and handshakes from unknown sources are limited ([`handshakes`]).
 //! New members need a [`JoinToken`]. A fencer needs no credentials to deliver a
-//! [`DeathCertificate`]. The protocols on top belong to other crates.
+//! [`FenceProof`]. The protocols on top belong to other crates.
 
 mod address_book;
-mod death;
+mod fence_proof;
 pub mod handshakes;
 mod links;
 mod path_length;
@@ -16,7 +16,7 @@ mod tls_error;
 mod token;
 mod until_revoked;
 
-pub use death::{DeathCertificate, Preamble};
+pub use fence_proof::{FenceProof, Preamble};
 pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, adopt, connect};
 pub use tls::TlsCredentials;
 pub use tls_error::TlsError;

@@ -1,8 +1,8 @@
-//! The member's side of its fencer: keeps one in attendance, with a will that is up to date.
+//! The member's side of its fencer: keeps one running, with a fence order that is up to date.
 
 use crate::{addresses::addresses, gateways::Gateways};
 use evergate_catalog::log;
-use evergate_fencer::{Contacts, FencerChannel, Lifeline, Will};
+use evergate_fencer::{Contacts, ExitWatch, FenceOrder, FencerChannel};
 use evergate_host::{DeadMan, HostError, Switch};
 use std::{
     convert::Infallible,
@@ -48,16 +48,16 @@ impl FencerSource {
     }
 }
 
-/// Keeps a fencer in attendance.
-pub(crate) struct Attendance {
+/// Keeps a fencer running.
+pub(crate) struct FencerKeeper {
     pub(crate) source: FencerSource,
-    pub(crate) will: Will,
+    pub(crate) fence_order: FenceOrder,
     pub(crate) gateways: Arc<Gateways>,
     /// The cluster ports of the other members, sent anew every few seconds.
     pub(crate) others: watch::Receiver<Vec<SocketAddr>>,
 }
 
-impl Attendance {
+impl FencerKeeper {
     /// Runs for as long as the dead-man switch is in use.
     pub(crate) async fn keep(mut self) {
         // A fencer that knows nobody is of no use.
@@ -66,8 +66,10 @@ impl Attendance {
         }
         let mut is_missed = false;
         loop {
-            let Err(e) = self.attended(&mut is_missed).await;
-            if self.will.lifeline().ending().is_some() || self.others.has_changed().is_err() {
+            let Err(e) = self.keep_informed(&mut is_missed).await;
+            if self.fence_order.exit_watch().ending().is_some()
+                || self.others.has_changed().is_err()
+            {
                 return;
             }
             if !std::mem::replace(&mut is_missed, true) {
@@ -80,10 +82,10 @@ impl Attendance {
         }
     }
 
-    /// Leaves the will with one fencer, and keeps it informed until it is gone.
-    async fn attended(&mut self, is_missed: &mut bool) -> io::Result<Infallible> {
+    /// Leaves the fence order with one fencer, and keeps it informed until it is gone.
+    async fn keep_informed(&mut self, is_missed: &mut bool) -> io::Result<Infallible> {
         let channel = self.source.open()?;
-        channel.send_will(&self.will)?;
+        channel.send_order(&self.fence_order)?;
         let readiness = readiness(&channel)?;
         let mut sent = None;
         loop {
@@ -114,20 +116,20 @@ fn readiness(channel: &FencerChannel) -> io::Result<UnixDatagram> {
     UnixDatagram::from_std(socket)
 }
 
-/// A dead-man switch whose writer holds the lifeline, so that no write can follow its cut.
-pub(crate) struct LifelineSwitch {
+/// A dead-man switch whose writer holds the exit watch, so that no write can follow its firing.
+pub(crate) struct ExitWatchSwitch {
     pub(crate) switch: DeadMan,
-    pub(crate) lifeline: Lifeline,
+    pub(crate) exit_watch: ExitWatch,
 }
 
-impl LifelineSwitch {
+impl ExitWatchSwitch {
     fn held(&mut self) -> &mut DeadMan {
-        self.lifeline.hold();
+        self.exit_watch.hold();
         &mut self.switch
     }
 }
 
-impl Switch for LifelineSwitch {
+impl Switch for ExitWatchSwitch {
     fn guard(&mut self, addresses: &[IpAddr]) -> Result<(), HostError> {
         self.held().guard(addresses)
     }
@@ -141,7 +143,7 @@ impl Switch for LifelineSwitch {
     }
 
     fn close(self: Box<Self>) {
-        self.lifeline.release();
+        self.exit_watch.release();
         Box::new(self.switch).close();
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     addresses,
     conflicts::GatewayLinks,
-    fencer::LifelineSwitch,
+    fencer::ExitWatchSwitch,
     machine::{AddressControl, ConflictDetector, Machine, Plane},
     marked,
     privileges::Privileges,
@@ -15,10 +15,10 @@ use evergate_catalog::log;
 use evergate_cluster::raft::LinkSource;
 use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
-use evergate_fencer::{FencerError, Will};
+use evergate_fencer::{FenceOrder, FencerError};
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
-use evergate_links::{DeathCertificate, TlsCredentials, TlsError};
+use evergate_links::{FenceProof, TlsCredentials, TlsError};
 use evergate_store::Storage;
 use std::{net::IpAddr, sync::OnceLock};
 
@@ -32,8 +32,8 @@ pub(crate) struct LinuxMachine<'a> {
     privileges: &'a Privileges,
     /// Whether the process is to have a fencer.
     has_fencer: bool,
-    certificate: OnceLock<DeathCertificate>,
-    will: OnceLock<Will>,
+    proof: OnceLock<FenceProof>,
+    fence_order: OnceLock<FenceOrder>,
     gateway_links: GatewayLinks,
 }
 
@@ -52,28 +52,33 @@ impl<'a> LinuxMachine<'a> {
             member,
             privileges,
             has_fencer,
-            certificate: OnceLock::new(),
-            will: OnceLock::new(),
+            proof: OnceLock::new(),
+            fence_order: OnceLock::new(),
             gateway_links: GatewayLinks::default(),
         }
     }
 
-    /// The will of a process that has started with a cluster, a dead-man switch and a fencer.
-    pub(crate) fn into_will(self) -> Option<Will> {
-        self.will.into_inner()
+    /// The fence order of a process that has started with a cluster, a dead-man switch and a
+    /// fencer.
+    pub(crate) fn into_fence_order(self) -> Option<FenceOrder> {
+        self.fence_order.into_inner()
     }
 
-    /// Makes the will, if there is to be one, and ties the switch to its lifeline.
+    /// Makes the fence order, if there is to be one, and ties the switch to its exit watch.
     fn bequeath(&self, switch: DeadMan) -> Box<dyn Switch> {
-        let Some(certificate) = self.certificate.get().filter(|_| self.has_fencer) else {
+        let Some(proof) = self.proof.get().filter(|_| self.has_fencer) else {
             return Box::new(switch);
         };
         let mark = self.config.dataplane.mark.value;
         let trigger = switch.trigger().map_err(FencerError::from);
-        match trigger.and_then(|trigger| Will::new(certificate.clone(), trigger, mark)) {
-            Ok(will) => {
-                let lifeline = self.will.get_or_init(|| will).lifeline().clone();
-                Box::new(LifelineSwitch { switch, lifeline })
+        match trigger.and_then(|trigger| FenceOrder::new(proof.clone(), trigger, mark)) {
+            Ok(fence_order) => {
+                let exit_watch = self
+                    .fence_order
+                    .get_or_init(|| fence_order)
+                    .exit_watch()
+                    .clone();
+                Box::new(ExitWatchSwitch { switch, exit_watch })
             }
             Err(e) => {
                 log!(FencerLost, "cannot start a fencer: {e}");
@@ -120,8 +125,8 @@ impl Machine for LinuxMachine<'_> {
         links(config, &self.member.name).map(Some)
     }
 
-    fn entrust(&self, certificate: DeathCertificate) {
-        self.certificate.get_or_init(|| certificate);
+    fn keep_fence_proof(&self, proof: FenceProof) {
+        self.proof.get_or_init(|| proof);
     }
 
     fn privileges(&self) -> Option<&Privileges> {

@@ -6,7 +6,7 @@ use evergate_cluster::raft::LinkSource;
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
 use evergate_host::{HostError, Switch};
 use evergate_ike::policy::{GatewayConfig, Policy};
-use evergate_links::{DeathCertificate, TlsCredentials};
+use evergate_links::{FenceProof, TlsCredentials};
 use evergate_model::GatewayId;
 use evergate_store::Storage;
 use futures::future::BoxFuture;
@@ -38,8 +38,8 @@ pub trait Machine: Send + Sync {
     /// If credentials cannot be read, or the address cannot be listened on.
     fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>>;
 
-    /// Keeps the death certificate of a process that has joined a cluster, for its fencer.
-    fn entrust(&self, certificate: DeathCertificate);
+    /// Keeps the fence proof of a process that has joined a cluster, for its fencer.
+    fn keep_fence_proof(&self, proof: FenceProof);
 
     /// Returns what is left of the process's privileges, on a machine that has such.
     fn privileges(&self) -> Option<&Privileges> {

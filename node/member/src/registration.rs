@@ -8,7 +8,7 @@ use evergate_cluster::Replica;
 use evergate_dataplane::DataPlane;
 use evergate_gateway::{clock::SystemEntropy, log::ReplicatedLog};
 use evergate_ike::env::Entropy;
-use evergate_links::DeathCertificate;
+use evergate_links::FenceProof;
 use evergate_model::GatewayId;
 use evergate_state::{Command, LeaseTerms, MemberPlacement, Outcome, Owner};
 use std::time::Duration;
@@ -43,8 +43,8 @@ pub(crate) async fn commit_all(
     Ok(outcomes)
 }
 
-/// Registers this process as its member's current incarnation, and returns it with its death
-/// certificate.
+/// Registers this process as its member's current incarnation, and returns it with its fence
+/// proof.
 ///
 /// # Errors
 /// If the log fails.
@@ -52,8 +52,8 @@ pub(crate) async fn register(
     replica: &Replica,
     member: &str,
     terms: LeaseTerms,
-) -> anyhow::Result<(Owner, DeathCertificate)> {
-    let (me, certificate) = new_process(member);
+) -> anyhow::Result<(Owner, FenceProof)> {
+    let (me, proof) = new_process(member);
     let mut commands = Vec::from(registration(replica, &me));
     commands.push(Command::DeclareLeaseTerms {
         member: me.member.clone(),
@@ -62,7 +62,7 @@ pub(crate) async fn register(
     });
     let registered = commit_all(replica, commands).await;
     registered.context("cannot register this process")?;
-    Ok((me, certificate))
+    Ok((me, proof))
 }
 
 /// Registers a standalone member's process and assigns it the only gateway in a new epoch. No other
@@ -122,13 +122,13 @@ fn registration(replica: &Replica, me: &Owner) -> [Command; 2] {
     ]
 }
 
-fn new_process(member: &str) -> (Owner, DeathCertificate) {
-    let certificate = DeathCertificate::generate(|secret| SystemEntropy.fill(secret));
+fn new_process(member: &str) -> (Owner, FenceProof) {
+    let proof = FenceProof::generate(|secret| SystemEntropy.fill(secret));
     let me = Owner {
         member: member.to_owned(),
-        incarnation: certificate.incarnation(),
+        incarnation: proof.incarnation(),
     };
-    (me, certificate)
+    (me, proof)
 }
 
 /// Announces this member's zone and weight, until the replicated state has them.

@@ -11,7 +11,7 @@ use crate::{
     decorator::PartDecorator,
     dispatch::Dispatcher,
     failure,
-    fencer::{Attendance, FencerSource},
+    fencer::{FencerKeeper, FencerSource},
     gateways::Gateways,
     guard::GuardSettings,
     handovers::Handovers,
@@ -90,14 +90,14 @@ pub async fn start(
     let ports = guard.ports.clone();
     let guarding = guard.keep(parts.clone(), running.replica.clone(), others.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(guarding));
-    if let Some((source, will)) = fencer.zip(kernel.into_will()) {
-        let attendance = Attendance {
+    if let Some((source, fence_order)) = fencer.zip(kernel.into_fence_order()) {
+        let keeper = FencerKeeper {
             source,
-            will,
+            fence_order,
             gateways: Arc::clone(&running.gateways),
             others,
         };
-        tasks.spawn(stop.clone().run_until_cancelled_owned(attendance.keep()));
+        tasks.spawn(stop.clone().run_until_cancelled_owned(keeper.keep()));
     }
     if config.cluster.is_some() {
         let reports = own_addresses::report(parts.clone(), running.coordinator.me.clone(), ports);
@@ -290,8 +290,8 @@ async fn join_cluster(
     })?;
     let (me, timing) = match &config.cluster {
         Some(cluster) => {
-            let (me, certificate) = register(&replica, &member.name, cluster.lease.terms()).await?;
-            machine.entrust(certificate);
+            let (me, proof) = register(&replica, &member.name, cluster.lease.terms()).await?;
+            machine.keep_fence_proof(proof);
             (me, cluster.lease)
         }
         None => (take_all(&replica, &member.name).await?, LeaseTiming::ALONE),

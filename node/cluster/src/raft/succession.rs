@@ -1,7 +1,7 @@
 //! Elections after the certified death of a leader, without a time-out.
 //!
 //! A follower promises its leader to help elect no other for a while, so that the leader may grant
-//! leases meanwhile. A dead leader grants nothing, so each follower that has its certificate takes
+//! leases meanwhile. A dead leader grants nothing, so each follower that has its proof takes
 //! its own promise back. The rest is an ordinary election.
 
 use super::{
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 const TURNS: u32 = 4;
 
 impl Cluster {
-    /// Sets the handler for death certificates.
+    /// Sets the handler for fence proofs.
     pub fn on_death(&self, handler: DeathHandler) {
         self.0.services.deaths.set(handler);
     }
@@ -42,7 +42,7 @@ async fn succeed(cluster: Cluster, term: u64) -> Result<(), Fatal<TypeConfig>> {
     election::release(raft).await?;
 
     // Voters take turns, so that they are seldom rivals. A pre-vote costs nothing if this
-    // member's log is too short, or the others have no certificate yet.
+    // member's log is too short, or the others have no proof yet.
     let mut voters: Vec<NodeId> = raft
         .voter_ids()
         .filter(|id| *id != dead && !is_arbiter(*id))

@@ -11,7 +11,7 @@ use std::{
 };
 use tracing::debug;
 
-/// Time after a certificate in which a takeover is expected.
+/// Time after a proof in which a takeover is expected.
 const RECENT: Duration = Duration::from_millis(200);
 
 /// The certified deaths that still matter. They are not replicated: each member is told, and a
@@ -31,12 +31,12 @@ impl Deaths {
         self.0.lock().dead.clone()
     }
 
-    /// Whether a certificate has just come.
+    /// Whether a proof has just come.
     pub(super) fn is_recent(&self) -> bool {
         self.0.lock().latest.is_some_and(|at| at.elapsed() < RECENT)
     }
 
-    /// Notes a certificate, and returns its process if that is one of these and was not known to be
+    /// Notes a proof, and returns its process if that is one of these and was not known to be
     /// dead. Other processes are forgotten, which bounds the set.
     fn note(&self, incarnation: u128, processes: &BTreeSet<Owner>) -> Option<Owner> {
         let dead = processes.iter().find(|p| p.incarnation == incarnation)?;
@@ -49,7 +49,7 @@ impl Deaths {
     }
 }
 
-/// Installs the handler for death certificates.
+/// Installs the handler for fence proofs.
 pub(super) fn answer(context: &MemberContext) {
     // The cluster outlives the member: it must not keep it alive.
     let gateways = Arc::downgrade(&context.gateways);
@@ -76,7 +76,7 @@ fn processes(state: &State) -> BTreeSet<Owner> {
 
 fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Owner>) {
     let Some(dead) = coordinator.deaths.note(incarnation, others) else {
-        debug!("a death certificate is forged, repeated or out of date");
+        debug!("a fence proof is forged, repeated or out of date");
         return;
     };
     coordinator.leader.replan();
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_counts_once_and_for_no_other_process_of_its_member() {
+    fn a_proof_counts_once_and_for_no_other_process_of_its_member() {
         let deaths = Deaths::default();
         let (first, second) = ([process(1)].into(), [process(2)].into());
         assert_eq!(deaths.note(9, &first), None, "forged");

@@ -7,7 +7,7 @@
 //! - `follow`: starts and stops serving virtual gateways according to the replicated state.
 //! - `mailbox`: carries the messages between these tasks.
 //! - `realtime`: shields the threads that keep leases from other load.
-//! - `deaths`: takes the certificates of other members' fencers.
+//! - `deaths`: takes the proofs of other members' fencers.
 //! - `quorum`: tracks whether a majority is reachable.
 //! - `handover_relay`, `relay`: hold packets for a gateway that was handed over and send them to
 //!   the successor.

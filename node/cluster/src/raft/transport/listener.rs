@@ -74,7 +74,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
 }
 
 /// Passes a connection to the server once the client has presented a certificate. A fencer
-/// presents none: it delivers a death certificate instead of a handshake.
+/// presents none: it delivers a fence proof instead of a handshake.
 async fn accept_tls(
     tls: Tls,
     services: Services,
@@ -86,9 +86,9 @@ async fn accept_tls(
     let opened = async {
         match Preamble::read(&mut link).await? {
             Preamble::Tls(first) => handshake(&tls, link, first, &arrivals).await.map(Some),
-            Preamble::Death(certificate) => {
+            Preamble::Death(proof) => {
                 if let Some(handler) = services.deaths.get() {
-                    handler(certificate.incarnation());
+                    handler(proof.incarnation());
                 }
                 Ok(None)
             }

@@ -30,7 +30,7 @@ pub type RelayHandler = Arc<
 /// failed.
 pub type StepDownHandler = Arc<dyn Fn(bool) + Send + Sync>;
 
-/// Handles a death certificate. Receives the incarnation that it names, which anybody may have made
+/// Handles a fence proof. Receives the incarnation that it names, which anybody may have made
 /// up, but not chosen.
 pub type DeathHandler = Arc<dyn Fn(u128) + Send + Sync>;
 

@@ -47,7 +47,7 @@ evergate_catalog::limits! {
 /// applied all earlier commits.
 const ASK_AGAIN: Duration = Duration::from_millis(5);
 
-/// Retry delay just after a death certificate, when a takeover waits for this request.
+/// Retry delay just after a fence proof, when a takeover waits for this request.
 const HURRY: Duration = Duration::from_millis(1);
 
 evergate_catalog::limits! {

@@ -43,9 +43,9 @@ thread_local! {
     static HELD: OnceCell<Option<Hold>> = const { OnceCell::new() };
 }
 
-/// A futex word in shared memory. Clones are the same lifeline.
+/// A futex word in shared memory. Clones are the same exit watch.
 #[derive(Clone, Debug)]
-pub struct Lifeline(Arc<Page>);
+pub struct ExitWatch(Arc<Page>);
 
 #[derive(Debug)]
 struct Page {
@@ -53,22 +53,22 @@ struct Page {
     address: usize,
 }
 
-/// A thread's hold of a lifeline.
+/// A thread's hold of an exit watch.
 struct Hold {
-    lifeline: Lifeline,
+    exit_watch: ExitWatch,
     /// The thread's robust list: its head, and one entry.
     _list: Box<[usize; 4]>,
 }
 
-impl Lifeline {
-    /// Creates a lifeline that no thread holds yet.
+impl ExitWatch {
+    /// Creates an exit watch that no thread holds yet.
     pub(crate) fn new() -> io::Result<Self> {
-        let file = memfd_create(c"evergate-lifeline", MFdFlags::MFD_CLOEXEC)?;
+        let file = memfd_create(c"evergate-exit-watch", MFdFlags::MFD_CLOEXEC)?;
         ftruncate(&file, 4)?;
         Self::open(file)
     }
 
-    /// Opens the lifeline of another process.
+    /// Opens the exit watch of another process.
     pub(crate) fn open(file: OwnedFd) -> io::Result<Self> {
         let (access, fd) = (libc::PROT_READ | libc::PROT_WRITE, file.as_raw_fd());
         // SAFETY: the kernel picks an address that nothing uses.
@@ -85,7 +85,7 @@ impl Lifeline {
         unsafe { AtomicU32::from_ptr(ptr::with_exposed_provenance_mut(self.0.address)) }
     }
 
-    /// Ties the lifeline to the calling thread, which must use no other lifeline and no robust
+    /// Ties the exit watch to the calling thread, which must use no other exit watch and no robust
     /// mutex. Where the kernel refuses, the fencer waits for the end of the process.
     pub fn hold(&self) {
         if HELD.with(|held| held.get_or_init(|| Hold::new(self)).is_some()) {
@@ -132,7 +132,7 @@ fn ending(word: u32) -> Option<Ending> {
     }
 }
 
-impl AsFd for Lifeline {
+impl AsFd for ExitWatch {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.file.as_fd()
     }
@@ -146,15 +146,15 @@ impl Drop for Page {
 }
 
 impl Hold {
-    fn new(lifeline: &Lifeline) -> Option<Self> {
+    fn new(exit_watch: &ExitWatch) -> Option<Self> {
         let mut list = Box::new([0; 4]);
         let head = list.as_ptr().expose_provenance();
         let entry = head + HEAD;
-        *list = [entry, lifeline.0.address.wrapping_sub(entry), 0, head];
+        *list = [entry, exit_watch.0.address.wrapping_sub(entry), 0, head];
         // SAFETY: list and word live until `drop` has taken the list from the kernel again.
         let set = unsafe { libc::syscall(libc::SYS_set_robust_list, list.as_ptr(), HEAD) };
         Errno::result(set).ok().map(|_| Self {
-            lifeline: lifeline.clone(),
+            exit_watch: exit_watch.clone(),
             _list: list,
         })
     }
@@ -162,7 +162,7 @@ impl Hold {
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.lifeline.release();
+        self.exit_watch.release();
         // SAFETY: the kernel takes a null pointer for no list.
         unsafe { libc::syscall(libc::SYS_set_robust_list, ptr::null::<usize>(), HEAD) };
     }
@@ -176,20 +176,20 @@ mod tests {
         thread,
     };
 
-    /// Makes [`holder`] hold the lifeline that is its standard input.
+    /// Makes [`holder`] hold the exit watch that is its standard input.
     const HOLDS: &str = "EVERGATE_TEST_HOLDS";
 
     #[test]
     fn a_thread_that_ends_alone_is_no_death() {
-        let lifeline = Lifeline::new().unwrap();
-        let own = lifeline.clone();
+        let exit_watch = ExitWatch::new().unwrap();
+        let own = exit_watch.clone();
         let ended = thread::spawn(move || {
             own.hold();
             assert_eq!(own.wait(1), None);
             std::panic::resume_unwind(Box::new(()));
         });
         assert!(ended.join().is_err_and(|cause| cause.is::<()>()));
-        assert_eq!(lifeline.ending(), Some(Ending::Left));
+        assert_eq!(exit_watch.ending(), Some(Ending::Left));
     }
 
     /// The other process of the next test.
@@ -197,25 +197,26 @@ mod tests {
     fn holder() {
         if std::env::var_os(HOLDS).is_some() {
             let file = io::stdin().as_fd().try_clone_to_owned().unwrap();
-            Lifeline::open(file).unwrap().hold();
+            ExitWatch::open(file).unwrap().hold();
             thread::sleep(Duration::from_secs(60));
         }
     }
 
     #[test]
-    fn a_kill_cuts_the_lifeline() {
-        let lifeline = Lifeline::new().unwrap();
+    fn a_kill_fires_the_exit_watch() {
+        let exit_watch = ExitWatch::new().unwrap();
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "lifeline::tests::holder"])
+            .args(["--exact", "exit_watch::tests::holder"])
             .env(HOLDS, "")
-            .stdin(lifeline.as_fd().try_clone_to_owned().unwrap())
+            .stdin(exit_watch.as_fd().try_clone_to_owned().unwrap())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let is_held = |_| lifeline.wait(10).is_none() && lifeline.word().load(Ordering::SeqCst) > 0;
+        let is_held =
+            |_| exit_watch.wait(10).is_none() && exit_watch.word().load(Ordering::SeqCst) > 0;
         let was_held = (0..5000).any(is_held);
         child.kill().unwrap();
-        let ending = lifeline.wait(50_000);
+        let ending = exit_watch.wait(50_000);
         child.wait().unwrap();
         assert_eq!((was_held, ending), (true, Some(Ending::Died)));
     }

@@ -1,12 +1,12 @@
 //! A fencer on a real host.
 
 use crate::{
-    Contacts, Ending, FencerChannel, FencerError, Lifeline, Post, Will, confine::confine,
-    delivery::deliver, error::cannot, testify,
+    Contacts, Ending, ExitWatch, FenceHost, FenceOrder, FencerChannel, FencerError,
+    confine::confine, delivery::deliver, error::cannot, fence_and_notify,
 };
 use evergate_catalog::log;
 use evergate_host::{Addresses, AddressesConfig, DeadManTrigger};
-use evergate_links::DeathCertificate;
+use evergate_links::FenceProof;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::{
@@ -21,22 +21,23 @@ use std::{
     time::Duration,
 };
 
-/// Milliseconds between looks at the channel and the pidfd. The lifeline wakes the fencer at once.
+/// Milliseconds between looks at the channel and the pidfd. The exit watch wakes the fencer at
+/// once.
 const LOOK_MS: u16 = 100;
 
 /// Timeouts of the attempts to connect to a member. TCP would repeat a lost SYN only after a
 /// second, when the leases have run out anyway.
 const ATTEMPTS_MS: [u64; 4] = [20, 40, 80, 160];
 
-/// Time within which a caller of a fencer that stands alone must send its will.
+/// Time within which a caller of a fencer that stands alone must send its fence order.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Watches the member at the other end of a channel until it has died or left. The calling thread
 /// loses its privileges.
 ///
 /// # Errors
-/// If it lacks `CAP_NET_ADMIN`, or cannot read the will.
-pub fn attend(channel: FencerChannel) -> Result<(), FencerError> {
+/// If it lacks `CAP_NET_ADMIN`, or cannot read the fence order.
+pub fn run_as_child(channel: FencerChannel) -> Result<(), FencerError> {
     confine()?;
     watch(channel)
 }
@@ -79,30 +80,30 @@ fn listen(path: &Path) -> io::Result<Socket> {
 }
 
 fn watch(channel: FencerChannel) -> Result<(), FencerError> {
-    let Some(will) = channel.receive_will()? else {
+    let Some(fence_order) = channel.receive_order()? else {
         return Ok(());
     };
-    let mut post = HostPost::new(will, channel)?;
+    let mut fence_host = LinuxFenceHost::new(fence_order, channel)?;
     // The member may be dead already.
-    let _ = post.channel.confirm();
-    testify(&mut post);
+    let _ = fence_host.channel.confirm();
+    fence_and_notify(&mut fence_host);
     Ok(())
 }
 
-struct HostPost {
+struct LinuxFenceHost {
     channel: FencerChannel,
     contacts: Contacts,
-    lifeline: Lifeline,
+    exit_watch: ExitWatch,
     process: OwnedFd,
     /// Dropped as early as possible, because the member's next process waits for that.
     trigger: Option<DeadManTrigger>,
     addresses: Addresses,
-    certificate: DeathCertificate,
+    proof: FenceProof,
     mark: u32,
 }
 
-impl HostPost {
-    fn new(will: Will, channel: FencerChannel) -> Result<Self, FencerError> {
+impl LinuxFenceHost {
+    fn new(fence_order: FenceOrder, channel: FencerChannel) -> Result<Self, FencerError> {
         let ours = AddressesConfig {
             origin: AddressesConfig::ORIGIN,
             ..AddressesConfig::default()
@@ -110,27 +111,27 @@ impl HostPost {
         Ok(Self {
             channel,
             contacts: Contacts::default(),
-            lifeline: will.lifeline,
-            process: will.process,
-            trigger: Some(will.trigger),
+            exit_watch: fence_order.exit_watch,
+            process: fence_order.process,
+            trigger: Some(fence_order.trigger),
             addresses: Addresses::open(ours)?,
-            certificate: will.certificate,
-            mark: will.mark,
+            proof: fence_order.proof,
+            mark: fence_order.mark,
         })
     }
 
-    /// The ending of a process that is gone, even if no thread had taken hold of the lifeline.
+    /// The ending of a process that is gone, even if no thread had taken hold of the exit watch.
     fn exit(&self) -> Option<Ending> {
         let mut process = [PollFd::new(self.process.as_fd(), PollFlags::POLLIN)];
         let is_gone = poll(&mut process, PollTimeout::ZERO) == Ok(1);
-        is_gone.then(|| self.lifeline.ending().unwrap_or(Ending::Died))
+        is_gone.then(|| self.exit_watch.ending().unwrap_or(Ending::Died))
     }
 }
 
-impl Post for HostPost {
+impl FenceHost for LinuxFenceHost {
     fn await_end(&mut self) -> Ending {
         loop {
-            let ending = self.lifeline.wait(LOOK_MS).or_else(|| self.exit());
+            let ending = self.exit_watch.wait(LOOK_MS).or_else(|| self.exit());
             if let Some(contacts) = self.channel.receive_contacts() {
                 self.contacts = contacts;
             }
@@ -157,7 +158,7 @@ impl Post for HostPost {
     fn tell(&mut self) -> usize {
         let mut untold = self.contacts.members.clone();
         for limit in ATTEMPTS_MS.map(Duration::from_millis) {
-            let told = deliver(&self.certificate, &untold, self.mark, limit);
+            let told = deliver(&self.proof, &untold, self.mark, limit);
             untold.retain(|member| !told.contains(member));
             // Not earlier, because closing this socket may wait for an RCU grace period.
             self.trigger = None;

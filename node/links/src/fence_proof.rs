@@ -1,4 +1,4 @@
-//! Death certificates: proof that one process of a member is dead and fenced.
+//! Fence proofs: proof that one process of a member is dead and fenced.
 //!
 //! A process draws a secret and registers under its hash, as its incarnation. It gives the secret
 //! to nobody but its fencer, which reveals it after the fence. Whoever shows the secret thus
@@ -10,21 +10,21 @@ use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use zeroize::Zeroizing;
 
-/// Begins a certificate on the wire, and in the hash. No TLS record begins with its first byte.
+/// Begins a proof on the wire, and in the hash. No TLS record begins with its first byte.
 const LABEL: &[u8; 8] = b"EVGDEAD1";
 
 /// Length of the secret in bytes.
 const SECRET: usize = 32;
 
-/// Length of a certificate on the wire.
+/// Length of a proof on the wire.
 const LEN: usize = LABEL.len() + SECRET;
 
-/// The certificate of one process. It is a secret for as long as that process lives.
+/// The proof of one process. It is a secret for as long as that process lives.
 #[derive(Clone)]
-pub struct DeathCertificate(Zeroizing<[u8; LEN]>);
+pub struct FenceProof(Zeroizing<[u8; LEN]>);
 
-impl DeathCertificate {
-    /// Creates the certificate of a new process. `fill` supplies random bytes.
+impl FenceProof {
+    /// Creates the proof of a new process. `fill` supplies random bytes.
     pub fn generate(fill: impl FnOnce(&mut [u8])) -> Self {
         let mut bytes = Zeroizing::new([0; LEN]);
         let (label, secret) = bytes.split_at_mut(LABEL.len());
@@ -52,9 +52,9 @@ impl DeathCertificate {
     }
 }
 
-impl fmt::Debug for DeathCertificate {
+impl fmt::Debug for FenceProof {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "DeathCertificate({:032x})", self.incarnation())
+        write!(f, "FenceProof({:032x})", self.incarnation())
     }
 }
 
@@ -63,15 +63,15 @@ impl fmt::Debug for DeathCertificate {
 pub enum Preamble {
     /// With this byte, which is for TLS to judge.
     Tls(u8),
-    /// With a certificate, which may be of no process at all.
-    Death(DeathCertificate),
+    /// With a proof, which may be of no process at all.
+    Death(FenceProof),
 }
 
 impl Preamble {
     /// Reads no more than it takes to tell.
     ///
     /// # Errors
-    /// If the connection fails or ends early, or only its first byte is that of a certificate.
+    /// If the connection fails or ends early, or only its first byte is that of a proof.
     pub async fn read(link: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let first = link.read_u8().await?;
         if first != LABEL[0] {
@@ -79,8 +79,8 @@ impl Preamble {
         }
         let mut bytes = [first; LEN];
         link.read_exact(&mut bytes[1..]).await?;
-        let certificate = DeathCertificate::parse(&bytes).map(Self::Death);
-        certificate.ok_or_else(|| io::Error::other("neither TLS nor a death certificate"))
+        let proof = FenceProof::parse(&bytes).map(Self::Death);
+        proof.ok_or_else(|| io::Error::other("neither TLS nor a fence proof"))
     }
 }
 
@@ -88,25 +88,25 @@ impl Preamble {
 mod tests {
     use super::*;
 
-    fn certificate() -> DeathCertificate {
-        DeathCertificate::generate(|secret| secret.fill(0xab))
+    fn proof() -> FenceProof {
+        FenceProof::generate(|secret| secret.fill(0xab))
     }
 
     #[test]
-    fn every_changed_bit_spoils_a_certificate() {
-        let real = certificate();
+    fn every_changed_bit_spoils_a_proof() {
+        let real = proof();
         for bit in 0..LEN * 8 {
             let mut bytes = real.reveal().to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            let proves = DeathCertificate::parse(&bytes).map(|c| c.incarnation());
+            let proves = FenceProof::parse(&bytes).map(|c| c.incarnation());
             assert_ne!(proves, Some(real.incarnation()), "bit {bit}");
         }
         assert!(!format!("{real:?}").contains("abab"));
     }
 
     #[tokio::test]
-    async fn a_connection_begins_with_a_whole_certificate_or_is_left_to_tls() {
-        let real = certificate();
+    async fn a_connection_begins_with_a_whole_proof_or_is_left_to_tls() {
+        let real = proof();
         let opening = Preamble::read(&mut real.reveal()).await.unwrap();
         assert!(matches!(opening, Preamble::Death(c) if c.incarnation() == real.incarnation()));
         let mut hello = &[0x16, 3, 1][..];

@@ -1,12 +1,12 @@
-//! The will that a member leaves to its fencer, and the socket that carries it.
+//! The fence order that a member leaves to its fencer, and the socket that carries it.
 //!
-//! The will names no process ID: it carries descriptors, which mean the same process in any
+//! The fence order names no process ID: it carries descriptors, which mean the same process in any
 //! namespace and after any reuse of its number. They wait in the socket until they are read, so a
 //! member may die before its fencer has started.
 
-use crate::{FencerError, Lifeline, error::cannot};
+use crate::{ExitWatch, FencerError, error::cannot};
 use evergate_host::DeadManTrigger;
-use evergate_links::DeathCertificate;
+use evergate_links::FenceProof;
 use ipnet::IpNet;
 use nix::{
     errno::Errno,
@@ -29,21 +29,21 @@ const MAX_MESSAGE: usize = 1 << 17;
 
 /// All that a fencer knows of its member. There is no key in it.
 #[derive(Debug)]
-pub struct Will {
-    pub(crate) certificate: DeathCertificate,
+pub struct FenceOrder {
+    pub(crate) proof: FenceProof,
     /// The firewall mark of the member's own connections.
     pub(crate) mark: u32,
     pub(crate) trigger: DeadManTrigger,
-    pub(crate) lifeline: Lifeline,
+    pub(crate) exit_watch: ExitWatch,
     /// A pidfd of the member.
     pub(crate) process: OwnedFd,
 }
 
-/// The part of a will that is no descriptor.
+/// The part of a fence order that is no descriptor.
 #[derive(Serialize, Deserialize)]
 struct Text<'a> {
     version: u8,
-    certificate: &'a [u8],
+    proof: &'a [u8],
     mark: u32,
     table: &'a str,
     guards_packet_sockets: bool,
@@ -58,28 +58,24 @@ pub struct Contacts {
     pub addresses: Vec<IpNet>,
 }
 
-impl Will {
-    /// Makes the will of the calling process.
+impl FenceOrder {
+    /// Makes the fence order of the calling process.
     ///
     /// # Errors
     /// If the kernel has no pidfds (Linux 5.3), or the process has too many open files.
-    pub fn new(
-        certificate: DeathCertificate,
-        trigger: DeadManTrigger,
-        mark: u32,
-    ) -> Result<Self, FencerError> {
+    pub fn new(proof: FenceProof, trigger: DeadManTrigger, mark: u32) -> Result<Self, FencerError> {
         Ok(Self {
-            certificate,
+            proof,
             mark,
             trigger,
-            lifeline: Lifeline::new().map_err(cannot("share memory with a fencer"))?,
+            exit_watch: ExitWatch::new().map_err(cannot("share memory with a fencer"))?,
             process: own_pidfd().map_err(cannot("open a pidfd"))?,
         })
     }
 
-    /// The lifeline, for the thread that writes the dead-man switch to hold.
-    pub fn lifeline(&self) -> &Lifeline {
-        &self.lifeline
+    /// The exit watch, for the thread that writes the dead-man switch to hold.
+    pub fn exit_watch(&self) -> &ExitWatch {
+        &self.exit_watch
     }
 }
 
@@ -122,22 +118,22 @@ impl FencerChannel {
         Self(socket)
     }
 
-    /// Sends the will, as the first message.
+    /// Sends the fence order, as the first message.
     ///
     /// # Errors
     /// If the fencer is gone.
-    pub fn send_will(&self, will: &Will) -> io::Result<()> {
+    pub fn send_order(&self, fence_order: &FenceOrder) -> io::Result<()> {
         let text = Text {
             version: VERSION,
-            certificate: will.certificate.reveal(),
-            mark: will.mark,
-            table: &will.trigger.table,
-            guards_packet_sockets: will.trigger.guards_packet_sockets,
+            proof: fence_order.proof.reveal(),
+            mark: fence_order.mark,
+            table: &fence_order.trigger.table,
+            guards_packet_sockets: fence_order.trigger.guards_packet_sockets,
         };
         let files = [
-            will.trigger.socket.as_raw_fd(),
-            will.lifeline.as_fd().as_raw_fd(),
-            will.process.as_raw_fd(),
+            fence_order.trigger.socket.as_raw_fd(),
+            fence_order.exit_watch.as_fd().as_raw_fd(),
+            fence_order.process.as_raw_fd(),
         ];
         self.send(&text, &[ControlMessage::ScmRights(&files)])
     }
@@ -150,7 +146,7 @@ impl FencerChannel {
         self.send(contacts, &[])
     }
 
-    /// Tells the member that its will was understood.
+    /// Tells the member that its fence order was understood.
     pub(crate) fn confirm(&self) -> io::Result<()> {
         self.send(&VERSION, &[])
     }
@@ -174,11 +170,11 @@ impl FencerChannel {
         Ok(())
     }
 
-    /// Waits for the will. Returns `None` if the member closes the channel without one.
-    pub(crate) fn receive_will(&self) -> Result<Option<Will>, FencerError> {
+    /// Waits for the fence order. Returns `None` if the member closes the channel without one.
+    pub(crate) fn receive_order(&self) -> Result<Option<FenceOrder>, FencerError> {
         let mut bytes = [0; 512];
         let received = self.receive_with_files(&mut bytes);
-        let (len, files) = received.map_err(cannot("receive the member's will"))?;
+        let (len, files) = received.map_err(cannot("receive the member's fence order"))?;
         if len == 0 {
             return Ok(None);
         }
@@ -188,16 +184,16 @@ impl FencerChannel {
         else {
             return Err(FencerError::Unreadable);
         };
-        let certificate = DeathCertificate::parse(text.certificate);
-        Ok(Some(Will {
-            certificate: certificate.ok_or(FencerError::Unreadable)?,
+        let proof = FenceProof::parse(text.proof);
+        Ok(Some(FenceOrder {
+            proof: proof.ok_or(FencerError::Unreadable)?,
             mark: text.mark,
             trigger: DeadManTrigger {
                 socket,
                 table: text.table.to_owned(),
                 guards_packet_sockets: text.guards_packet_sockets,
             },
-            lifeline: Lifeline::open(page).map_err(cannot("map the member's lifeline"))?,
+            exit_watch: ExitWatch::open(page).map_err(cannot("map the member's exit watch"))?,
             process,
         }))
     }
@@ -264,39 +260,39 @@ mod tests {
     }
 
     #[test]
-    fn a_will_and_the_latest_contacts_outlast_the_member() {
+    fn a_fence_order_and_the_latest_contacts_outlast_the_member() {
         let (member, fencer) = pair();
         let trigger = DeadManTrigger {
             socket: own_pidfd().unwrap(),
             table: "table".to_owned(),
             guards_packet_sockets: true,
         };
-        let certificate = DeathCertificate::generate(|secret| secret.fill(7));
-        let will = Will::new(certificate.clone(), trigger, 0xe6).unwrap();
-        member.send_will(&will).unwrap();
+        let proof = FenceProof::generate(|secret| secret.fill(7));
+        let fence_order = FenceOrder::new(proof.clone(), trigger, 0xe6).unwrap();
+        member.send_order(&fence_order).unwrap();
         let contacts = Contacts {
             members: vec!["192.0.2.1:4510".parse().unwrap()],
             addresses: vec!["2001:db8::2/64".parse().unwrap()],
         };
         member.send_contacts(&Contacts::default()).unwrap();
         member.send_contacts(&contacts).unwrap();
-        let read = fencer.receive_will().unwrap().unwrap();
+        let read = fencer.receive_order().unwrap().unwrap();
         fencer.confirm().unwrap();
-        will.lifeline().release();
-        drop((member, will));
+        fence_order.exit_watch().release();
+        drop((member, fence_order));
 
-        assert_eq!(read.certificate.reveal(), certificate.reveal());
+        assert_eq!(read.proof.reveal(), proof.reveal());
         assert_eq!((read.mark, &*read.trigger.table), (0xe6, "table"));
-        assert_eq!(read.lifeline.ending(), Some(Ending::Left));
+        assert_eq!(read.exit_watch.ending(), Some(Ending::Left));
         assert_eq!(fencer.receive_contacts(), Some(contacts));
         assert_eq!(fencer.receive_contacts(), None);
     }
 
     #[test]
-    fn anything_else_is_no_will() {
+    fn anything_else_is_no_fence_order() {
         let (member, fencer) = pair();
         member.send_contacts(&Contacts::default()).unwrap();
-        let read = fencer.receive_will();
+        let read = fencer.receive_order();
         assert!(matches!(read, Err(FencerError::Unreadable)), "{read:?}");
     }
 }

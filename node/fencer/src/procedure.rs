@@ -14,7 +14,7 @@ pub enum Ending {
 }
 
 /// A fencer's place beside one process of a member.
-pub trait Post {
+pub trait FenceHost {
     /// Blocks for as long as the member lives.
     fn await_end(&mut self) -> Ending;
 
@@ -24,21 +24,21 @@ pub trait Post {
     /// If it is not certain that they are silent.
     fn fence(&mut self) -> Result<(), FencerError>;
 
-    /// Sends the death certificate to the other members, and returns how many were reached.
+    /// Sends the fence proof to the other members, and returns how many were reached.
     fn tell(&mut self) -> usize;
 }
 
-/// Waits for the end of a member. The certificate lets a successor use the addresses at once, so it
+/// Waits for the end of a member. The proof lets a successor use the addresses at once, so it
 /// is sent only after the fence (invariant 2).
-pub fn testify(post: &mut dyn Post) {
-    if post.await_end() == Ending::Left {
+pub fn fence_and_notify(fence_host: &mut dyn FenceHost) {
+    if fence_host.await_end() == Ending::Left {
         return;
     }
     let died = Instant::now();
-    match post.fence() {
+    match fence_host.fence() {
         Ok(()) => {
             let took_us = u64::try_from(died.elapsed().as_micros()).unwrap_or(u64::MAX);
-            let told = post.tell();
+            let told = fence_host.tell();
             log!(
                 Fenced,
                 told,
@@ -63,7 +63,7 @@ mod tests {
         done: Vec<&'static str>,
     }
 
-    impl Post for Recorder {
+    impl FenceHost for Recorder {
         fn await_end(&mut self) -> Ending {
             self.ending
         }
@@ -83,13 +83,13 @@ mod tests {
     fn nobody_is_told_without_a_death_and_a_fence() {
         let done = |ending, fences| {
             let done = Vec::new();
-            let mut post = Recorder {
+            let mut fence_host = Recorder {
                 ending,
                 fences,
                 done,
             };
-            testify(&mut post);
-            post.done
+            fence_and_notify(&mut fence_host);
+            fence_host.done
         };
         assert_eq!(done(Ending::Died, true), ["fence", "tell"]);
         assert_eq!(done(Ending::Died, false), ["fence"]);
