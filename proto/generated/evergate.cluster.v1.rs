@@ -362,7 +362,7 @@ pub mod member_client {
         }
         /// Heartbeats that bypass Raft. Each is answered with the time for which the member promises not
         /// to vote, if it does, and with its promises to owners.
-        pub async fn pulse(
+        pub async fn lease_heartbeat(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::Payload>,
         ) -> std::result::Result<
@@ -545,18 +545,18 @@ pub mod member_server {
             &self,
             request: tonic::Request<super::Payload>,
         ) -> std::result::Result<tonic::Response<super::Payload>, tonic::Status>;
-        /// Server streaming response type for the Pulse method.
-        type PulseStream: tonic::codegen::tokio_stream::Stream<
+        /// Server streaming response type for the LeaseHeartbeat method.
+        type LeaseHeartbeatStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::Payload, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
         /// Heartbeats that bypass Raft. Each is answered with the time for which the member promises not
         /// to vote, if it does, and with its promises to owners.
-        async fn pulse(
+        async fn lease_heartbeat(
             &self,
             request: tonic::Request<tonic::Streaming<super::Payload>>,
-        ) -> std::result::Result<tonic::Response<Self::PulseStream>, tonic::Status>;
+        ) -> std::result::Result<tonic::Response<Self::LeaseHeartbeatStream>, tonic::Status>;
         /// Asks a voter to promise that no leader reassigns the caller's gateways for a while. This is the
         /// only call that a member answers after its log has failed.
         async fn promise(
@@ -1015,11 +1015,11 @@ pub mod member_server {
                 }
                 "/evergate.cluster.v1.Member/Pulse" => {
                     #[allow(non_camel_case_types)]
-                    struct PulseSvc<T: Member>(pub Arc<T>);
+                    struct LeaseHeartbeatSvc<T: Member>(pub Arc<T>);
                     impl<T: Member> tonic::server::StreamingService<super::Payload>
-                    for PulseSvc<T> {
+                    for LeaseHeartbeatSvc<T> {
                         type Response = super::Payload;
-                        type ResponseStream = T::PulseStream;
+                        type ResponseStream = T::LeaseHeartbeatStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,
                             tonic::Status,
@@ -1030,7 +1030,7 @@ pub mod member_server {
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Member>::pulse(&inner, request).await
+                                <T as Member>::lease_heartbeat(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1041,7 +1041,7 @@ pub mod member_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = PulseSvc(inner);
+                        let method = LeaseHeartbeatSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -87,7 +87,7 @@ impl Trial {
             Self::OwnerCut => layout.holds_over = true,
             Self::HungDisks | Self::FullDisks => {
                 layout.holds_over = true;
-                // The pledges of a voter with a longer lease end too late for its promises.
+                // The vote holds of a voter with a longer lease end too late for its promises.
                 layout.changes_lease &= !layout.is_routed;
             }
         }

@@ -22,13 +22,13 @@ fn json(member: &Member, arguments: &[&str]) -> Result<Value> {
 }
 
 /// A member with a tunnel, whose API trusts a company's CA. Readers are below ops.test.
-struct Office {
+struct LeaderView {
     crowd: Crowd,
     pki: Pki,
     anybody: Operator,
 }
 
-impl Office {
+impl LeaderView {
     fn start() -> Result<Self> {
         let pki = Pki::new("Company", Key::P256)?;
         let (own, [_, crl]) = (pki.issue("gw.test", Key::P256)?, pki.revoke(&[])?);
@@ -93,7 +93,7 @@ impl Office {
 
 #[test]
 fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
-    let office = Office::start()?;
+    let office = LeaderView::start()?;
     let (pki, member) = (&office.pki, &office.crowd.member);
     office
         .anybody
@@ -181,7 +181,7 @@ fn a_standalone_member_follows_its_file_and_no_restart_undoes_a_rollback() -> Re
 fn ten_thousand_silent_clients_cost_neither_tunnels_nor_operators() -> Result<()> {
     /// Connections that the attacker keeps open; it stays below the usual limit of descriptors.
     const HELD: usize = 500;
-    let mut office = Office::start()?;
+    let mut office = LeaderView::start()?;
     let reader = office.holder(&office.pki.issue("alice.ops.test", Key::P256)?);
     reader.ctl(&["status"])?;
     let before = office.crowd.member.process()?.resident_kib()?;

@@ -69,7 +69,7 @@ fn only_the_threads_of_leases_run_in_real_time_and_a_member_without_the_right_sa
     if run(&["chrt", "--fifo", "10", "true"]).is_ok() {
         until(secs(30), "three threads of m1 run in real time", || {
             let names = realtime_threads(pid)?;
-            ensure!(names == ["leases", "placement", "pulse"], "{names:?}");
+            ensure!(names == ["heartbeats", "leases", "placement"], "{names:?}");
             Ok(true)
         })?;
     }

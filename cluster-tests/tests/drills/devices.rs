@@ -61,7 +61,7 @@ const BY_PASSWORD: [(&str, &str); 12] = [
 ];
 
 /// A cluster, and the directory in which its operator works.
-struct Office {
+struct LeaderView {
     crowd: Crowd,
     directory: PathBuf,
     /// The member that the operator talks to.
@@ -70,7 +70,7 @@ struct Office {
     revocation: String,
 }
 
-impl Office {
+impl LeaderView {
     /// Follows the page, and adds further connections and users.
     fn start() -> Result<Self> {
         let mut crowd = Crowd::start(Pace::Patient, |c| c.limits += "\nhalf_open_timeout = '5m'")?;
@@ -198,7 +198,7 @@ impl Devices<'_> {
 
 #[test]
 fn built_in_clients_connect_although_a_member_dies_in_the_middle_of_eap() -> Result<()> {
-    let mut office = Office::start()?;
+    let mut office = LeaderView::start()?;
     office.run(
         r#"profile() { evergate ctl profile --out profiles --force --title "$(cat title)" "$@"; }
         for format in apple android windows networkmanager; do
@@ -265,7 +265,7 @@ fn built_in_clients_connect_although_a_member_dies_in_the_middle_of_eap() -> Res
 
 #[test]
 fn strongswan_connects_with_its_profiles_until_the_certificate_is_revoked() -> Result<()> {
-    let office = Office::start()?;
+    let office = LeaderView::start()?;
     let peer = StrongSwan::start(&office.crowd.lab, "peer3", Esp::InUdp, &[])?;
     let load = |options: &str| {
         office.run(&format!(

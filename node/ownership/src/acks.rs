@@ -1,7 +1,7 @@
 //! Tracks followers by their heartbeat acknowledgements.
 //!
-//! Answers count from the send time of their pulse or heartbeat, so a late one proves no more than
-//! it should.
+//! Answers count from the send time of their lease heartbeat or heartbeat, so a late one proves no
+//! more than it should.
 
 use crate::election::NodeId;
 use evergate_sync::Mutex;
@@ -68,7 +68,7 @@ impl<Vote: Copy + PartialEq> Acks<Vote> {
             // The latest that a majority has reached.
             *times.get(times.len().checked_sub(1)? / 2)?
         };
-        // A long pledge is postdated.
+        // A long vote hold is postdated.
         Some(sets.iter().map(acked).min()??.min(now))
     }
 }

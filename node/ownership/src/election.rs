@@ -21,7 +21,7 @@ pub struct RaftNode {
     pub address: String,
 }
 
-/// The longest extension of a pledge, and the step in which extensions grow.
+/// The longest extension of a vote hold, and the step in which extensions grow.
 const MAX_EXTENSION: Duration = Duration::from_secs(1);
 const EXTENSION_STEP_MS: u128 = 50;
 
@@ -30,7 +30,7 @@ const EXTENSION_STEP_MS: u128 = 50;
 /// writes later. Should all successors fail, members try again after random times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionTiming {
-    /// The interval between pulses.
+    /// The interval between lease heartbeats.
     pub heartbeat: Duration,
     /// The time that an election is given at least.
     pub election_min: Duration,
@@ -39,8 +39,9 @@ pub struct ElectionTiming {
 }
 
 impl ElectionTiming {
-    /// The time by which a pledge to a leader at this distance outlasts `election_max`. A pulse is
-    /// sent when the one before is answered, so a pledge must last for more than two round trips.
+    /// The time by which a vote hold to a leader at this distance outlasts `election_max`. A lease
+    /// heartbeat is sent when the one before is answered, so a vote hold must last for more than
+    /// two round trips.
     pub fn extension(&self, round_trip: Duration) -> Duration {
         if round_trip <= self.election_max / 8 {
             return Duration::ZERO;
@@ -49,13 +50,14 @@ impl ElectionTiming {
         Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(MAX_EXTENSION)
     }
 
-    /// The time between pulses to a voter whose pledges last this long. Shorter ones than this
-    /// member's own need more pulses in proportion, or they would run out between two.
-    pub fn pulse_interval(&self, pledge: Duration) -> Duration {
-        if pledge >= self.election_max {
+    /// The time between lease heartbeats to a voter whose vote holds last this long. Shorter ones
+    /// than this member's own need more lease heartbeats in proportion, or they would run out
+    /// between two.
+    pub fn lease_heartbeat_interval(&self, vote_hold: Duration) -> Duration {
+        if vote_hold >= self.election_max {
             return self.heartbeat;
         }
-        let share = pledge.div_duration_f64(self.election_max);
+        let share = vote_hold.div_duration_f64(self.election_max);
         self.heartbeat.mul_f64(share).max(Duration::from_millis(1))
     }
 }
@@ -75,14 +77,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_voter_with_shorter_timers_gets_more_pulses() {
+    fn a_voter_with_shorter_timers_gets_more_lease_heartbeats() {
         let timing = ElectionTiming::default();
-        let interval = |ms| timing.pulse_interval(Duration::from_millis(ms)).as_millis();
+        let interval = |ms| {
+            timing
+                .lease_heartbeat_interval(Duration::from_millis(ms))
+                .as_millis()
+        };
         assert_eq!([0, 25, 100, 600].map(interval), [1, 5, 20, 20]);
     }
 
     #[test]
-    fn only_a_distant_leader_gets_longer_pledges() {
+    fn only_a_distant_leader_gets_longer_vote_holds() {
         let timing = ElectionTiming::default();
         let extension = |ms| timing.extension(Duration::from_millis(ms)).as_millis();
         assert_eq!([0, 12, 13, 150, 900].map(extension), [0, 0, 50, 450, 1000]);

@@ -15,12 +15,12 @@ pub mod leadership;
 pub mod lease;
 pub mod paths;
 pub mod placement;
-mod pledge;
 mod promises;
-mod rivals;
+mod tie_break;
+mod vote_hold;
 
 pub use acks::Acks;
 pub use backoff::ElectionBackoff;
-pub use pledge::Pledge;
-pub use promises::{PLEDGES_PER_PROMISE, Promise, Promises};
-pub use rivals::{Candidacy, Rivals};
+pub use promises::{Promise, Promises, VOTE_HOLDS_PER_PROMISE};
+pub use tie_break::{Candidacy, PreVoteTieBreak};
+pub use vote_hold::VoteHold;

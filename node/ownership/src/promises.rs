@@ -1,10 +1,10 @@
 //! Promises: a voter's word to an owner that no leader will reassign its gateways for a while.
 //!
 //! An owner that cannot see a successor may go on without a lease only while there can be none.
-//! A leader reassigns only while a majority has [pledged](crate::Pledge), and each pledge carries
-//! the voter's promises. So if half of the voters have promised, every leader either knows of a
-//! promise, or relies on an earlier pledge. The owner is told when those pledges end, and accepts
-//! the promises only if it was protected until then ([`Holder::promised`]).
+//! A leader reassigns only while a majority [holds its votes](crate::VoteHold), and each vote hold
+//! carries the voter's promises. So if half of the voters have promised, every leader either knows
+//! of a promise, or relies on an earlier vote hold. The owner is told when those vote holds end,
+//! and accepts the promises only if it was protected until then ([`Holder::promised`]).
 //!
 //! Promises need no disk: a member that restarts waits for as long as one lasts. They hold for the
 //! owner's membership. If the voters change, the last promises run out without binding new voters.
@@ -22,7 +22,7 @@ evergate_catalog::limits! {
     /// Duration of a voter's promise to an owner, as a multiple of the time for which it holds its
     /// vote for the leader. A promise must outlast the preceding hold, and the transit time of the
     /// next promise.
-    pub const PLEDGES_PER_PROMISE: u32 = 3;
+    pub const VOTE_HOLDS_PER_PROMISE: u32 = 3;
 }
 
 /// The longest promise that is believed; far above what any timers yield.
@@ -33,8 +33,8 @@ const LONGEST: Duration = Duration::from_secs(600);
 pub struct Promise {
     /// Its duration.
     pub lasts: Duration,
-    /// The time until the voter's earlier pledges end; zero if they have.
-    pub pledged_for: Duration,
+    /// The time until the voter's earlier vote holds end; zero if they have.
+    pub vote_held_for: Duration,
     /// The time since they have ended; zero if they have not.
     pub free_since: Duration,
 }
@@ -48,7 +48,7 @@ impl Promise {
         };
         let weakest = given.values().copied().reduce(|one, other| Self {
             lasts: one.lasts.min(other.lasts),
-            pledged_for: one.pledged_for.max(other.pledged_for),
+            vote_held_for: one.vote_held_for.max(other.vote_held_for),
             free_since: one.free_since.min(other.free_since),
         });
         weakest.filter(|_| sets.iter().all(is_blocked))
@@ -61,43 +61,44 @@ impl Promise {
 pub struct Promises {
     /// The end of the last promise to each owner, by its member's name.
     until: BTreeMap<String, Instant>,
-    /// The end of this member's last pledge.
-    pledged_until: Instant,
-    /// The term of that pledge, and the time since which its leader has had pledges without a gap.
+    /// The end of this member's last vote hold.
+    vote_held_until: Instant,
+    /// The term of that vote hold, and the time since which its leader has had vote holds without a
+    /// gap.
     led_since: (u64, Instant),
 }
 
 impl Promises {
-    /// For a process that starts `now`, and waits for the pledges of its predecessor to end.
+    /// For a process that starts `now`, and waits for the vote holds of its predecessor to end.
     pub fn new(now: Instant) -> Self {
         Self {
             until: BTreeMap::new(),
-            pledged_until: now,
+            vote_held_until: now,
             led_since: (0, now),
         }
     }
 
-    /// Notes a pledge to the leader of `term`. That leader must learn what is [`Self::running`]
+    /// Notes a vote hold to the leader of `term`. That leader must learn what is [`Self::running`]
     /// after this call.
-    pub fn pledged(&mut self, term: u64, until: Instant, now: Instant) {
-        if term != self.led_since.0 || now >= self.pledged_until {
+    pub fn vote_held(&mut self, term: u64, until: Instant, now: Instant) {
+        if term != self.led_since.0 || now >= self.vote_held_until {
             self.led_since = (term, now);
         }
-        self.pledged_until = self.pledged_until.max(until);
+        self.vote_held_until = self.vote_held_until.max(until);
     }
 
     /// Makes a promise to a member. `None` if this voter has had a leader for so long that an owner
     /// without a lease is at fault itself, and should be replaced.
     pub fn give(&mut self, member: &str, lasts: Duration, now: Instant) -> Option<Promise> {
-        if now < self.pledged_until && now >= self.led_since.1 + RECONNECT {
+        if now < self.vote_held_until && now >= self.led_since.1 + RECONNECT {
             return None;
         }
         let lasts = lasts.min(LONGEST);
         self.learn(member, lasts, now);
         Some(Promise {
             lasts,
-            pledged_for: self.pledged_until.saturating_duration_since(now),
-            free_since: now.saturating_duration_since(self.pledged_until),
+            vote_held_for: self.vote_held_until.saturating_duration_since(now),
+            free_since: now.saturating_duration_since(self.vote_held_until),
         })
     }
 
@@ -125,10 +126,10 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    fn promise(lasts: u64, pledged_for: u64, free_since: u64) -> Promise {
+    fn promise(lasts: u64, vote_held_for: u64, free_since: u64) -> Promise {
         Promise {
             lasts: ms(lasts),
-            pledged_for: ms(pledged_for),
+            vote_held_for: ms(vote_held_for),
             free_since: ms(free_since),
         }
     }
@@ -139,7 +140,7 @@ mod tests {
         let start = Instant::now();
         let (mut voter, at) = (Promises::new(start), |time| start + ms(time));
         let led_until = |voter: &mut Promises, times: std::ops::Range<u64>| {
-            (times.step_by(20)).for_each(|now| voter.pledged(1, at(now + 100), at(now)));
+            (times.step_by(20)).for_each(|now| voter.vote_held(1, at(now + 100), at(now)));
         };
         led_until(&mut voter, 0..1001);
         assert_eq!(

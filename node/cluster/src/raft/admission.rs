@@ -84,7 +84,7 @@ impl JoinAdmission {
     }
 
     /// Answers a joiner whose certificate has this name. `hears_leader` says whether the leader's
-    /// pulses arrive here.
+    /// lease heartbeats arrive here.
     ///
     /// # Errors
     /// Why not: for good ([`EnrolmentError::Denied`]), or not now.

@@ -6,8 +6,8 @@
 use super::{
     Cluster, MemberStatus,
     config::RAFT_PATIENCE,
+    leader_view::LeaderView,
     machine::{Raft, SnapshotManager},
-    office::Office,
     transport::Network,
     types::{NodeId, Snapshot, Vote, is_arbiter},
 };
@@ -25,8 +25,8 @@ const SEND_AGAIN: Duration = Duration::from_secs(5);
 /// On an arbiter: whenever it leads, transfers the leadership to the first member that has all
 /// entries.
 pub(super) async fn hand_over(cluster: Cluster) {
-    let (mut office, mut metrics) = (cluster.0.office.clone(), cluster.0.raft.metrics());
-    while office.wait_for(|o| o.leading.is_some()).await.is_ok() {
+    let (mut leader_view, mut metrics) = (cluster.0.leader_view.clone(), cluster.0.raft.metrics());
+    while leader_view.wait_for(|o| o.leading.is_some()).await.is_ok() {
         if let Some(next) = cluster.next_leader().filter(|m| m.lag == Some(0)) {
             log!(
                 SteppingDown,
@@ -61,13 +61,17 @@ pub(super) async fn compact(
 
 /// On any other member: sends each new snapshot to the arbiters, whenever this member leads.
 pub(super) async fn supply_snapshots(cluster: Cluster) {
-    let (mut office, mut metrics) = (cluster.0.office.clone(), cluster.0.raft.metrics());
-    let supplies = |office: &Office| {
-        office.leading.is_some() && office.membership.nodes().any(|(id, _)| is_arbiter(*id))
+    let (mut leader_view, mut metrics) = (cluster.0.leader_view.clone(), cluster.0.raft.metrics());
+    let supplies = |leader_view: &LeaderView| {
+        leader_view.leading.is_some()
+            && leader_view
+                .membership
+                .nodes()
+                .any(|(id, _)| is_arbiter(*id))
     };
     // The last index of the snapshot that each arbiter has taken.
     let mut taken: BTreeMap<NodeId, u64> = BTreeMap::new();
-    while let Ok(Some(vote)) = office.wait_for(supplies).await.map(|o| o.leading) {
+    while let Ok(Some(vote)) = leader_view.wait_for(supplies).await.map(|o| o.leading) {
         let latest = metrics.borrow_watched().snapshot.map(|id| id.index);
         let members = cluster.members();
         taken.retain(|id, _| members.iter().any(|m| m.id == *id));
@@ -94,7 +98,7 @@ pub(super) async fn supply_snapshots(cluster: Cluster) {
 async fn send_snapshot(cluster: &Cluster, vote: Vote, arbiter: &MemberStatus) -> Option<()> {
     let snapshot = cluster.0.raft.get_snapshot().await.ok()??;
     // A snapshot from a later term must not travel under this vote.
-    Office::of(&cluster.0.raft)
+    LeaderView::of(&cluster.0.raft)
         .leading
         .filter(|now| *now == vote)?;
     let mut network = Network(cluster.0.peers.clone());

@@ -384,12 +384,12 @@ pub(super) async fn start_when_safe(
         .unwrap_or_else(|| machine.membership().clone());
     let alone = is_alone(config, plan.node, &stored)?;
     if plan.mode == StartMode::Restart && !alone {
-        // Pledges and promises are forgotten in a restart, so this process takes no part until
+        // Vote holds and promises are forgotten in a restart, so this process takes no part until
         // they have ended. The last process may have had another timing.
-        time::sleep(identity.pledge * evergate_ownership::PLEDGES_PER_PROMISE).await;
+        time::sleep(identity.vote_hold * evergate_ownership::VOTE_HOLDS_PER_PROMISE).await;
     }
     if peers.is_some() {
-        let noted = log.set_pledge(config.timing.election_max).await;
+        let noted = log.set_vote_hold(config.timing.election_max).await;
         noted.map_err(|e| JoinError::System("log", e))?;
     }
     if !alone {

@@ -3,10 +3,10 @@
 use super::{
     Measured,
     admission::ANSWERING,
+    leader_view::LeaderView,
     log::LogStore,
     machine::Raft,
     meta::vote_parts,
-    office::Office,
     reseal,
     transport::{
         ForwardHandler, LeaseHandler, MemberClients, RelayHandler, Services, StepDownHandler,
@@ -111,7 +111,7 @@ pub struct Cluster(pub(super) Arc<ClusterInner>);
 
 pub(super) struct ClusterInner {
     pub(super) raft: Raft,
-    pub(super) office: watch::Receiver<Office>,
+    pub(super) leader_view: watch::Receiver<LeaderView>,
     pub(super) id: NodeId,
     pub(super) name: String,
     pub(super) leader: watch::Receiver<Option<Leader>>,
@@ -198,51 +198,56 @@ impl Cluster {
         let counted = leader
             .last_quorum_acked()
             .and_then(|at| now.checked_sub(at.elapsed()));
-        counted.max(self.answers(&Office::of(&self.0.raft), now))
+        counted.max(self.answers(&LeaderView::of(&self.0.raft), now))
     }
 
-    /// The last quorum acknowledgement by pulses and heartbeats, even those too late for Raft.
-    pub(super) fn answers(&self, office: &Office, now: Instant) -> Option<Instant> {
-        let vote = office.leading.as_ref()?;
-        let sets = office.membership.get_joint_config();
+    /// The last quorum acknowledgement by lease heartbeats and heartbeats, even those too late for
+    /// Raft.
+    pub(super) fn answers(&self, leader_view: &LeaderView, now: Instant) -> Option<Instant> {
+        let vote = leader_view.leading.as_ref()?;
+        let sets = leader_view.membership.get_joint_config();
         match &self.0.peers {
             Some(peers) => peers.acks().quorum(vote, self.0.id, sets, now),
             None => Some(now),
         }
     }
 
-    /// The time from which a quorum has pledged to vote for nobody for `election_max`, except in a
-    /// transfer. This member pledges what the others have, because it counts itself among the
+    /// The time from which a quorum has agreed to vote for nobody for `election_max`, except in a
+    /// transfer. This member vote holds what the others have, because it counts itself among the
     /// quorum. Takes no lock of Raft's.
-    pub fn quorum_pledged(&self) -> Option<Instant> {
+    pub fn quorum_vote_hold(&self) -> Option<Instant> {
         let now = Instant::now();
         // The copy of the role is not updated after Raft has ended.
-        self.0.office.has_changed().ok()?;
-        let office = self.0.office.borrow().clone();
-        let acked = self.answers(&office, now)?;
+        self.0.leader_view.has_changed().ok()?;
+        let leader_view = self.0.leader_view.borrow().clone();
+        let acked = self.answers(&leader_view, now)?;
         if let Some(peers) = &self.0.peers {
-            let (term, ..) = vote_parts(&office.leading?);
-            peers.pulses().give_pledge(term, acked)?;
+            let (term, ..) = vote_parts(&leader_view.leading?);
+            peers.lease_heartbeats().give_vote_hold(term, acked)?;
         }
         Some(acked)
     }
 
     /// The term in which this member led a moment ago, if it did. Takes no lock of Raft's.
     pub fn led_term(&self) -> Option<u64> {
-        let leading = self.0.office.borrow().leading;
+        let leading = self.0.leader_view.borrow().leading;
         leading.map(|vote| vote_parts(&vote).0)
     }
 
     /// [`Self::is_alone`] as of a moment ago. Takes no lock of Raft's.
     pub fn was_alone(&self) -> bool {
-        let office = self.0.office.borrow();
-        office.membership.nodes().map(|(id, _)| *id).eq([self.0.id])
+        let leader_view = self.0.leader_view.borrow();
+        leader_view
+            .membership
+            .nodes()
+            .map(|(id, _)| *id)
+            .eq([self.0.id])
     }
 
     /// Whether this member was the only voter a moment ago. Takes no lock of Raft's.
     pub fn was_only_voter(&self) -> bool {
-        let office = self.0.office.borrow();
-        office.membership.voter_ids().eq([self.0.id])
+        let leader_view = self.0.leader_view.borrow();
+        leader_view.membership.voter_ids().eq([self.0.id])
     }
 
     /// The term of the last log entry before this term; there was no leader in between. `None` if
@@ -328,7 +333,7 @@ impl Cluster {
         }
         let id = self.id_of(to)?;
         if let (Some(peers), Ok(leader)) = (&self.0.peers, self.0.raft.as_leader()) {
-            peers.pulses().resign(leader.leader_id().term);
+            peers.lease_heartbeats().resign(leader.leader_id().term);
         }
         self.0
             .raft
@@ -354,7 +359,7 @@ impl Cluster {
 
     /// The voters that lose their vote when the joint configuration ends.
     pub(super) fn outgoing_voters(&self) -> BTreeSet<NodeId> {
-        match &Office::of(&self.0.raft).membership.get_joint_config()[..] {
+        match &LeaderView::of(&self.0.raft).membership.get_joint_config()[..] {
             [old, new] => old - new,
             _ => BTreeSet::new(),
         }
@@ -445,7 +450,7 @@ impl Cluster {
     }
 
     /// Sets the handler for other members' [`Cluster::renew_leases`] calls. It receives the
-    /// caller's name and request. It shares a thread with pulses, so it must not block.
+    /// caller's name and request. It shares a thread with lease heartbeats, so it must not block.
     pub fn on_renew_leases(&self, handler: LeaseHandler) {
         self.0.services.leases.set(handler);
     }
@@ -479,11 +484,14 @@ impl Cluster {
         answer.map_err(failed)
     }
 
-    /// Runs a function on the thread that sends pulses and serves the connections for leases. A
-    /// standalone member has none.
-    pub fn on_pulse_thread(&self, work: impl FnOnce() + Send + 'static) {
+    /// Runs a function on the thread that sends lease heartbeats and serves the connections for
+    /// leases. A standalone member has none.
+    pub fn on_lease_heartbeat_thread(&self, work: impl FnOnce() + Send + 'static) {
         if let Some(peers) = &self.0.peers {
-            peers.pulses().runtime().spawn(async move { work() });
+            peers
+                .lease_heartbeats()
+                .runtime()
+                .spawn(async move { work() });
         }
     }
 

@@ -10,8 +10,8 @@ use evergate_store::{Storage, StoreError, seal::BlobSealError};
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 /// Raft's own timers. They are fixed when it starts, and are also its time-outs for answers, so
-/// they are longer than any network or disk needs. Pulses and [elections](super::election) keep the
-/// time instead.
+/// they are longer than any network or disk needs. Lease heartbeats and
+/// [elections](super::election) keep the time instead.
 const RAFT_HEARTBEAT: Duration = Duration::from_millis(250);
 evergate_catalog::limits! {
     /// Timeout for entries to become durable on a member. Then the connection is considered dead.

@@ -1,17 +1,17 @@
 //! The times at which this member stands for election.
 //!
 //! Raft's own time-outs are fixed when it starts, so they are set too long to matter. A voter
-//! stands when its pledge has run out: first in the turns that the leader gave its successors, then
-//! at random times. Both follow the measured round trips and disk writes, and no member upsets an
-//! election that may still succeed ([`Pulses::is_electing`]).
+//! stands when its vote hold has run out: first in the turns that the leader gave its successors,
+//! then at random times. Both follow the measured round trips and disk writes, and no member upsets
+//! an election that may still succeed ([`LeaseHeartbeats::is_electing`]).
 
 use super::{
     Cluster,
     bootstrap::random,
+    leader_view::LeaderView,
+    lease_heartbeat::{LeaseHeartbeat, LeaseHeartbeats},
     machine::Raft,
     meta::vote_parts,
-    office::Office,
-    pulse::{Pulse, Pulses},
     types::{TypeConfig, is_arbiter},
 };
 use openraft::{async_runtime::WatchReceiver as _, errors::Fatal, raft::TransferLeaderRequest};
@@ -21,25 +21,25 @@ use tokio::time;
 /// Turns that each successor gets.
 const TURNS: u32 = 2;
 
-/// Pre-votes in one turn at most. The first may come before the others' pledges have ended.
+/// Pre-votes in one turn at most. The first may come before the others' vote holds have ended.
 const TRIES: u32 = 6;
 
 /// The longest random pause between two attempts.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// Stands for election whenever no leader is heard.
-pub(super) async fn run(cluster: Cluster, pulses: Pulses) {
+pub(super) async fn run(cluster: Cluster, lease_heartbeats: LeaseHeartbeats) {
     if is_arbiter(cluster.id()) {
-        return when_needed(&cluster, &pulses).await;
+        return when_needed(&cluster, &lease_heartbeats).await;
     }
-    let mut last = pulses.last();
+    let mut last = lease_heartbeats.last();
     loop {
         let answered = *last.borrow_and_update();
         let standing = async {
-            if let Some((pulse, free)) = answered {
-                in_turn(&cluster, &pulses, pulse, free).await?;
+            if let Some((lease_heartbeat, free)) = answered {
+                in_turn(&cluster, &lease_heartbeats, lease_heartbeat, free).await?;
             }
-            at_random(&cluster, &pulses).await
+            at_random(&cluster, &lease_heartbeats).await
         };
         tokio::select! {
             biased;
@@ -51,9 +51,9 @@ pub(super) async fn run(cluster: Cluster, pulses: Pulses) {
 }
 
 /// Stands only after refusing a candidate, which may need this arbiter's entries.
-async fn when_needed(cluster: &Cluster, pulses: &Pulses) {
+async fn when_needed(cluster: &Cluster, lease_heartbeats: &LeaseHeartbeats) {
     loop {
-        pulses.outdated_candidate().notified().await;
+        lease_heartbeats.outdated_candidate().notified().await;
         if stand(&cluster.0.raft).await.is_err() {
             return;
         }
@@ -69,26 +69,27 @@ fn turn(cluster: &Cluster) -> Duration {
 /// Asks for pre-votes in this member's turns, until some election has begun.
 async fn in_turn(
     cluster: &Cluster,
-    pulses: &Pulses,
-    pulse: Pulse,
+    lease_heartbeats: &LeaseHeartbeats,
+    lease_heartbeat: LeaseHeartbeat,
     free: Instant,
 ) -> Result<(), Fatal<TypeConfig>> {
-    let (term, ..) = vote_parts(&pulse.vote);
+    let (term, ..) = vote_parts(&lease_heartbeat.vote);
     time::sleep_until(free.into()).await;
     let turn = turn(cluster);
     for round in 0..TURNS {
-        let before = round * u32::from(pulse.successors) + u32::from(pulse.rank);
+        let before =
+            round * u32::from(lease_heartbeat.successors) + u32::from(lease_heartbeat.rank);
         let begin = time::Instant::from_std(free + turn * before);
         time::sleep_until(begin).await;
-        pulses.take_backing();
+        lease_heartbeats.take_backing();
         for tried in 1..=TRIES {
-            if pulses.pledge().is_past(term) {
+            if lease_heartbeats.vote_hold().is_past(term) {
                 return Ok(());
             }
             stand(&cluster.0.raft).await?;
             time::sleep_until(begin + turn * tried / TRIES).await;
             // Another pre-vote would queue behind the election that is beginning, and upset it.
-            if pulses.take_backing() || begin.elapsed() >= turn {
+            if lease_heartbeats.take_backing() || begin.elapsed() >= turn {
                 break;
             }
         }
@@ -97,16 +98,23 @@ async fn in_turn(
 }
 
 /// Asks for pre-votes after random pauses, whenever this member is a voter that does not lead.
-async fn at_random(cluster: &Cluster, pulses: &Pulses) -> Result<(), Fatal<TypeConfig>> {
-    let mut office = cluster.0.office.clone();
-    let may_stand = |office: &Office| {
-        office.leading.is_none() && office.membership.voter_ids().any(|id| id == cluster.id())
+async fn at_random(
+    cluster: &Cluster,
+    lease_heartbeats: &LeaseHeartbeats,
+) -> Result<(), Fatal<TypeConfig>> {
+    let mut leader_view = cluster.0.leader_view.clone();
+    let may_stand = |leader_view: &LeaderView| {
+        leader_view.leading.is_none()
+            && leader_view
+                .membership
+                .voter_ids()
+                .any(|id| id == cluster.id())
     };
-    while office.wait_for(may_stand).await.is_ok() {
+    while leader_view.wait_for(may_stand).await.is_ok() {
         let share = u32::try_from(random().unwrap_or_default() % 1000).unwrap_or_default();
-        let spread = pulses.election_time().min(LONGEST_PAUSE) * share / 1000;
+        let spread = lease_heartbeats.election_time().min(LONGEST_PAUSE) * share / 1000;
         time::sleep(cluster.timing().election_min / 2 + spread).await;
-        if !pulses.is_bound() {
+        if !lease_heartbeats.is_bound() {
             stand(&cluster.0.raft).await?;
         }
     }
@@ -119,7 +127,7 @@ async fn stand(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
     raft.trigger().elect(true).await
 }
 
-/// Ends the promise that Raft itself has made to another leader. Only pledges count.
+/// Ends the promise that Raft itself has made to another leader. Only vote holds count.
 pub(super) async fn release(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
     let (own, vote) = {
         let metrics = raft.server_metrics();

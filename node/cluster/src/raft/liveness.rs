@@ -5,8 +5,8 @@ use super::{
     bootstrap::key_check,
     copy_guard::CopyGuard,
     generation_guard::GenerationGuard,
+    lease_heartbeat,
     member_list::{KnownMembers, MemberList},
-    pulse,
     transport::{MemberClients, decode},
     types::RaftNode,
 };
@@ -42,7 +42,7 @@ pub(super) fn spawn(
     let Some(peers) = cluster.0.peers.clone() else {
         return;
     };
-    pulse::spawn(tasks, cluster, &peers);
+    lease_heartbeat::spawn(tasks, cluster, &peers);
     let keeper = LinkWarmer {
         cluster: cluster.clone(),
         peers,
@@ -118,21 +118,29 @@ impl LinkWarmer {
                 }
             }
             let addresses = others.iter().map(|node| node.address.as_str());
-            self.peers.pulses().measurements().survey(addresses);
-            self.extend_pledges().await;
+            self.peers
+                .lease_heartbeats()
+                .measurements()
+                .survey(addresses);
+            self.extend_vote_holds().await;
         }
     }
 
-    /// Allows pledges that are long enough for the most distant member. The next process must wait
-    /// for them to end, so their duration is stored first.
-    async fn extend_pledges(&self) {
-        let (pulses, timing) = (self.peers.pulses(), self.cluster.timing());
+    /// Allows vote holds that are long enough for the most distant member. The next process must
+    /// wait for them to end, so their duration is stored first.
+    async fn extend_vote_holds(&self) {
+        let (lease_heartbeats, timing) = (self.peers.lease_heartbeats(), self.cluster.timing());
         let needed = timing.extension(self.cluster.measured().round_trip);
-        let stored = *pulses.stored_extension();
+        let stored = *lease_heartbeats.stored_extension();
         let log = &self.cluster.0.log;
         // A log that cannot be written ends this member.
-        if needed > stored && log.set_pledge(timing.election_max + needed).await.is_ok() {
-            *pulses.stored_extension() = needed;
+        if needed > stored
+            && log
+                .set_vote_hold(timing.election_max + needed)
+                .await
+                .is_ok()
+        {
+            *lease_heartbeats.stored_extension() = needed;
         }
     }
 

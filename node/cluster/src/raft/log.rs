@@ -109,7 +109,7 @@ pub struct StoredIdentity {
     /// A later generation that has begun.
     pub superseded: Option<Generation>,
     /// For how long after its end the last process may have promised not to vote.
-    pub pledge: Duration,
+    pub vote_hold: Duration,
 }
 
 /// The result of `LogStore::open`.
@@ -269,7 +269,7 @@ impl LogStore {
             purged: memory.purged.map(|id| id.index),
             generation: meta.generation,
             superseded: meta.superseded,
-            pledge: Duration::from_millis(meta.pledge_ms),
+            vote_hold: Duration::from_millis(meta.vote_hold_ms),
         };
         let (writer, ops) = mpsc::channel();
         let measurements = Measurements::default();
@@ -312,9 +312,9 @@ impl LogStore {
     }
 
     /// Persists for how long this process promises not to vote, before it first does.
-    pub(crate) async fn set_pledge(&self, lasts: Duration) -> io::Result<()> {
+    pub(crate) async fn set_vote_hold(&self, lasts: Duration) -> io::Result<()> {
         let ms = u64::try_from(lasts.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
-        self.ask(|done| Op::SetPledge(ms, done)).await
+        self.ask(|done| Op::SetVoteHold(ms, done)).await
     }
 
     /// Persists the cluster generation.

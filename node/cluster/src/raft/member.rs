@@ -9,13 +9,13 @@ use super::{
     config::LinkSource,
     copy_guard::CopyGuard,
     generation_guard::{self, GenerationGuard},
+    leader_view::LeaderView,
+    lease_heartbeat::LeaseHeartbeats,
     liveness,
     log::{LogStore, OpenedLog, StoredIdentity},
     machine::{LocalProposer, Raft, StateMachine},
     member_list::{KnownMembers, MemberList},
-    office::Office,
     proposer::{Forwarder, gather},
-    pulse::Pulses,
     reconciler, reseal, rollback,
     transport::{MemberClients, RpcHandler, Services, serve},
     types::{NodeId, is_arbiter},
@@ -105,8 +105,8 @@ impl Drop for RuntimeGuard {
 
 /// Runs a member from start to shutdown.
 fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndSignals) {
-    let for_pulses = config.links.is_some().then(|| new_runtime("pulse", 1));
-    let for_pulses = match for_pulses.transpose() {
+    let for_lease_heartbeats = config.links.is_some().then(|| new_runtime("heartbeats", 1));
+    let for_lease_heartbeats = match for_lease_heartbeats.transpose() {
         Ok(made) => made,
         Err(e) => return drop(ready.send(Err(e))),
     };
@@ -123,8 +123,12 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
         Err(e) => return drop(ready.send(Err(e.into()))),
     };
     let window = Arc::new(ProposalWindow::default());
-    let handle = for_pulses.as_ref().unwrap_or(&runtime).handle().clone();
-    let pulses = Pulses::new(
+    let handle = for_lease_heartbeats
+        .as_ref()
+        .unwrap_or(&runtime)
+        .handle()
+        .clone();
+    let lease_heartbeats = LeaseHeartbeats::new(
         handle,
         config.timing,
         log.term(),
@@ -135,7 +139,7 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
         let member = async {
             let mut ready = ready;
             let begun = tokio::select! {
-                begun = initialize(config, log, identity, snapshots, pulses, &shared, &window) => begun,
+                begun = initialize(config, log, identity, snapshots, lease_heartbeats, &shared, &window) => begun,
                 // The caller has stopped waiting.
                 () = ready.closed() => return None,
             };
@@ -162,7 +166,7 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
     shared.queue.fail(&why);
     window.end(&why);
     let handle = runtime.handle().clone();
-    let runtimes = RuntimeGuard(for_pulses.into_iter().chain([runtime]).collect());
+    let runtimes = RuntimeGuard(for_lease_heartbeats.into_iter().chain([runtime]).collect());
     // A failed member keeps its runtimes for the listener, to go on making promises. Otherwise the
     // runtimes end here, so that no task finds the log closed.
     let promising = listener.map(move |listener| (listener, runtimes));
@@ -194,7 +198,7 @@ async fn initialize(
     log: LogStore,
     identity: StoredIdentity,
     snapshots: Arc<dyn SnapshotStore>,
-    pulses: Pulses,
+    lease_heartbeats: LeaseHeartbeats,
     shared: &Arc<ReplicaContext>,
     window: &Arc<ProposalWindow>,
 ) -> Result<(RaftMember, Cluster), JoinError> {
@@ -208,7 +212,15 @@ async fn initialize(
         generation_guard,
         copy_guard,
         running,
-    } = start_transport(&mut config, &log, &identity, &pulses, shared, &mut listener).await?;
+    } = start_transport(
+        &mut config,
+        &log,
+        &identity,
+        &lease_heartbeats,
+        shared,
+        &mut listener,
+    )
+    .await?;
     let stores = (&log, &*snapshots);
     let plan = decide(&config, identity, peers.as_ref(), &ring, stores, &known).await?;
     persist_identity(&plan, &log, &generation_guard).await?;
@@ -245,7 +257,7 @@ async fn initialize(
     let gathered = start_gathering(shared, &own, sealer()?, config.replica.clock)?;
     let cluster = Cluster(Arc::new(ClusterInner {
         raft: raft.clone(),
-        office: Office::watch(&raft, &mut tasks, pulses.runtime()),
+        leader_view: LeaderView::watch(&raft, &mut tasks, lease_heartbeats.runtime()),
         id: plan.node,
         name: config.name,
         leader,
@@ -286,13 +298,14 @@ async fn start_transport(
     config: &mut RaftConfig,
     log: &LogStore,
     identity: &StoredIdentity,
-    pulses: &Pulses,
+    lease_heartbeats: &LeaseHeartbeats,
     shared: &Arc<ReplicaContext>,
     tasks: &mut JoinSet<()>,
 ) -> Result<Transport, JoinError> {
     let secured = open_transport(config)?;
     let generation_guard = GenerationGuard::new(identity, log.clone(), shared.failed.clone())?;
-    let clients = |(tls, links)| MemberClients::new(tls, links, &generation_guard.own, pulses);
+    let clients =
+        |(tls, links)| MemberClients::new(tls, links, &generation_guard.own, lease_heartbeats);
     let peers = secured.clone().map(clients);
     let copy_guard = CopyGuard::new(log, shared, &generation_guard.own, peers.as_ref())?;
     let (running, is_running) = watch::channel(None);
@@ -311,7 +324,7 @@ async fn start_transport(
         ring: (!config.is_arbiter()).then(|| shared.ring.clone()),
         pristine: identity.pristine,
         greeted: greeted.clone(),
-        pulses: pulses.clone(),
+        lease_heartbeats: lease_heartbeats.clone(),
         log: log.clone(),
     };
     if let Some((tls, links)) = secured {

@@ -5,12 +5,13 @@
 //! - `machine`: applies the log to the state; snapshots.
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
 //! - `transport`: RPC between members. `liveness`: keeps connections open, and probes them.
-//! - `pulse`: keeps the leader's quorum lease while Raft is busy, and ranks its successors.
+//! - `lease_heartbeat`: keeps the leader's quorum lease while Raft is busy, and ranks its
+//!   successors.
 //! - `promises`: keep an owner's gateways from others while no leader grants leases.
 //! - `election`: when this member stands. `measurements`: the round trips and disk writes that
 //!   timers follow.
 //! - `succession`: elections after the certified death of a leader.
-//! - `office`: this member's role, without Raft's locks.
+//! - `leader_view`: this member's role, without Raft's locks.
 //! - `admission`: join requests. `reconciler`: adds and removes members, on the leader.
 //!   `member_list`: the members allowed to call this one.
 //! - `arbiter`: a voter without the cluster key. `pair`: the planned stop of one of two voters.
@@ -40,6 +41,8 @@ mod measurements;
 mod recovery;
 // Public items in modules with this attribute exist only for `testing`.
 mod generation_guard;
+mod leader_view;
+mod lease_heartbeat;
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 mod log;
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
@@ -47,11 +50,9 @@ mod machine;
 mod member;
 mod member_list;
 mod meta;
-mod office;
 mod pair;
 mod promises;
 mod proposer;
-mod pulse;
 mod reconciler;
 mod reseal;
 mod rollback;

@@ -88,8 +88,8 @@ impl Replica {
         if let Some(Outcome::Refused(refusal)) = outcomes.first() {
             return Err(ClusterError::Failed(refusal.to_string()));
         }
-        let mut office = cluster.0.office.clone();
-        let demoted = office.wait_for(|o| o.membership.voter_ids().all(|id| id != own.id));
+        let mut leader_view = cluster.0.leader_view.clone();
+        let demoted = leader_view.wait_for(|o| o.membership.voter_ids().all(|id| id != own.id));
         demoted
             .await
             .map(drop)

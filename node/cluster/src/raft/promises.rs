@@ -14,12 +14,17 @@ impl Cluster {
     /// `None` if too few have promised within the deadline.
     pub async fn gather_promises(&self, deadline: Duration) -> Option<Promise> {
         let peers = self.0.peers.as_ref()?;
-        let membership = self.0.office.borrow().membership.clone();
+        let membership = self.0.leader_view.borrow().membership.clone();
         let mut given = BTreeMap::new();
         let mut answers = FuturesUnordered::new();
         for id in membership.voter_ids() {
             if id == self.id() {
-                given.extend(peers.pulses().promise(self.name()).map(|own| (id, own)));
+                given.extend(
+                    peers
+                        .lease_heartbeats()
+                        .promise(self.name())
+                        .map(|own| (id, own)),
+                );
                 continue;
             }
             let node = membership.get_node(&id)?;
@@ -37,9 +42,10 @@ impl Cluster {
     }
 
     /// The members whose gateways a leader must not reassign now, if it calls this after
-    /// [`Self::quorum_pledged`].
+    /// [`Self::quorum_vote_hold`].
     pub fn promised_members(&self) -> BTreeSet<String> {
-        let running = |peers: &MemberClients| peers.pulses().promises().running(Instant::now());
+        let running =
+            |peers: &MemberClients| peers.lease_heartbeats().promises().running(Instant::now());
         let all = self.0.peers.iter().flat_map(running);
         all.map(|(member, _)| member).collect()
     }

@@ -147,7 +147,7 @@ impl Forwarder {
         let measured = self
             .peers
             .as_ref()
-            .map(|p| p.pulses().measurements().read());
+            .map(|p| p.lease_heartbeats().measurements().read());
         self.resend_after + measured.unwrap_or_default().commit() * 4
     }
 

@@ -37,7 +37,7 @@ async fn succeed(cluster: Cluster, term: u64) -> Result<(), Fatal<TypeConfig>> {
         return Ok(());
     }
     if let Some(peers) = &cluster.0.peers {
-        peers.pulses().pledge().release(term);
+        peers.lease_heartbeats().vote_hold().release(term);
     }
     election::release(raft).await?;
 

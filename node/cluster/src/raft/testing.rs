@@ -4,9 +4,9 @@
 use super::{
     Cluster, JoinError, NewGeneration, OfflineStore,
     generation_guard::OwnGeneration,
+    lease_heartbeat::LeaseHeartbeats,
     machine::LocalProposer,
     measurements::Measurements,
-    pulse::Pulses,
     transport::MemberClients,
     window::{self, ProposalWindow},
 };
@@ -114,7 +114,7 @@ impl Caller {
             tls,
             Arc::new(links),
             &OwnGeneration::default(),
-            &Pulses::new(
+            &LeaseHeartbeats::new(
                 Handle::current(),
                 ElectionTiming::default(),
                 0,

@@ -37,7 +37,7 @@ pub(super) enum Op {
     Purge((u64, u64), Done),
     SetNodeId(NodeId, Done),
     /// For how many milliseconds this process promises not to vote.
-    SetPledge(u64, Done),
+    SetVoteHold(u64, Done),
     /// The generation of the cluster.
     SetGeneration(Generation, Done),
     /// A later generation has begun.
@@ -107,7 +107,7 @@ impl RaftLogWriter {
                 }
                 Op::Vote(vote, done) => (self.set(|m| m.vote = Some(vote)), done),
                 Op::SetNodeId(node, done) => (self.set(|m| m.node = node), done),
-                Op::SetPledge(ms, done) => (self.set(|m| m.pledge_ms = ms), done),
+                Op::SetVoteHold(ms, done) => (self.set(|m| m.vote_hold_ms = ms), done),
                 Op::SetGeneration(to, done) => (self.set(|m| m.generation = to), done),
                 Op::Supersede(by, done) => (self.set(|m| m.superseded = Some(by)), done),
                 Op::Truncate(from, done) => (self.guarded(|s| s.truncate(from)), done),

@@ -35,7 +35,7 @@ async fn any_member_proposes_and_all_agree() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_keeps_its_quorum_lease_and_its_office_while_raft_stands_still() {
+async fn a_leader_keeps_its_quorum_lease_and_its_leadership_while_raft_stands_still() {
     let mut lab = Lab::patient(3);
     let replicas = lab.start_all().await;
     let all: Vec<&Replica> = replicas.iter().collect();
@@ -43,7 +43,7 @@ async fn a_leader_keeps_its_quorum_lease_and_its_office_while_raft_stands_still(
     let cluster = all[leader(&all).await].cluster();
     let (elected, timing) = (cluster.leader().borrow().clone(), cluster.timing());
     within(async {
-        while cluster.quorum_pledged().is_none() {
+        while cluster.quorum_vote_hold().is_none() {
             tokio::time::sleep(timing.heartbeat).await;
         }
     })
@@ -52,7 +52,7 @@ async fn a_leader_keeps_its_quorum_lease_and_its_office_while_raft_stands_still(
     let stalled = stall_raft(cluster, timing.election_max * 2 + timing.heartbeat * 2);
     let watched = async {
         loop {
-            let acked = cluster.quorum_pledged().expect("it leads");
+            let acked = cluster.quorum_vote_hold().expect("it leads");
             assert!(acked.elapsed() < timing.election_max);
             tokio::time::sleep(timing.heartbeat).await;
         }

@@ -31,8 +31,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// The handle of the leader's duties. Grants are made on the thread of pulses, and cannot wait for
-/// a message to be read, so that thread shares the state with the thread `placement`.
+/// The handle of the leader's duties. Grants are made on the thread of lease heartbeats, and cannot
+/// wait for a message to be read, so that thread shares the state with the thread `placement`.
 #[derive(Default)]
 pub(super) struct Leader {
     /// Present while this member leads. Whoever holds this lock must not wait for the lock of the
@@ -90,7 +90,7 @@ pub(super) fn answer(context: &MemberContext) {
     }));
 }
 
-/// Answers a member's request, on the thread of pulses.
+/// Answers a member's request, on the thread of lease heartbeats.
 async fn respond(
     gateways: Weak<Gateways>,
     coordinator: Weak<Coordinator>,
@@ -322,7 +322,7 @@ fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
             leading.leadership.await_owners(returned);
         }
         (leading.leadership).set_promised(coordinator.cluster.promised_members());
-        // Promises that were made after the pledges hold only once those have ended.
+        // Promises that were made after the vote holds hold only once those have ended.
         let at = Some(now()).filter(|at| *at < quorum_until)?;
         let fenced = coordinator.deaths.all();
         let actions = leading.leadership.decide(state, members, fenced, at);

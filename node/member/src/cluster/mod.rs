@@ -247,7 +247,7 @@ impl Coordinator {
         if self.is_alone() {
             return self.leads().then_some(BootTime::FOREVER);
         }
-        let acked = self.cluster.quorum_pledged()?;
+        let acked = self.cluster.quorum_vote_hold()?;
         // The boot-time clock is read first, so a stall between the readings shortens the lease.
         let boot = boot_time();
         let ago = Instant::now().saturating_duration_since(acked);
@@ -345,7 +345,7 @@ pub(crate) fn serve(
     let switch = switch.map(|switch| decorator.switch(switch));
     let realtime = context.coordinator.realtime.clone();
     realtime.lock_memory();
-    (context.coordinator.cluster).on_pulse_thread(move || realtime.raise_thread());
+    (context.coordinator.cluster).on_lease_heartbeat_thread(move || realtime.raise_thread());
     leader::answer(context);
     deaths::answer(context);
     relay::answer(context);

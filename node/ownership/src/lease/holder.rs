@@ -137,13 +137,16 @@ impl Holder {
     }
 
     /// Records what enough voters have promised, in answer to a request that was sent after
-    /// `asked`. It counts for the gateways that no earlier pledge can have let a leader reassign.
+    /// `asked`. It counts for the gateways that no earlier vote hold can have let a leader
+    /// reassign.
     pub fn promised(&mut self, promise: Promise, asked: BootTime, now: BootTime) {
         let at_least = |span: Duration| span.saturating_sub(self.timing.drift(span));
-        let pledged_until = now.after(self.timing.with_drift(promise.pledged_for));
-        let pledged_until = pledged_until.0.saturating_sub(at_least(promise.free_since));
+        let vote_held_until = now.after(self.timing.with_drift(promise.vote_held_for));
+        let vote_held_until = vote_held_until
+            .0
+            .saturating_sub(at_least(promise.free_since));
         for held in self.leases.values_mut() {
-            if BootTime(pledged_until) <= held.until.max(held.promised) {
+            if BootTime(vote_held_until) <= held.until.max(held.promised) {
                 held.promised = held.promised.max(asked.after(at_least(promise.lasts)));
             }
         }

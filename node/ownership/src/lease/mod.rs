@@ -18,7 +18,7 @@
 //!   that the predecessor applied this bound: see [`Holder::lead`] and [`Holder::former_leader`].
 //! - Members may have different timing. Every duration is that of the process which is bound by it:
 //!   a request names its lease, the state has the [`LeaseTerms`] of silent owners, and a follower's
-//!   answer says how long it pledges.
+//!   answer says how long it holds its vote.
 //!
 //! Pure: time is an argument. Times come from a clock that keeps running during suspend
 //! (`CLOCK_BOOTTIME`), and mean nothing on another machine.

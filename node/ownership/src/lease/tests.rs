@@ -373,14 +373,14 @@ fn a_changed_duration_lengthens_no_earlier_request_and_no_request_ends_earlier()
 }
 
 #[test]
-fn promises_count_only_if_no_pledge_has_outlasted_the_owners_protection() {
+fn promises_count_only_if_no_vote_hold_has_outlasted_the_owners_protection() {
     let mut holder = holder();
     let request = holder.request(at(0), vec![(G1, 1)]);
     holder.granted(&answer(&request));
-    let mut promised_at = |now, pledged_for, free_since| {
+    let mut promised_at = |now, vote_held_for, free_since| {
         let promise = crate::Promise {
             lasts: ms(90),
-            pledged_for: ms(pledged_for),
+            vote_held_for: ms(vote_held_for),
             free_since: ms(free_since),
         };
         holder.promised(promise, at(now - 5), at(now));

@@ -35,7 +35,7 @@ pub struct Meta {
     /// longer be served from.
     pub superseded: Option<Generation>,
     /// For how many milliseconds after its end the last process may have promised not to vote.
-    pub pledge_ms: u64,
+    pub vote_hold_ms: u64,
 }
 
 /// The file's prefix, before the version byte.
@@ -75,7 +75,7 @@ impl Meta {
             self.superseded.is_some().into(),
             later.number,
             later.founded,
-            self.pledge_ms,
+            self.vote_hold_ms,
         ]
     }
 
@@ -99,7 +99,7 @@ impl Meta {
             superseded,
             later_number,
             later_founded,
-            pledge_ms,
+            vote_hold_ms,
         ] = numbers;
         let generation = |number, founded| Generation { founded, number };
         Self {
@@ -111,7 +111,7 @@ impl Meta {
             committed: (has_committed != 0).then_some((committed_term, committed_index)),
             generation: generation(number, founded),
             superseded: (superseded != 0).then_some(generation(later_number, later_founded)),
-            pledge_ms,
+            vote_hold_ms,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Two servers behind one listener: connections for leases are served by the thread of pulses, all
-//! others by Raft's runtime.
+//! Two servers behind one listener: connections for leases are served by the thread of lease
+//! heartbeats, all others by Raft's runtime.
 
 use super::{MAX_MESSAGE, forward, listener::MemberConnection, server::RpcHandler};
 use evergate_links::{BoxStream as Link, adopt, tls::LEASE_PROTOCOL};
@@ -38,7 +38,7 @@ impl Arrivals {
             servers.spawn_on(serve(handler.clone(), incoming), runtime);
             entrance
         };
-        let lease_runtime = handler.pulses.runtime().clone();
+        let lease_runtime = handler.lease_heartbeats.runtime().clone();
         Self {
             usual: start(&Handle::current()),
             leases: start(&lease_runtime),

@@ -8,8 +8,8 @@ use super::{
 use crate::raft::{
     copy_guard::{Inquiry, Report, Unconfirmed},
     generation_guard::OwnGeneration,
+    lease_heartbeat::LeaseHeartbeats,
     measurements::Measurements,
-    pulse::Pulses,
     types::{Membership, NodeId, ProposalBatch, RaftNode, Vote},
 };
 use bytes::Bytes;
@@ -83,8 +83,8 @@ pub(super) enum Purpose {
     Snapshot,
     /// Proposals.
     Propose,
-    /// Pulses, leases and other requests to the leader. Both ends serve it from the thread of
-    /// pulses.
+    /// Lease heartbeats, leases and other requests to the leader. Both ends serve it from the
+    /// thread of lease heartbeats.
     Lease,
     /// Forwarded operator requests, greetings and requests to join. They can be slow, so they must
     /// not use up another connection's limit on concurrent calls.
@@ -116,7 +116,7 @@ pub(crate) struct MemberClients {
     acks: Acks<Vote>,
     refusals: Refusals,
     generation: OwnGeneration,
-    pulses: Pulses,
+    lease_heartbeats: LeaseHeartbeats,
     pub(crate) unconfirmed: Unconfirmed,
 }
 
@@ -125,11 +125,11 @@ impl MemberClients {
         tls: Tls,
         links: Arc<dyn Links>,
         generation: &OwnGeneration,
-        pulses: &Pulses,
+        lease_heartbeats: &LeaseHeartbeats,
     ) -> Self {
         Self {
             generation: generation.clone(),
-            pulses: pulses.clone(),
+            lease_heartbeats: lease_heartbeats.clone(),
             tls,
             links,
             channels: Arc::default(),
@@ -149,22 +149,25 @@ impl MemberClients {
         &self.acks
     }
 
-    /// Records that a member has answered a heartbeat or a pulse, and votes for no other leader for
-    /// as long as `lasts`.
-    pub(crate) fn pledged(&self, member: NodeId, vote: &Vote, sent: Instant, lasts: Duration) {
-        let counts_from = self.pulses.pledge().counts_from(sent, lasts);
+    /// Records that a member has answered a heartbeat or a lease heartbeat, and votes for no other
+    /// leader for as long as `lasts`.
+    pub(crate) fn vote_held(&self, member: NodeId, vote: &Vote, sent: Instant, lasts: Duration) {
+        let counts_from = self.lease_heartbeats.vote_hold().counts_from(sent, lasts);
         if let Some(since) = counts_from {
             self.acks.answered(member, vote, since);
         }
     }
 
-    pub(crate) fn pulses(&self) -> &Pulses {
-        &self.pulses
+    pub(crate) fn lease_heartbeats(&self) -> &LeaseHeartbeats {
+        &self.lease_heartbeats
     }
 
     /// Returns a member's name, and its address on the path to use now.
     pub(super) fn choose<'a>(&self, node: &'a RaftNode) -> Target<'a> {
-        (&node.name, self.pulses.measurements().choose(&node.address))
+        (
+            &node.name,
+            self.lease_heartbeats.measurements().choose(&node.address),
+        )
     }
 
     fn channel(&self, to: Target<'_>, purpose: Purpose) -> Channel {
@@ -179,7 +182,7 @@ impl MemberClients {
                     return connect(to, self, |tls| &tls.client);
                 }
                 // A connection is driven by the runtime in which its channel was made.
-                let _entered = self.pulses.runtime().enter();
+                let _entered = self.lease_heartbeats.runtime().enter();
                 connect(to, self, |tls| &tls.lease_client)
             })
             .clone()
@@ -210,7 +213,7 @@ impl MemberClients {
             client: self.client(to, purpose),
             address: to.1.to_owned(),
             addresses: addresses.to_owned(),
-            measurements: self.pulses.measurements().clone(),
+            measurements: self.lease_heartbeats.measurements().clone(),
         }
     }
 
@@ -222,7 +225,7 @@ impl MemberClients {
     /// A client for these addresses that accepts any name certified by the CA. The connection is
     /// not cached.
     pub(crate) fn by_address(&self, addresses: &str) -> RemoteMember {
-        let measurements = self.pulses.measurements().clone();
+        let measurements = self.lease_heartbeats.measurements().clone();
         let to = (UNKNOWN_NAME, measurements.choose(addresses));
         let channel = connect(to, self, |tls| &tls.any_member_client);
         RemoteMember {
@@ -290,7 +293,7 @@ impl MemberClients {
             return call(addresses).await;
         }
         // The slower calls go on, because they show whether their paths work.
-        let spawn = |address| self.pulses.runtime().spawn(call(address));
+        let spawn = |address| self.lease_heartbeats.runtime().spawn(call(address));
         let mut calls: FuturesUnordered<_> = split(addresses).map(spawn).collect();
         let mut failure = Status::cancelled("this member is stopping").into();
         while let Some(Ok(answer)) = calls.next().await {

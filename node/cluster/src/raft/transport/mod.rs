@@ -8,9 +8,9 @@ mod arrivals;
 mod client;
 mod error;
 mod forward;
+mod lease_heartbeat_stream;
 mod listener;
 mod network;
-mod pulse_stream;
 mod refusals;
 mod server;
 mod services;
@@ -58,8 +58,8 @@ evergate_catalog::limits! {
     pub(crate) const MAX_SNAPSHOT: usize = 8 << 30;
 }
 
-/// The refusal of a vote, or of a request for one, while a pledge binds this member.
-fn pledged() -> Status {
+/// The refusal of a vote, or of a request for one, while a vote hold binds this member.
+fn vote_held() -> Status {
     Status::failed_precondition("the leader was heard a moment ago")
 }
 

@@ -3,13 +3,13 @@
 use super::{
     MemberClients, SNAPSHOT_PART, TO_NODE,
     client::{Purpose, RaftRpcClient, within},
-    decode, electing, encode, pledged,
+    decode, electing, encode, vote_held,
 };
 use crate::raft::{
     CopyKind,
     config::RAFT_PATIENCE,
+    lease_heartbeat::LeaseHeartbeats,
     meta::{candidacy, vote_parts},
-    pulse::Pulses,
     types::{NodeId, RaftNode, Snapshot, TypeConfig, Vote},
 };
 use bytes::Bytes;
@@ -127,7 +127,7 @@ impl RaftLink {
 
     /// Runs a call on the path with this address, until another path is to be used.
     async fn on_path<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, Status> {
-        let measurements = self.peers()?.pulses().measurements();
+        let measurements = self.peers()?.lease_heartbeats().measurements();
         tokio::select! {
             biased;
             result = call => Ok(result),
@@ -140,8 +140,8 @@ impl RaftLink {
     /// Reports that the node lacks an entry that it has acknowledged. Raft is not told, so its
     /// heartbeats keep referring to that entry until the node has given itself up.
     fn shrunk(&self) -> Status {
-        if let Some(pulses) = self.pulses() {
-            let mut copies = pulses.measurements().copies();
+        if let Some(lease_heartbeats) = self.lease_heartbeats() {
+            let mut copies = lease_heartbeats.measurements().copies();
             copies.note(&self.node.name, CopyKind::Restored, self.id);
         }
         if self.purpose == Purpose::Heartbeat && !self.has_shrunk.swap(true, Ordering::Relaxed) {
@@ -176,14 +176,17 @@ impl RaftLink {
         Ok(answer)
     }
 
-    fn pulses(&self) -> Option<&Pulses> {
-        self.peers.as_ref().map(MemberClients::pulses)
+    fn lease_heartbeats(&self) -> Option<&LeaseHeartbeats> {
+        self.peers.as_ref().map(MemberClients::lease_heartbeats)
     }
 
-    /// Fails while this member has pledged not to vote, which includes votes for itself.
+    /// Fails while this member has agreed not to vote, which includes votes for itself.
     fn may_stand(&self) -> Result<(), RpcFailure> {
-        match self.pulses().is_some_and(Pulses::is_bound) {
-            true => Err(unreachable(&pledged())),
+        match self
+            .lease_heartbeats()
+            .is_some_and(LeaseHeartbeats::is_bound)
+        {
+            true => Err(unreachable(&vote_held())),
             false => Ok(()),
         }
     }
@@ -229,8 +232,8 @@ impl RaftLink {
         }
     }
 
-    /// Sends a heartbeat. The response pledges nothing, but shows that pulses are worth sending,
-    /// even if the caller has stopped waiting.
+    /// Sends a heartbeat. The response holds no vote, but shows that lease heartbeats are worth
+    /// sending, even if the caller has stopped waiting.
     async fn beat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -246,7 +249,7 @@ impl RaftLink {
             let reply = within(LATE, client.append(message)).await?;
             let answer: AppendEntriesResponse<TypeConfig> = decode(&reply.into_inner().value)?;
             if let Some(peers) = peers.filter(|_| answer.is_success()) {
-                peers.pledged(id, &request.vote, sent, Duration::ZERO);
+                peers.vote_held(id, &request.vote, sent, Duration::ZERO);
             }
             Result::<_, Status>::Ok(answer)
         });
@@ -374,11 +377,11 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
-        if let Some(pulses) = self.pulses() {
-            // First, so that no pledge is given after the check.
+        if let Some(lease_heartbeats) = self.lease_heartbeats() {
+            // First, so that no vote hold is given after the check.
             let (term, ..) = vote_parts(&request.vote);
-            pulses.pledge().voted(term);
-            pulses.backoff().entered(term, Instant::now());
+            lease_heartbeats.vote_hold().voted(term);
+            lease_heartbeats.backoff().entered(term, Instant::now());
         }
         if !request.leadership_transfer {
             self.may_stand()?;
@@ -396,13 +399,15 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
     ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
         self.may_stand()?;
         let (next_term, ..) = vote_parts(&request.vote);
-        if (self.pulses()).is_some_and(|pulses| pulses.is_electing(next_term.saturating_sub(1))) {
+        if (self.lease_heartbeats()).is_some_and(|lease_heartbeats| {
+            lease_heartbeats.is_electing(next_term.saturating_sub(1))
+        }) {
             return Err(unreachable(&electing()));
         }
         // Pre-votes are repeated often, and must not pile up for a member that is gone.
         let deadline = self
-            .pulses()
-            .map_or(option.hard_ttl(), Pulses::election_time);
+            .lease_heartbeats()
+            .map_or(option.hard_ttl(), LeaseHeartbeats::election_time);
         let asked = self.ask(
             &request,
             deadline,
@@ -411,11 +416,11 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         let answer: VoteResponse<TypeConfig> = asked.await?;
         // A leader that was heard meanwhile would be deposed by the new term.
         self.may_stand()?;
-        if let Some(pulses) = self.pulses().filter(|_| answer.vote_granted) {
-            if (pulses.rivals()).should_yield(candidacy(&request), Instant::now()) {
+        if let Some(lease_heartbeats) = self.lease_heartbeats().filter(|_| answer.vote_granted) {
+            if (lease_heartbeats.tie_break()).should_yield(candidacy(&request), Instant::now()) {
                 return Err(unreachable(&Status::aborted("another member stands first")));
             }
-            pulses.backed();
+            lease_heartbeats.backed();
         }
         Ok(answer)
     }

@@ -2,7 +2,7 @@
 
 use super::{
     GENERATION, MAX_SNAPSHOT, REMOVED, TO_NODE, attach, attached, decode, electing, encode,
-    ensure_confirmed, listener::PeerCertificate, pledged, services::Services,
+    ensure_confirmed, listener::PeerCertificate, services::Services, vote_held,
 };
 use crate::{
     entry,
@@ -13,12 +13,12 @@ use crate::{
         copy_guard::CopyGuard,
         election,
         generation_guard::{GenerationGuard, from_proto},
+        lease_heartbeat::LeaseHeartbeats,
         log::LogStore,
         machine::Raft,
         member_list::{KnownMembers, MemberList},
         meta::{candidacy, vote_parts},
         proposer::log_batches,
-        pulse::Pulses,
         rollback,
         types::{
             LogId, NodeId, ProposalBatch, Snapshot, SnapshotMeta, TypeConfig, Vote, is_arbiter,
@@ -88,8 +88,8 @@ pub(crate) struct RpcHandler {
     pub(crate) pristine: bool,
     /// Becomes true on a hello from a member of an existing cluster.
     pub(crate) greeted: watch::Sender<bool>,
-    /// Answers pulses, and holds back votes.
-    pub(crate) pulses: Pulses,
+    /// Answers lease heartbeats, and holds back votes.
+    pub(crate) lease_heartbeats: LeaseHeartbeats,
     pub(crate) log: LogStore,
 }
 
@@ -269,16 +269,17 @@ impl Member for RpcHandler {
         let raft = self.addressed(&request)?;
         let mut rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
         let (term, ..) = vote_parts(&rpc.vote);
-        let ballot = self.pulses.ballot(term, rpc.leadership_transfer);
-        let ballot = ballot.ok_or_else(pledged)?;
-        // Only the pledge counts, and this flag keeps Raft from applying its own, longer promise.
+        let ballot = self.lease_heartbeats.ballot(term, rpc.leadership_transfer);
+        let ballot = ballot.ok_or_else(vote_held)?;
+        // Only the vote hold counts, and this flag keeps Raft from applying its own, longer
+        // promise.
         rpc.leadership_transfer = true;
-        let pulses = self.pulses.clone();
+        let lease_heartbeats = self.lease_heartbeats.clone();
         // The outcome must be learnt even if the caller stops waiting.
         let deciding = tokio::spawn(async move {
             let answer = raft.vote(rpc).await.map_err(failed)?;
             match answer.vote_granted {
-                true => pulses.backoff().entered(term, Instant::now()),
+                true => lease_heartbeats.backoff().entered(term, Instant::now()),
                 false => ballot.refused(),
             }
             payload(&answer)
@@ -289,14 +290,16 @@ impl Member for RpcHandler {
     async fn pre_vote(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         let raft = self.addressed(&request)?;
         let rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
-        if self.pulses.is_bound() {
-            return Err(pledged());
+        if self.lease_heartbeats.is_bound() {
+            return Err(vote_held());
         }
         let vote = raft.server_metrics().borrow_watched().vote;
-        if self.pulses.is_electing(vote_parts(&vote).0) {
+        if self.lease_heartbeats.is_electing(vote_parts(&vote).0) {
             return Err(electing());
         }
-        self.pulses.rivals().note(candidacy(&rpc), Instant::now());
+        self.lease_heartbeats
+            .tie_break()
+            .note(candidacy(&rpc), Instant::now());
         // This leader has no quorum, or it would be bound. Raft would refuse for much longer.
         let last = self.log.last();
         if raft.is_leader() && rpc.last_log_id >= last && rpc.vote > vote {
@@ -305,14 +308,14 @@ impl Member for RpcHandler {
         election::release(&raft).await.map_err(failed)?;
         let answer = raft.pre_vote(rpc).await.map_err(failed)?;
         if !answer.vote_granted {
-            self.pulses.outdated_candidate().notify_waiters();
+            self.lease_heartbeats.outdated_candidate().notify_waiters();
         }
         payload(&answer)
     }
 
-    type PulseStream = PayloadStream;
+    type LeaseHeartbeatStream = PayloadStream;
 
-    async fn pulse(
+    async fn lease_heartbeat(
         &self,
         request: Request<Streaming<Payload>>,
     ) -> Result<Response<PayloadStream>, Status> {
@@ -320,11 +323,11 @@ impl Member for RpcHandler {
         let (caller, handler) = (self.caller(&request)?, self.clone());
         let mut members = self.known.latest().nodes.into_iter();
         let leader = members.find(|node| node.name == caller).unwrap_or_default();
-        let answers = request.into_inner().map(move |pulse| {
+        let answers = request.into_inner().map(move |lease_heartbeat| {
             handler.ensure_working()?;
             let answer = handler
-                .pulses
-                .answer(decode(&pulse?.value)?, &leader.address);
+                .lease_heartbeats
+                .answer(decode(&lease_heartbeat?.value)?, &leader.address);
             let value = encode(&answer)?;
             Ok(Payload { value })
         });
@@ -341,7 +344,11 @@ impl Member for RpcHandler {
             .membership_config
             .log_id();
         let agrees = own == decode::<Option<LogId>>(&request.get_ref().value)?;
-        payload(&agrees.then(|| self.pulses.promise(&caller)).flatten())
+        payload(
+            &agrees
+                .then(|| self.lease_heartbeats.promise(&caller))
+                .flatten(),
+        )
     }
 
     async fn install_snapshot(
@@ -522,7 +529,7 @@ impl Member for RpcHandler {
         }
         self.check_key(&key_check, from_arbiter)?;
         let token = Zeroizing::new(Vec::from(token));
-        let hears_leader = self.pulses.is_bound();
+        let hears_leader = self.lease_heartbeats.is_bound();
         let decision = self.admission.join(&name, id, &token, hears_leader).await;
         if matches!(decision, Err(EnrolmentError::StillAnswers(_))) {
             self.log

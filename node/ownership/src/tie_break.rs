@@ -34,13 +34,13 @@ impl Candidacy {
 
 /// The other members that have lately asked this one for a pre-vote.
 #[derive(Debug)]
-pub struct Rivals {
+pub struct PreVoteTieBreak {
     patience: Duration,
     /// The one that ranks highest, and when the first of its term was heard.
     best: Option<(Candidacy, Instant)>,
 }
 
-impl Rivals {
+impl PreVoteTieBreak {
     /// For a member that leaves a rival this much time to win.
     pub fn new(patience: Duration) -> Self {
         Self {
@@ -87,10 +87,10 @@ mod tests {
     }
 
     fn yields(own: Candidacy, rival: Candidacy) -> bool {
-        let (mut rivals, now) = (Rivals::new(PATIENCE), some_time());
-        assert!(!rivals.should_yield(own, now));
-        rivals.note(rival, now);
-        rivals.should_yield(own, now)
+        let (mut tie_break, now) = (PreVoteTieBreak::new(PATIENCE), some_time());
+        assert!(!tie_break.should_yield(own, now));
+        tie_break.note(rival, now);
+        tie_break.should_yield(own, now)
     }
 
     #[test]
@@ -104,11 +104,11 @@ mod tests {
 
     #[test]
     fn a_rival_that_keeps_asking_leaves_most_of_the_time_to_others() {
-        let (mut rivals, start) = (Rivals::new(PATIENCE), some_time());
+        let (mut tie_break, start) = (PreVoteTieBreak::new(PATIENCE), some_time());
         let yielded = (0..160).filter(|ms| {
             let now = start + Duration::from_millis(*ms);
-            rivals.note(candidacy(2, 7, 1), now);
-            rivals.should_yield(candidacy(2, 7, 2), now)
+            tie_break.note(candidacy(2, 7, 1), now);
+            tie_break.should_yield(candidacy(2, 7, 2), now)
         });
         let expected: Vec<u64> = (0..10).chain(80..90).collect();
         assert_eq!(yielded.collect::<Vec<_>>(), expected);
@@ -116,9 +116,9 @@ mod tests {
 
     #[test]
     fn a_later_term_begins_anew() {
-        let (mut rivals, start) = (Rivals::new(PATIENCE), some_time());
-        rivals.note(candidacy(2, 7, 1), start);
-        rivals.note(candidacy(3, 7, 1), start + PATIENCE * 2);
-        assert!(rivals.should_yield(candidacy(3, 7, 2), start + PATIENCE * 2));
+        let (mut tie_break, start) = (PreVoteTieBreak::new(PATIENCE), some_time());
+        tie_break.note(candidacy(2, 7, 1), start);
+        tie_break.note(candidacy(3, 7, 1), start + PATIENCE * 2);
+        assert!(tie_break.should_yield(candidacy(3, 7, 2), start + PATIENCE * 2));
     }
 }

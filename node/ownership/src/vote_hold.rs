@@ -1,7 +1,7 @@
 //! A member's promise to its leader not to elect another for a while.
 //!
 //! Raft's own promise has a fixed duration, and is made only after the disk has caught up.
-//! A pledge needs no disk: a member that restarts waits for as long as one lasts.
+//! A vote hold needs no disk: a member that restarts waits for as long as one lasts.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 ///
 /// Every vote of the member must pass through it, including those for itself.
 #[derive(Debug)]
-pub struct Pledge {
+pub struct VoteHold {
     lasts: Duration,
     /// Leaders of earlier terms may have been replaced with this member's vote.
     term: u64,
@@ -18,8 +18,8 @@ pub struct Pledge {
     ballots: usize,
 }
 
-impl Pledge {
-    /// A member whose pledges last this long, and whose stored vote is of this term.
+impl VoteHold {
+    /// A member whose vote holds last this long, and whose stored vote is of this term.
     pub fn new(lasts: Duration, term: u64) -> Self {
         Self {
             lasts,
@@ -41,12 +41,12 @@ impl Pledge {
         self.until
     }
 
-    /// Returns the duration of this member's pledges.
+    /// Returns the duration of this member's vote holds.
     pub fn lasts(&self) -> Duration {
         self.lasts
     }
 
-    /// From when a leader may count the pledge of a member that was asked at `sent`, if it lasts
+    /// From when a leader may count the vote hold of a member that was asked at `sent`, if it lasts
     /// for `theirs`. A leader reckons with its own duration, so a shorter one is backdated, and a
     /// longer one postdated, less a sixteenth for the drift of clocks.
     pub fn counts_from(&self, sent: Instant, theirs: Duration) -> Option<Instant> {
@@ -95,39 +95,39 @@ mod tests {
     use super::*;
 
     #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
-    fn in_term_5() -> (Pledge, impl Fn(u64) -> Instant) {
+    fn in_term_5() -> (VoteHold, impl Fn(u64) -> Instant) {
         let start = Instant::now();
         let at = move |ms| start + Duration::from_millis(ms);
-        (Pledge::new(Duration::from_millis(100), 5), at)
+        (VoteHold::new(Duration::from_millis(100), 5), at)
     }
 
     #[test]
-    fn a_pledge_binds_for_its_time_and_is_never_shortened() {
-        let (mut pledge, at) = in_term_5();
-        assert!(!pledge.binds(at(0)));
-        assert_eq!(pledge.give(5, at(20)), Some(at(120)));
-        assert_eq!(pledge.give(5, at(10)), Some(at(120)));
-        assert!(pledge.binds(at(119)) && !pledge.binds(at(120)));
+    fn a_vote_hold_binds_for_its_time_and_is_never_shortened() {
+        let (mut vote_hold, at) = in_term_5();
+        assert!(!vote_hold.binds(at(0)));
+        assert_eq!(vote_hold.give(5, at(20)), Some(at(120)));
+        assert_eq!(vote_hold.give(5, at(10)), Some(at(120)));
+        assert!(vote_hold.binds(at(119)) && !vote_hold.binds(at(120)));
     }
 
     #[test]
     fn nothing_is_promised_to_a_leader_that_this_member_may_have_replaced() {
-        let (mut pledge, at) = in_term_5();
-        assert_eq!(pledge.give(4, at(0)), None, "the stored vote is later");
-        pledge.open_ballot();
-        assert_eq!(pledge.give(5, at(0)), None, "the vote is undecided");
-        pledge.close_ballot(None);
-        assert!(pledge.give(5, at(0)).is_some(), "the vote was refused");
-        pledge.open_ballot();
-        pledge.close_ballot(Some(6));
-        assert_eq!(pledge.give(5, at(200)), None);
-        assert!(pledge.give(6, at(200)).is_some() && pledge.is_past(5));
+        let (mut vote_hold, at) = in_term_5();
+        assert_eq!(vote_hold.give(4, at(0)), None, "the stored vote is later");
+        vote_hold.open_ballot();
+        assert_eq!(vote_hold.give(5, at(0)), None, "the vote is undecided");
+        vote_hold.close_ballot(None);
+        assert!(vote_hold.give(5, at(0)).is_some(), "the vote was refused");
+        vote_hold.open_ballot();
+        vote_hold.close_ballot(Some(6));
+        assert_eq!(vote_hold.give(5, at(200)), None);
+        assert!(vote_hold.give(6, at(200)).is_some() && vote_hold.is_past(5));
     }
 
     #[test]
-    fn the_pledge_of_another_member_is_relied_on_no_longer_than_it_lasts() {
-        let (pledge, at) = in_term_5();
-        let from = |theirs| pledge.counts_from(at(500), Duration::from_millis(theirs));
+    fn the_vote_hold_of_another_member_is_relied_on_no_longer_than_it_lasts() {
+        let (vote_hold, at) = in_term_5();
+        let from = |theirs| vote_hold.counts_from(at(500), Duration::from_millis(theirs));
         assert_eq!(
             [40, 100, 900].map(from),
             [440, 500, 1250].map(&at).map(Some)
@@ -136,12 +136,16 @@ mod tests {
 
     #[test]
     fn a_release_frees_from_that_leader_alone_and_for_good() {
-        let (mut pledge, at) = in_term_5();
-        assert!(pledge.give(5, at(0)).is_some());
-        pledge.release(4);
-        assert!(pledge.binds(at(1)));
-        pledge.release(5);
-        assert_eq!(pledge.give(5, at(1)), None, "a pulse that was under way");
-        assert!(!pledge.binds(at(1)));
+        let (mut vote_hold, at) = in_term_5();
+        assert!(vote_hold.give(5, at(0)).is_some());
+        vote_hold.release(4);
+        assert!(vote_hold.binds(at(1)));
+        vote_hold.release(5);
+        assert_eq!(
+            vote_hold.give(5, at(1)),
+            None,
+            "a lease heartbeat that was under way"
+        );
+        assert!(!vote_hold.binds(at(1)));
     }
 }

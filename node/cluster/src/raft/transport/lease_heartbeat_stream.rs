@@ -1,4 +1,4 @@
-//! The leader's end of a stream of pulses. A stream costs far less than a call for each.
+//! The leader's end of a stream of lease heartbeats. A stream costs far less than a call for each.
 
 use super::{
     MemberClients, TO_NODE,
@@ -6,8 +6,8 @@ use super::{
     decode, encode,
 };
 use crate::raft::{
+    lease_heartbeat::{LeaseHeartbeat, LeaseHeartbeatAnswer},
     measurements::Measurements,
-    pulse::{Pulse, PulseAnswer},
     types::NodeId,
 };
 use evergate_proto::cluster::Payload;
@@ -16,9 +16,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
-/// Pulses to one member, each answered before the next is sent.
-pub(crate) struct PulseStream {
-    pulses: mpsc::Sender<Payload>,
+/// Lease heartbeats to one member, each answered before the next is sent.
+pub(crate) struct LeaseHeartbeatStream {
+    lease_heartbeats: mpsc::Sender<Payload>,
     answers: Streaming<Payload>,
     deadline: Duration,
     address: String,
@@ -27,22 +27,24 @@ pub(crate) struct PulseStream {
 
 impl MemberClients {
     /// Opens a stream to this node and no other. It fails if an answer misses the deadline.
-    pub(crate) async fn open_pulses(
+    pub(crate) async fn open_lease_heartbeats(
         &self,
         id: NodeId,
         to: Target<'_>,
         deadline: Duration,
-    ) -> Result<PulseStream, Status> {
-        let (pulses, queued) = mpsc::channel(1);
+    ) -> Result<LeaseHeartbeatStream, Status> {
+        let (lease_heartbeats, queued) = mpsc::channel(1);
         let mut request = Request::new(ReceiverStream::new(queued));
         request.metadata_mut().insert(TO_NODE, id.into());
         let mut client = self.client(to, Purpose::Lease);
-        let measurements = self.pulses().measurements().clone();
+        let measurements = self.lease_heartbeats().measurements().clone();
         measurements.asked(to.1);
-        let answers = within(deadline, client.pulse(request)).await?.into_inner();
+        let answers = within(deadline, client.lease_heartbeat(request))
+            .await?
+            .into_inner();
         measurements.answered(to.1, None);
-        Ok(PulseStream {
-            pulses,
+        Ok(LeaseHeartbeatStream {
+            lease_heartbeats,
             answers,
             deadline,
             address: to.1.to_owned(),
@@ -51,13 +53,16 @@ impl MemberClients {
     }
 }
 
-impl PulseStream {
-    /// Sends a pulse, and returns the answer if the member has pledged.
-    pub(crate) async fn send(&mut self, pulse: &Pulse) -> Result<Option<PulseAnswer>, Status> {
-        let ended = || Status::unavailable("the stream of pulses has ended");
-        let value = encode(pulse)?;
+impl LeaseHeartbeatStream {
+    /// Sends a lease heartbeat, and returns the answer if the member holds its vote.
+    pub(crate) async fn send(
+        &mut self,
+        lease_heartbeat: &LeaseHeartbeat,
+    ) -> Result<Option<LeaseHeartbeatAnswer>, Status> {
+        let ended = || Status::unavailable("the stream of lease heartbeats has ended");
+        let value = encode(lease_heartbeat)?;
         let asked = self.measurements.asked(&self.address);
-        self.pulses
+        self.lease_heartbeats
             .try_send(Payload { value })
             .map_err(|_| ended())?;
         let answer = within(self.deadline, self.answers.message()).await?;

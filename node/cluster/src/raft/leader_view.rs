@@ -2,7 +2,8 @@
 //!
 //! Raft locks its metrics for every message that it handles. A real-time thread that read them
 //! would now and then wait for an ordinary one that has lost its CPU. This copy is written only
-//! when it changes, by the thread that sends pulses, so no pulse rests on an older one.
+//! when it changes, by the thread that sends lease heartbeats, so no lease heartbeat rests on an
+//! older one.
 
 use super::{
     machine::Raft,
@@ -15,13 +16,13 @@ use tokio::{runtime::Handle, sync::watch, task::JoinSet};
 
 /// This member's role, as of a moment ago.
 #[derive(Clone, PartialEq)]
-pub(super) struct Office {
+pub(super) struct LeaderView {
     /// The vote by which it leads, if it does.
     pub(super) leading: Option<Vote>,
     pub(super) membership: Arc<Membership>,
 }
 
-impl Office {
+impl LeaderView {
     /// Reads the role from Raft itself.
     pub(super) fn of(raft: &Raft) -> Self {
         let metrics = raft.server_metrics();
@@ -41,15 +42,15 @@ impl Office {
         runtime: &Handle,
     ) -> watch::Receiver<Self> {
         let (raft, mut metrics) = (raft.clone(), raft.server_metrics());
-        let (office, watched) = watch::channel(Self::of(&raft));
+        let (leader_view, watched) = watch::channel(Self::of(&raft));
         let following = async move {
             loop {
                 let now = Self::of(&raft);
-                if *office.borrow() != now {
-                    office.send_replace(now);
+                if *leader_view.borrow() != now {
+                    leader_view.send_replace(now);
                 }
                 if metrics.changed().await.is_err() {
-                    return office.send_modify(|office| office.leading = None);
+                    return leader_view.send_modify(|leader_view| leader_view.leading = None);
                 }
             }
         };

@@ -1,25 +1,26 @@
-//! Pulses: heartbeats that wait for no disk, no apply and no busy runtime.
+//! Lease heartbeats, which wait for no disk, no apply and no busy runtime.
 //!
 //! Raft answers a heartbeat only when its log is written, on threads that also apply it. The leader
-//! therefore sends each voter a pulse as well, from a thread and on a connection that only leases
-//! use. A voter that answers [pledges](Pledge) not to vote for `election_max`, or longer if the
-//! leader is far away. The leader's quorum lease rests on those pledges alone. Pulses take every
-//! path to a voter at once, so the loss of one path costs no time.
+//! therefore sends each voter a lease heartbeat as well, from a thread and on a connection that
+//! only leases use. A voter that answers [agrees](VoteHold) not to vote for `election_max`, or
+//! longer if the leader is far away. The leader's quorum lease rests on those vote holds alone.
+//! Lease heartbeats take every path to a voter at once, so the loss of one path costs no time.
 //!
-//! A pulse also ranks its receiver among the leader's successors. When pulses stop, they stand for
-//! [election](super::election) in that order: the first without delay, and no two at once.
+//! A lease heartbeat also ranks its receiver among the leader's successors. When lease heartbeats
+//! stop, they stand for [election](super::election) in that order: the first without delay, and no
+//! two at once.
 
 use super::{
     Cluster, election,
+    leader_view::LeaderView,
     measurements::Measurements,
     meta::vote_parts,
-    office::Office,
     transport::MemberClients,
     types::{NodeId, RaftNode, Vote},
 };
 use evergate_catalog::log;
 use evergate_ownership::{
-    ElectionBackoff, PLEDGES_PER_PROMISE, Pledge, Promise, Promises, Rivals,
+    ElectionBackoff, PreVoteTieBreak, Promise, Promises, VOTE_HOLDS_PER_PROMISE, VoteHold,
     election::ElectionTiming, paths::split,
 };
 use evergate_sync::{Mutex, MutexGuard};
@@ -54,46 +55,46 @@ evergate_catalog::limits! {
 
 /// A leader's message to one voter.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Pulse {
+pub(crate) struct LeaseHeartbeat {
     pub(super) vote: Vote,
     /// The receiver's place among the successors, from 0, and how many there are.
     pub(super) rank: u8,
     pub(super) successors: u8,
 }
 
-/// A voter's answer to a pulse.
+/// A voter's answer to a lease heartbeat.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct PulseAnswer {
-    /// The duration of its pledge.
+pub(crate) struct LeaseHeartbeatAnswer {
+    /// The duration of its vote hold.
     lasts: Duration,
     /// What is left of its [promises](super::promises), by the owners' names.
     promises: Vec<(String, Duration)>,
 }
 
-/// A member's part in pulses, as leader and as voter. Clones share it.
+/// A member's part in lease heartbeats, as leader and as voter. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Pulses(Arc<PulseState>);
+pub(crate) struct LeaseHeartbeats(Arc<LeaseHeartbeatState>);
 
-struct PulseState {
+struct LeaseHeartbeatState {
     runtime: Handle,
     timing: ElectionTiming,
     measurements: Measurements,
-    pledge: Mutex<Pledge>,
+    vote_hold: Mutex<VoteHold>,
     promises: Mutex<Promises>,
-    /// The longest extension of a pledge that the next process would wait out.
+    /// The longest extension of a vote hold that the next process would wait out.
     stored_extension: Mutex<Duration>,
     backoff: Mutex<ElectionBackoff>,
-    rivals: Mutex<Rivals>,
-    /// The last pulse that was answered, and when its pledge ends.
-    last: watch::Sender<Option<(Pulse, Instant)>>,
+    tie_break: Mutex<PreVoteTieBreak>,
+    /// The last lease heartbeat that was answered, and when its vote hold ends.
+    last: watch::Sender<Option<(LeaseHeartbeat, Instant)>>,
     /// Whether another member has granted a pre-vote in this turn.
     backed: AtomicBool,
     outdated_candidate: Notify,
-    /// The first term in which this member may send pulses.
+    /// The first term in which this member may send lease heartbeats.
     from_term: AtomicU64,
 }
 
-impl Pulses {
+impl LeaseHeartbeats {
     /// `runtime` is the one for leases, and `term` that of the stored vote.
     pub(crate) fn new(
         runtime: Handle,
@@ -101,15 +102,15 @@ impl Pulses {
         term: u64,
         measurements: Measurements,
     ) -> Self {
-        Self(Arc::new(PulseState {
+        Self(Arc::new(LeaseHeartbeatState {
             runtime,
             timing,
             measurements,
             stored_extension: Mutex::default(),
             backoff: Mutex::new(ElectionBackoff::new(term)),
-            pledge: Mutex::new(Pledge::new(timing.election_max, term)),
+            vote_hold: Mutex::new(VoteHold::new(timing.election_max, term)),
             promises: Mutex::new(Promises::new(Instant::now())),
-            rivals: Mutex::new(Rivals::new(timing.election_min / 2)),
+            tie_break: Mutex::new(PreVoteTieBreak::new(timing.election_min / 2)),
             last: watch::Sender::new(None),
             backed: AtomicBool::new(false),
             outdated_candidate: Notify::new(),
@@ -117,40 +118,40 @@ impl Pulses {
         }))
     }
 
-    /// The runtime of pulses and of the connections for leases. It has one thread.
+    /// The runtime of lease heartbeats and of the connections for leases. It has one thread.
     pub(crate) fn runtime(&self) -> &Handle {
         &self.0.runtime
     }
 
-    pub(crate) fn pledge(&self) -> MutexGuard<'_, Pledge> {
-        self.0.pledge.lock()
+    pub(crate) fn vote_hold(&self) -> MutexGuard<'_, VoteHold> {
+        self.0.vote_hold.lock()
     }
 
     pub(super) fn promises(&self) -> MutexGuard<'_, Promises> {
         self.0.promises.lock()
     }
 
-    /// Pledges to the leader of `term` from `since` on, and returns until when. That leader must
-    /// read the [`Self::promises`] afterwards.
-    pub(super) fn give_pledge(&self, term: u64, since: Instant) -> Option<Instant> {
-        let until = self.pledge().give(term, since)?;
-        self.promises().pledged(term, until, Instant::now());
+    /// Holds the vote for the leader of `term` from `since` on, and returns until when. That leader
+    /// must read the [`Self::promises`] afterwards.
+    pub(super) fn give_vote_hold(&self, term: u64, since: Instant) -> Option<Instant> {
+        let until = self.vote_hold().give(term, since)?;
+        self.promises().vote_held(term, until, Instant::now());
         Some(until)
     }
 
     /// Makes a promise to a member, of a duration that the next process would wait out.
     pub(crate) fn promise(&self, member: &str) -> Option<Promise> {
-        let pledge = self.0.timing.election_max + *self.stored_extension();
-        (self.promises()).give(member, pledge * PLEDGES_PER_PROMISE, Instant::now())
+        let vote_hold = self.0.timing.election_max + *self.stored_extension();
+        (self.promises()).give(member, vote_hold * VOTE_HOLDS_PER_PROMISE, Instant::now())
     }
 
-    pub(crate) fn rivals(&self) -> MutexGuard<'_, Rivals> {
-        self.0.rivals.lock()
+    pub(crate) fn tie_break(&self) -> MutexGuard<'_, PreVoteTieBreak> {
+        self.0.tie_break.lock()
     }
 
-    /// Whether this member has pledged not to vote now.
+    /// Whether this member has agreed not to vote now.
     pub(crate) fn is_bound(&self) -> bool {
-        self.pledge().binds(Instant::now())
+        self.vote_hold().binds(Instant::now())
     }
 
     pub(crate) fn measurements(&self) -> &Measurements {
@@ -179,37 +180,41 @@ impl Pulses {
         backoff.is_running(usual, now)
     }
 
-    /// Takes a pulse from the leader at these addresses, and returns the answer if this member
-    /// has pledged.
-    pub(crate) fn answer(&self, pulse: Pulse, leader: &str) -> Option<PulseAnswer> {
-        let (term, ..) = vote_parts(&pulse.vote);
+    /// Takes a lease heartbeat from the leader at these addresses, and returns the answer if this
+    /// member holds its vote.
+    pub(crate) fn answer(
+        &self,
+        lease_heartbeat: LeaseHeartbeat,
+        leader: &str,
+    ) -> Option<LeaseHeartbeatAnswer> {
+        let (term, ..) = vote_parts(&lease_heartbeat.vote);
         let distance = self.0.measurements.paths().round_trip(leader);
         let extension = self.0.timing.extension(distance);
         let extension = extension.min(*self.stored_extension());
-        let until = self.give_pledge(term, Instant::now() + extension)?;
+        let until = self.give_vote_hold(term, Instant::now() + extension)?;
         self.backoff().led(term);
-        self.0.last.send_replace(Some((pulse, until)));
-        Some(PulseAnswer {
+        self.0.last.send_replace(Some((lease_heartbeat, until)));
+        Some(LeaseHeartbeatAnswer {
             lasts: self.0.timing.election_max + extension,
             promises: self.promises().running(Instant::now()),
         })
     }
 
-    /// Watches the last pulse that was answered, with the end of its pledge.
-    pub(super) fn last(&self) -> watch::Receiver<Option<(Pulse, Instant)>> {
+    /// Watches the last lease heartbeat that was answered, with the end of its vote hold.
+    pub(super) fn last(&self) -> watch::Receiver<Option<(LeaseHeartbeat, Instant)>> {
         self.0.last.subscribe()
     }
 
     /// Lets a request for a vote in this term through to Raft, unless this member is bound. A
-    /// leader that transfers its office has stopped relying on pledges.
+    /// leader that transfers the leadership has stopped relying on vote holds.
     pub(crate) fn ballot(&self, term: u64, is_transfer: bool) -> Option<Ballot> {
-        let mut pledge = self.pledge();
-        if !is_transfer && pledge.binds(Instant::now()) {
+        let mut vote_hold = self.vote_hold();
+        if !is_transfer && vote_hold.binds(Instant::now()) {
             return None;
         }
-        pledge.open_ballot();
+        vote_hold.open_ballot();
         Some(Ballot {
-            pulses: self.clone(),
+            lease_heartbeats: self.clone(),
             cast: Some(term),
         })
     }
@@ -229,7 +234,8 @@ impl Pulses {
         self.0.backed.swap(false, Ordering::Relaxed)
     }
 
-    /// Ends the pulses of this term, so that the others can elect a leader if a transfer fails.
+    /// Ends the lease heartbeats of this term, so that the others can elect a leader if a transfer
+    /// fails.
     pub(super) fn resign(&self, term: u64) {
         self.0.from_term.fetch_max(term + 1, Ordering::Relaxed);
     }
@@ -238,7 +244,7 @@ impl Pulses {
 /// A request for a vote that Raft is deciding. It counts as granted unless it is known to be
 /// refused.
 pub(crate) struct Ballot {
-    pulses: Pulses,
+    lease_heartbeats: LeaseHeartbeats,
     cast: Option<u64>,
 }
 
@@ -251,26 +257,29 @@ impl Ballot {
 
 impl Drop for Ballot {
     fn drop(&mut self) {
-        self.pulses.pledge().close_ballot(self.cast);
+        self.lease_heartbeats.vote_hold().close_ballot(self.cast);
     }
 }
 
 /// Spawns the tasks of a leader and of a successor.
 pub(super) fn spawn(tasks: &mut JoinSet<()>, cluster: &Cluster, peers: &MemberClients) {
-    let pulses = peers.pulses();
-    tasks.spawn_on(lead(cluster.clone(), peers.clone()), pulses.runtime());
-    let succeeding = election::run(cluster.clone(), pulses.clone());
-    tasks.spawn_on(succeeding, pulses.runtime());
+    let lease_heartbeats = peers.lease_heartbeats();
+    tasks.spawn_on(
+        lead(cluster.clone(), peers.clone()),
+        lease_heartbeats.runtime(),
+    );
+    let succeeding = election::run(cluster.clone(), lease_heartbeats.clone());
+    tasks.spawn_on(succeeding, lease_heartbeats.runtime());
 }
 
-/// Sends pulses whenever this member leads.
+/// Sends lease heartbeats whenever this member leads.
 async fn lead(cluster: Cluster, peers: MemberClients) {
-    let mut watched = cluster.0.office.clone();
+    let mut watched = cluster.0.leader_view.clone();
     loop {
-        let office = watched.borrow_and_update().clone();
+        let leader_view = watched.borrow_and_update().clone();
         let sending = async {
-            if let Some(vote) = office.leading {
-                Term::new(&cluster, &peers, office, vote).send().await;
+            if let Some(vote) = leader_view.leading {
+                Term::new(&cluster, &peers, leader_view, vote).send().await;
             }
             pending::<()>().await;
         };
@@ -286,7 +295,7 @@ async fn lead(cluster: Cluster, peers: MemberClients) {
 struct Term<'a> {
     cluster: &'a Cluster,
     peers: &'a MemberClients,
-    office: Office,
+    leader_view: LeaderView,
     vote: Vote,
     began: Instant,
     /// The other voters.
@@ -296,17 +305,23 @@ struct Term<'a> {
 }
 
 impl<'a> Term<'a> {
-    fn new(cluster: &'a Cluster, peers: &'a MemberClients, office: Office, vote: Vote) -> Self {
-        let others = office
+    fn new(
+        cluster: &'a Cluster,
+        peers: &'a MemberClients,
+        leader_view: LeaderView,
+        vote: Vote,
+    ) -> Self {
+        let others = leader_view
             .membership
             .voter_ids()
             .filter(|id| *id != cluster.id());
-        let voters = others.filter_map(|id| Some((id, office.membership.get_node(&id)?.clone())));
+        let voters =
+            others.filter_map(|id| Some((id, leader_view.membership.get_node(&id)?.clone())));
         Self {
             voters: voters.collect(),
             cluster,
             peers,
-            office,
+            leader_view,
             vote,
             began: Instant::now(),
             stalled: AtomicBool::new(false),
@@ -320,7 +335,7 @@ impl<'a> Term<'a> {
         let each = paths.map(|(id, node, address)| async move {
             loop {
                 if let Err(status) = self.stream_to(*id, (&node.name, address)).await {
-                    tracing::debug!(member = node.name, address, %status, "no pulses");
+                    tracing::debug!(member = node.name, address, %status, "no lease heartbeats");
                 }
                 // Each stream to a dead member is an attempt to connect.
                 time::sleep(self.cluster.timing().election_max).await;
@@ -333,7 +348,7 @@ impl<'a> Term<'a> {
     async fn stream_to(&self, id: NodeId, to: (&str, &str)) -> Result<(), Status> {
         let timing = self.cluster.timing();
         let deadline = ANSWER.max(timing.election_max);
-        let mut stream = self.peers.open_pulses(id, to, deadline).await?;
+        let mut stream = self.peers.open_lease_heartbeats(id, to, deadline).await?;
         // A member that has just started learns of its leader from Raft. A failure of Raft is
         // reported where it is observed.
         let raft = self.cluster.0.raft.clone();
@@ -344,15 +359,18 @@ impl<'a> Term<'a> {
             beat.tick().await;
             let sent = Instant::now();
             if self.is_worth_keeping(sent)
-                && let Some(PulseAnswer { lasts, promises }) =
-                    stream.send(&self.pulse_for(id, sent)).await?
+                && let Some(LeaseHeartbeatAnswer { lasts, promises }) =
+                    stream.send(&self.lease_heartbeat_for(id, sent)).await?
             {
                 self.learn(&promises);
-                self.peers.pledged(id, &self.vote, sent, lasts);
-                if self.cluster.quorum_pledged().is_some() {
-                    self.peers.pulses().backoff().led(vote_parts(&self.vote).0);
+                self.peers.vote_held(id, &self.vote, sent, lasts);
+                if self.cluster.quorum_vote_hold().is_some() {
+                    self.peers
+                        .lease_heartbeats()
+                        .backoff()
+                        .led(vote_parts(&self.vote).0);
                 }
-                let period = timing.pulse_interval(lasts);
+                let period = timing.lease_heartbeat_interval(lasts);
                 if period != beat.period() {
                     beat = every(period);
                 }
@@ -360,12 +378,12 @@ impl<'a> Term<'a> {
         }
     }
 
-    /// Notes a voter's promises. Its pledge must not count before that.
+    /// Notes a voter's promises. Its vote hold must not count before that.
     fn learn(&self, promises: &[(String, Duration)]) {
         for (member, left) in promises {
-            let mut members = self.office.membership.nodes();
+            let mut members = self.leader_view.membership.nodes();
             if members.any(|(_, node)| node.name == *member) {
-                (self.peers.pulses().promises()).learn(member, *left, Instant::now());
+                (self.peers.lease_heartbeats().promises()).learn(member, *left, Instant::now());
             }
         }
     }
@@ -405,14 +423,19 @@ impl<'a> Term<'a> {
         (next <= metrics.last_log_index?).then_some(next)
     }
 
-    /// Whether to ask for pledges. Without a quorum, they would only keep a minority from helping
-    /// to elect a better leader; Raft's heartbeats then find out when a quorum is back.
+    /// Whether to ask for vote holds. Without a quorum, they would only keep a minority from
+    /// helping to elect a better leader; Raft's heartbeats then find out when a quorum is back.
     fn is_worth_keeping(&self, now: Instant) -> bool {
         let acked = self
             .cluster
-            .answers(&self.office, now)
+            .answers(&self.leader_view, now)
             .max(Some(self.began));
-        let from_term = self.peers.pulses().0.from_term.load(Ordering::Relaxed);
+        let from_term = self
+            .peers
+            .lease_heartbeats()
+            .0
+            .from_term
+            .load(Ordering::Relaxed);
         self.is_recent(acked, now)
             && vote_parts(&self.vote).0 >= from_term
             && !self.stalled.load(Ordering::Relaxed)
@@ -424,13 +447,13 @@ impl<'a> Term<'a> {
     }
 
     /// Voters that answer rank first. Their order is otherwise fixed: voters that have missed
-    /// different pulses must not take the same turn.
-    fn pulse_for(&self, voter: NodeId, now: Instant) -> Pulse {
+    /// different lease heartbeats must not take the same turn.
+    fn lease_heartbeat_for(&self, voter: NodeId, now: Instant) -> LeaseHeartbeat {
         let place = |id: NodeId| (!self.is_recent(self.peers.acks().latest(id), now), id);
         let own = place(voter);
         let before = self.voters.iter().filter(|(id, _)| place(*id) < own);
         let small = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
-        Pulse {
+        LeaseHeartbeat {
             vote: self.vote,
             rank: small(before.count()),
             successors: small(self.voters.len()),
