@@ -38,7 +38,7 @@ pub mod call_request {
         Unblock(crate::admin::UnblockRequest),
         /// Requests what this member knows of connections that fail.
         #[prost(message, tag = "40")]
-        Troubles(crate::admin::ListConnectionsRequest),
+        ConnectionFailures(crate::admin::ListConnectionsRequest),
         /// Requests the counters of this member's data plane.
         #[prost(message, tag = "41")]
         Traffic(crate::admin::ListTrafficRequest),
@@ -81,7 +81,7 @@ pub mod call_reply {
         #[prost(message, tag = "21")]
         Unblock(crate::admin::UnblockResponse),
         #[prost(message, tag = "40")]
-        Troubles(super::Troubles),
+        ConnectionFailures(super::ConnectionFailures),
         #[prost(message, tag = "41")]
         Traffic(crate::admin::MemberTraffic),
     }
@@ -108,7 +108,7 @@ pub struct Counters {
     pub children: ::std::collections::HashMap<u32, crate::admin::ChildStats>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Troubles {
+pub struct ConnectionFailures {
     /// The latest failure of each connection, by its name.
     #[prost(map = "string, message", tag = "1")]
     pub failures: ::std::collections::HashMap<
@@ -186,7 +186,7 @@ pub struct Examination {
     pub version: ::prost::alloc::string::String,
     /// The highest version of the replicated format that it supports.
     #[prost(uint32, tag = "10")]
-    pub level: u32,
+    pub format_version: u32,
     /// The reason it stopped serving; empty if it is healthy.
     #[prost(string, tag = "11")]
     pub failure: ::prost::alloc::string::String,

@@ -1,6 +1,6 @@
 //! The configured connections and children, with their state in the cluster.
 
-use crate::{AdminError, events, listing, troubles::ClusterTroubles, walk};
+use crate::{AdminError, events, failures::ClusterFailures, listing, walk};
 use evergate_config::{changes::flatten, export_connection, schema::Defaults};
 use evergate_ike::{policy, record::ChildState};
 use evergate_member::running::RunningMember;
@@ -54,12 +54,12 @@ pub(crate) async fn list(
         .map(|name| (name.clone(), Activity::default()))
         .collect();
     count(node, &mut all).await;
-    let troubles = ClusterTroubles::gather(node, &request).await;
+    let reported = ClusterFailures::gather(node, &request).await;
     let node = Arc::clone(node);
     let described = (0..policy.connections.len()).filter_map(move |at| {
         let connection = &policy.connections[at];
         let activity = all.remove(&connection.name)?;
-        Some(describe(&node, &policy, connection, &activity, &troubles))
+        Some(describe(&node, &policy, connection, &activity, &reported))
     });
     Ok(stream::iter(described).boxed())
 }
@@ -109,22 +109,22 @@ fn describe(
     policy: &policy::Policy,
     connection: &policy::Connection,
     activity: &Activity,
-    troubles: &ClusterTroubles,
+    reported: &ClusterFailures,
 ) -> Connection {
     let mut settings = export_connection(policy, connection, Defaults::Included);
     let of_children = settings.remove("children");
-    let silent = troubles.unresponsive.get(&connection.name);
+    let silent = reported.unresponsive.get(&connection.name);
     let child = |child: &policy::ChildConfig| {
         let silent = silent.and_then(|sas| sas.child_sas.get(&child.name));
         let child_sas = activity.children.get(&child.name).copied().unwrap_or(0);
         let target = (connection.name.clone(), child.name.clone());
-        let attempts = troubles.missing.get(&target).filter(|_| child_sas == 0);
+        let attempts = reported.missing.get(&target).filter(|_| child_sas == 0);
         let starts = child.start_action == policy::StartAction::Start;
         let own = of_children
             .as_ref()
             .and_then(|all| all.get(&child.name)?.as_table());
         ConnectionChild {
-            wanted: attempts.is_some() || (starts && (child_sas > 0 || troubles.is_incomplete)),
+            wanted: attempts.is_some() || (starts && (child_sas > 0 || reported.is_incomplete)),
             attempts: attempts.cloned(),
             name: child.name.clone(),
             state: activity
@@ -143,7 +143,7 @@ fn describe(
         ike_sas: activity.established,
         settings: in_words(&settings),
         children: connection.children.iter().map(child).collect(),
-        explanation: troubles.failures.get(&connection.name).cloned(),
+        explanation: reported.failures.get(&connection.name).cloned(),
         last_failure: failure.map(|(number, event)| events::to_proto(node, *number, event)),
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     AdminError, blocked,
     doctor::{self, Doctor},
-    listing, members, operations, troubles,
+    failures, listing, members, operations,
 };
 use evergate_catalog::log;
 use evergate_cluster::raft::ForwardHandler;
@@ -79,7 +79,9 @@ async fn answer(
             done.map(|()| Answer::Redirect(RedirectCommitted {}))
         }
         Some(Call::Count(request)) => Ok(Answer::Count(count(node, &request))),
-        Some(Call::Troubles(request)) => Ok(Answer::Troubles(troubles::here(node, &request).await)),
+        Some(Call::ConnectionFailures(request)) => Ok(Answer::ConnectionFailures(
+            failures::here(node, &request).await,
+        )),
         Some(Call::Traffic(_)) => Ok(Answer::Traffic(listing::traffic_here(node))),
         Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),
         Some(Call::Unblock(request)) => blocked::unblock_here(node, &request).map(Answer::Unblock),

@@ -18,6 +18,7 @@ mod doctor;
 mod environment;
 mod error;
 mod events;
+mod failures;
 mod forward;
 mod forwarded;
 pub mod health;
@@ -38,7 +39,6 @@ mod server;
 mod service;
 mod subject;
 mod terminate;
-mod troubles;
 mod users;
 mod walk;
 

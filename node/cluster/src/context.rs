@@ -89,10 +89,10 @@ impl ReplicaContext {
     /// Rejects commands newer than the active format version, which older members could not read.
     pub(crate) fn check_format_version(&self, commands: &[Command]) -> Result<(), ProposeError> {
         let needed = commands.iter().map(Command::format_version).max();
-        let needed = needed.filter(|level| *level > FormatVersion::FIRST);
+        let needed = needed.filter(|version| *version > FormatVersion::FIRST);
         match needed {
-            Some(level) if level > self.read(State::format_version) => {
-                Err(ProposeError::NotYet(level))
+            Some(version) if version > self.read(State::format_version) => {
+                Err(ProposeError::NotYet(version))
             }
             _ => Ok(()),
         }

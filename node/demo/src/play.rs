@@ -75,22 +75,22 @@ pub(crate) async fn play(args: &Args, root: &Path) -> Result<Report> {
     };
     let mut kills = Vec::new();
     // From here on, errors become part of the report.
-    let mut trouble = stage.kill_again_and_again(&mut kills).await.err();
+    let mut failure = stage.kill_again_and_again(&mut kills).await.err();
     let after = match stage.picture().await {
         Ok(after) => after,
         Err(error) => {
-            trouble.get_or_insert(error);
+            failure.get_or_insert(error);
             SaSnapshot::default()
         }
     };
     let mut rekeyed = 0;
-    if trouble.is_none() {
+    if failure.is_none() {
         let exchanged = stage.exchange(&mut rekeyed).await;
-        trouble = exchanged
+        failure = exchanged
             .context("the SAs are there, but cannot be rekeyed")
             .err();
     }
-    if trouble.is_some() {
+    if failure.is_some() {
         stage.show_logs();
     }
     stage.progress.clear();
@@ -107,7 +107,7 @@ pub(crate) async fn play(args: &Args, root: &Path) -> Result<Report> {
         peer: stage.peer,
         kills,
         gap_limit: given.or(topology.is_cluster().then_some(LONGEST_GAP)),
-        trouble: trouble.map(|error| format!("{error:#}")),
+        failure: failure.map(|error| format!("{error:#}")),
         totals,
         same_spis: before.same_spis(&after),
         reauthentications: begun_anew.max(before.authenticated_again(&after)),

@@ -136,7 +136,7 @@ pub(crate) struct Facts {
     /// The longest gap that is allowed.
     pub(crate) gap_limit: Option<Duration>,
     /// The error that ended the demo early, if any.
-    pub(crate) trouble: Option<String>,
+    pub(crate) failure: Option<String>,
     pub(crate) totals: Totals,
     pub(crate) before: Sas,
     pub(crate) after: Sas,
@@ -283,7 +283,7 @@ fn failures(facts: &Facts) -> Vec<String> {
     let gap = facts.kills.iter().map(|k| k.gap).max().unwrap_or_default();
     let too_long = facts.gap_limit.filter(|limit| gap >= *limit);
     let checks = [
-        facts.trouble.clone(),
+        facts.failure.clone(),
         too_long.map(|limit| {
             let (gap, limit) = (gap.as_millis(), limit.as_millis());
             format!("a gap of {gap} ms, and less than {limit} ms is expected")
@@ -303,7 +303,7 @@ fn failures(facts: &Facts) -> Vec<String> {
         ),
         none(facts.totals.duplicated, "packets arrived twice"),
         none(facts.totals.damaged, "packets arrived damaged"),
-        (facts.trouble.is_none() && facts.rekeyed < 2 * facts.peers as u64)
+        (facts.failure.is_none() && facts.rekeyed < 2 * facts.peers as u64)
             .then(|| "not all Child SAs could be rekeyed by both sides".to_owned()),
         // Guard against a vacuous check: the capture must have seen every packet that arrived.
         (facts.frames_missed == 0
@@ -384,7 +384,7 @@ mod tests {
             peers: 1,
             peer: "evergate 1".to_owned(),
             gap_limit: None,
-            trouble: None,
+            failure: None,
             kills: vec![kill(200_040, 150_000), kill(100_000, 90_000)],
             totals: Totals {
                 sent: 100,
@@ -464,7 +464,7 @@ mod tests {
         type Spoil = fn(&mut Facts);
         let spoils: [Spoil; 13] = [
             |f| f.gap_limit = Some(Duration::from_millis(200)),
-            |f| f.trouble = Some("no traffic".to_owned()),
+            |f| f.failure = Some("no traffic".to_owned()),
             |f| f.same_spis = false,
             |f| f.before.count = 0,
             |f| f.reauthentications = 1,

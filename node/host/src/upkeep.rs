@@ -98,14 +98,14 @@ impl Upkeep {
     }
 
     /// Describes the current problems.
-    pub fn troubles(&self) -> Vec<String> {
-        self.troubles_at(Instant::now())
+    pub fn failures(&self) -> Vec<String> {
+        self.failures_at(Instant::now())
     }
 
-    fn troubles_at(&self, now: Instant) -> Vec<String> {
+    fn failures_at(&self, now: Instant) -> Vec<String> {
         let inner = self.0.lock();
         let broken = inner.broken.values();
-        let mut troubles: Vec<String> = broken
+        let mut failures: Vec<String> = broken
             .map(|why| format!("network configuration is missing and cannot be restored: {why}"))
             .collect();
         let times = inner
@@ -114,9 +114,9 @@ impl Upkeep {
             .filter(|at| now.saturating_duration_since(**at) < LATELY);
         if times.count() >= OFTEN {
             let what = &inner.last;
-            troubles.push(format!("network configuration is repeatedly removed by another program, and restored each time: {what}"));
+            failures.push(format!("network configuration is repeatedly removed by another program, and restored each time: {what}"));
         }
-        troubles
+        failures
     }
 }
 
@@ -147,27 +147,27 @@ mod tests {
     const NOTHING: &[String] = &[];
 
     #[test]
-    fn what_is_put_back_is_no_trouble_unless_it_goes_again_and_again() {
+    fn what_is_put_back_is_no_failure_unless_it_goes_again_and_again() {
         let (upkeep, start) = (Upkeep::default(), Instant::now());
         let back = ["the rule".to_owned()];
         for n in 0..3 {
-            assert_eq!(upkeep.troubles_at(start), NOTHING, "after {n}");
+            assert_eq!(upkeep.failures_at(start), NOTHING, "after {n}");
             let now = start + Duration::from_secs(n);
             upkeep.note_at(UpkeepPart::Protection, &back, NOTHING, now);
         }
         let now = start + Duration::from_secs(2);
-        assert!(upkeep.troubles_at(now)[0].contains("repeatedly removed"));
-        assert_eq!(upkeep.troubles_at(now + LATELY), NOTHING);
+        assert!(upkeep.failures_at(now)[0].contains("repeatedly removed"));
+        assert_eq!(upkeep.failures_at(now + LATELY), NOTHING);
     }
 
     #[test]
-    fn what_cannot_be_put_back_is_trouble_until_it_can() {
+    fn what_cannot_be_put_back_is_a_failure_until_it_can() {
         let upkeep = Upkeep::default();
         upkeep.note(UpkeepPart::Protection, NOTHING, &["no such device"]);
         assert!(upkeep.is_broken(UpkeepPart::Protection) && !upkeep.is_broken(UpkeepPart::Switch));
         upkeep.note(UpkeepPart::Switch, NOTHING, NOTHING);
-        assert!(upkeep.troubles()[0].contains("no such device"));
+        assert!(upkeep.failures()[0].contains("no such device"));
         upkeep.note(UpkeepPart::Protection, NOTHING, NOTHING);
-        assert_eq!(upkeep.troubles(), NOTHING);
+        assert_eq!(upkeep.failures(), NOTHING);
     }
 }

@@ -50,7 +50,7 @@ impl Default for FormatVersion {
 
 impl fmt::Display for FormatVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "level {}", self.0)
+        write!(f, "version {}", self.0)
     }
 }
 

@@ -155,7 +155,7 @@ impl ApiTls {
     }
 
     /// The reasons why a revocation might not count.
-    pub(crate) fn troubles(&self, node: &RunningMember) -> Vec<String> {
+    pub(crate) fn failures(&self, node: &RunningMember) -> Vec<String> {
         let none = self.crls.is_empty().then(|| {
             "its API has no CRL, so it cannot learn that a caller's certificate is revoked: set crl in [cluster] or [admin]".to_owned()
         });

@@ -69,7 +69,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
         free_bytes: free,
         total_bytes: total,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: node.replica.format_version().0.into(),
+        format_version: node.replica.format_version().0.into(),
         failure: failure(node),
         certificate_begins_ms: node
             .coordinator
@@ -83,7 +83,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
             .load()
             .own
             .map_or(0, |own| own.1.0),
-        kernel: node.upkeep.troubles(),
+        kernel: node.upkeep.failures(),
         cut_off: cut_off(node, doctor),
         findings,
     }
@@ -165,7 +165,7 @@ fn silent_arbiters(node: &RunningMember) -> impl Iterator<Item = (String, Member
 /// Returns the findings from the policy and the replicated state, with their subjects.
 async fn shared(node: &Arc<RunningMember>) -> Vec<(Subject, Severity, String)> {
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
-    let found = replicated::troubles(node).await.into_iter();
+    let found = replicated::failures(node).await.into_iter();
     let found = found.map(|(subject, text)| (subject, Severity::Warning, text));
     let concerns = spawn_blocking(move || review::policy(&policy, calendar())).await;
     let concerns = concerns.unwrap_or_default().into_iter();

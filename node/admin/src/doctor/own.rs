@@ -64,7 +64,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
             .lately(&node.gateways.parts.plane.totals().drops),
     );
     add(Subject::Certificate, authority(node));
-    let of_api = doctor.tls.iter().flat_map(|tls| tls.troubles(node));
+    let of_api = doctor.tls.iter().flat_map(|tls| tls.failures(node));
     add(
         Subject::Revocation,
         of_api.map(|text| (Severity::Warning, text)).collect(),
@@ -79,7 +79,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     );
     let radius = node
         .radius
-        .troubles(&policy, !node.gateways.all().is_empty(), CRL_TIMEOUT);
+        .failures(&policy, !node.gateways.all().is_empty(), CRL_TIMEOUT);
     let (crls, radius) = tokio::join!(crls(node, &policy), radius);
     add(Subject::Revocation, crls);
     let radius = radius.into_iter().map(|text| (Severity::Warning, text));
@@ -323,7 +323,7 @@ async fn crls(node: &Arc<RunningMember>, policy: &Arc<Policy>) -> Vec<(Severity,
         let looking = tokio::spawn(async move { here.credentials.fetch_crls(&uris, now).await });
         let _ = timeout(CRL_TIMEOUT, looking).await;
     }
-    let troubles = node.credentials.troubles(now).into_iter();
+    let failures = node.credentials.failures(now).into_iter();
     let strict = policy.connections.iter().find(|c| {
         c.remote_auths().any(|auth| {
             matches!(auth.certificates(), RemoteAuth::Pubkey { revocation, .. } if *revocation != RevocationPolicy::Relaxed)
@@ -344,7 +344,7 @@ async fn crls(node: &Arc<RunningMember>, policy: &Arc<Policy>) -> Vec<(Severity,
             format!("{what}: certificates revoked in the meantime are accepted"),
         ),
     };
-    troubles.map(say).collect()
+    failures.map(say).collect()
 }
 
 /// Reports limits that the kernel cannot enforce, and hooks of the policy that are not run.

@@ -6,7 +6,7 @@ use evergate_proto::admin::Pool;
 use evergate_state::State;
 
 /// Returns the subject and text of each finding.
-pub(super) async fn troubles(node: &RunningMember) -> Vec<(Subject, String)> {
+pub(super) async fn failures(node: &RunningMember) -> Vec<(Subject, String)> {
     let mut of_pools = Vec::from_iter(pools::list(node).await.iter().filter_map(scarce));
     of_pools.extend(node.replica.read(contested));
     let of_pools = of_pools.into_iter();

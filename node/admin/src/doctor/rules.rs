@@ -54,7 +54,7 @@ pub(super) struct ClusterFacts {
     draining: Vec<String>,
     abilities: BTreeMap<String, MemberCapabilities>,
     first_keys: BTreeMap<String, KeyId>,
-    levels: BTreeMap<String, FormatVersion>,
+    format_versions: BTreeMap<String, FormatVersion>,
     /// Whether the asked member has no connections to the others, because its log has failed.
     pub(super) is_detached: bool,
     /// The members that the asked one reaches on more than one path.
@@ -117,7 +117,7 @@ impl ClusterFacts {
             first_keys: known()
                 .filter_map(|(name, _)| Some((name.clone(), first(&name)?)))
                 .collect(),
-            levels: known().map(|(name, m)| (name, m.format_version)).collect(),
+            format_versions: known().map(|(name, m)| (name, m.format_version)).collect(),
             is_detached: false,
             on_two_paths: BTreeSet::new(),
             held_over: BTreeSet::new(),
@@ -427,8 +427,8 @@ fn addresses(facts: &ClusterFacts, found: &mut FindingList) {
 /// Reports interference by other programs, and the policy's effects on the members' hosts.
 fn kernels(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, report) in facts.examined() {
-        for trouble in &report.kernel {
-            found.add(Severity::Error, name, Subject::Kernel, trouble.clone());
+        for failure in &report.kernel {
+            found.add(Severity::Error, name, Subject::Kernel, failure.clone());
         }
         for what in &report.cut_off {
             found.add(Severity::Info, name, Subject::Network, what.clone());
@@ -505,9 +505,14 @@ fn differences(facts: &ClusterFacts, found: &mut FindingList) {
             }
         }
     }
-    let latest = facts.levels.values().max().copied().unwrap_or_default();
-    for (name, level) in &facts.levels {
-        if *level < latest {
+    let latest = facts
+        .format_versions
+        .values()
+        .max()
+        .copied()
+        .unwrap_or_default();
+    for (name, format_version) in &facts.format_versions {
+        if *format_version < latest {
             let text =
                 "it runs an older version than other members: their new features are not used yet"
                     .to_owned();

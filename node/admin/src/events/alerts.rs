@@ -38,7 +38,7 @@ pub(crate) async fn keep(node: Arc<RunningMember>) {
         let (unreachable, now) = (unreachable(&node), node.gateways.parts.local.clock.now());
         let radius = node
             .replica
-            .read(|s| super::radius::troubles(s, &unreachable, now));
+            .read(|s| super::radius::failures(s, &unreachable, now));
         let found = [
             unreachable,
             radius,

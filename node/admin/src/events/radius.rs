@@ -13,7 +13,7 @@ const STUCK: Duration = Duration::from_secs(120);
 
 /// Returns the RADIUS problems. Ignores the last report of an `unreachable` member, which may no
 /// longer be true.
-pub(super) fn troubles(state: &State, unreachable: &[Found], now: UnixMillis) -> Vec<Found> {
+pub(super) fn failures(state: &State, unreachable: &[Found], now: UnixMillis) -> Vec<Found> {
     let mut silent: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, member) in state.members() {
         if !unreachable.iter().any(|(_, subject, _)| subject == name) {

@@ -402,13 +402,15 @@ impl StateMachine {
 
     /// Reacts to a change of the format version or sealing key.
     fn follow_format(&self, before: (FormatVersion, Option<KeyId>)) -> io::Result<()> {
-        let (level, key) = self.shared.read(|s| (s.format_version(), s.sealing_key()));
-        if level != before.0 {
-            log!(FormatRaised, %level, "the replicated format is at {level}");
+        let (version, key) = self.shared.read(|s| (s.format_version(), s.sealing_key()));
+        if version != before.0 {
+            log!(FormatRaised, %version, "the replicated format is at {version}");
         }
-        if level > self.shared.format_version {
+        if version > self.shared.format_version {
             // This process is not a member, or was mistaken for another program version.
-            return Err(io::Error::other(SnapshotError::UnknownFormatVersion(level)));
+            return Err(io::Error::other(SnapshotError::UnknownFormatVersion(
+                version,
+            )));
         }
         if let Some(id) = key
             && key != before.1

@@ -74,8 +74,8 @@ impl PkiAuthenticator {
     }
 
     /// Describes problems with the CRLs requested so far.
-    pub fn troubles(&self, now: UnixMillis) -> Vec<String> {
-        self.revocations.troubles(now)
+    pub fn failures(&self, now: UnixMillis) -> Vec<String> {
+        self.revocations.failures(now)
     }
 }
 

@@ -59,7 +59,7 @@ pub(super) struct DaeStatus {
 }
 
 impl DaeStatus {
-    pub(super) fn troubles(&self) -> Vec<String> {
+    pub(super) fn failures(&self) -> Vec<String> {
         self.closed.lock().values().cloned().collect()
     }
 }

@@ -168,7 +168,7 @@ impl Radius {
     /// Describes what keeps RADIUS from working here. It asks every server, so that a member that
     /// they do not know is found before it has to take over. Servers that only a gateway's owner
     /// can reach are asked only if this member `serves` one.
-    pub async fn troubles(&self, policy: &Policy, serves: bool, within: Duration) -> Vec<String> {
+    pub async fn failures(&self, policy: &Policy, serves: bool, within: Duration) -> Vec<String> {
         let (mut groups, mut silent) = (self.groups(policy), BTreeMap::new());
         groups.retain(|group| serves || !group.needs_gateway(policy));
         let probed = join_all(groups.iter().map(|group| group.probe(policy, within))).await;
@@ -187,7 +187,7 @@ impl Radius {
         let silent = silent.into_iter().map(|((group, server), what)| {
             format!("server {server} of RADIUS group {group:?} does not answer {what}")
         });
-        silent.chain(self.dae.troubles()).collect()
+        silent.chain(self.dae.failures()).collect()
     }
 
     /// The clients of a group. Requests that are under way when it changes keep the old ones.

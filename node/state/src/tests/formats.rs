@@ -1,8 +1,8 @@
 //! Data written in earlier format versions is still readable and means the same.
 //!
-//! `formats/level-N.log` has the entries of a history, and `formats/level-N.snapshot` the resulting
-//! state, both written when `N` was the latest format version. They are generated once, by this
-//! test with `EVERGATE_WRITE_FORMATS=1`, and never again.
+//! `formats/version-N.log` has the entries of a history, and `formats/version-N.snapshot` the
+//! resulting state, both written when `N` was the latest format version. They are generated once,
+//! by this test with `EVERGATE_WRITE_FORMATS=1`, and never again.
 
 use super::*;
 use crate::{
@@ -12,9 +12,9 @@ use crate::{
 use evergate_ike::policy::{GatewayConfig, RedirectPolicy, SharedSecret};
 use std::{fs, path::PathBuf};
 
-fn file(level: u16, kind: &str) -> PathBuf {
+fn file(version: u16, kind: &str) -> PathBuf {
     let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/tests/formats");
-    dir.join(format!("level-{level}.{kind}"))
+    dir.join(format!("version-{version}.{kind}"))
 }
 
 fn begin() -> Vec<Command> {
@@ -329,23 +329,24 @@ fn after(entries: &[Entry]) -> State {
 }
 
 #[test]
-fn what_former_levels_wrote_means_the_same() {
+fn what_former_versions_wrote_means_the_same() {
     let latest = FormatVersion::LATEST.0;
     if std::env::var_os("EVERGATE_WRITE_FORMATS").is_some() && !file(latest, "log").exists() {
         let entries = history();
         fs::write(file(latest, "log"), postcard::to_stdvec(&entries).unwrap()).unwrap();
         fs::write(file(latest, "snapshot"), after(&entries).to_snapshot()).unwrap();
     }
-    for level in FormatVersion::FIRST.0..=latest {
-        let [log, snapshot] = ["log", "snapshot"].map(|kind| fs::read(file(level, kind)).unwrap());
+    for version in FormatVersion::FIRST.0..=latest {
+        let [log, snapshot] =
+            ["log", "snapshot"].map(|kind| fs::read(file(version, kind)).unwrap());
         let (entries, rest): (Vec<Entry>, _) = postcard::take_from_bytes(&log).unwrap();
         assert!(entries.len() >= 3 && rest.is_empty());
         let state = State::from_snapshot(&snapshot).unwrap();
-        assert_eq!(state.format_version(), FormatVersion(level));
-        assert!(state == after(&entries), "level {level}");
+        assert_eq!(state.format_version(), FormatVersion(version));
+        assert!(state == after(&entries), "version {version}");
         assert!(
             state.to_snapshot() == snapshot,
-            "it is written again as level {level}"
+            "it is written again as version {version}"
         );
         assert_eq!(state.sas().len(), 3);
         assert_eq!(state.epoch(GW), 2);
@@ -354,7 +355,7 @@ fn what_former_levels_wrote_means_the_same() {
 }
 
 #[test]
-fn each_command_of_the_latest_level_is_in_its_file() {
+fn each_command_of_the_latest_version_is_in_its_file() {
     let log = postcard::to_stdvec(&history()).unwrap();
     assert!(fs::read(file(FormatVersion::LATEST.0, "log")).unwrap() == log);
     // A new variant breaks this match: add it to the history of its format version.

@@ -10,7 +10,6 @@ mod formats;
 mod generations;
 mod keys;
 mod leases;
-mod levels;
 mod load;
 mod logins;
 mod ownership;
@@ -21,6 +20,7 @@ mod sessions;
 mod tickets;
 mod unique;
 mod users;
+mod versions;
 mod widening;
 
 use crate::{Command, Entry, LeaseTerms, Outcome, SecretPurpose, State};

@@ -41,7 +41,7 @@ fn cluster() -> ClusterFacts {
             .map(|n| (n, MemberCapabilities::ALL))
             .collect(),
         first_keys: names().into_iter().map(|n| (n, KeyId([1; 8]))).collect(),
-        levels: names()
+        format_versions: names()
             .into_iter()
             .map(|n| (n, FormatVersion::LATEST))
             .collect(),
@@ -194,7 +194,7 @@ fn what_is_replicated_tells_of_more() {
     let mut facts = cluster();
     for newer in ["m1", "m2"] {
         facts
-            .levels
+            .format_versions
             .insert(newer.into(), FormatVersion(FormatVersion::LATEST.0 + 1));
     }
     only(&facts, "version", "m3", "older version");

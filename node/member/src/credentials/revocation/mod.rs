@@ -192,8 +192,8 @@ impl CrlCache {
 
     /// Describes problems with the CRLs. Skips those being fetched, and those unused for an hour,
     /// whose CA may be gone.
-    pub(crate) fn troubles(&self, now: UnixMillis) -> Vec<String> {
-        let trouble = |(uri, entry): (String, SharedEntry<CachedCrl>)| {
+    pub(crate) fn failures(&self, now: UnixMillis) -> Vec<String> {
+        let failure = |(uri, entry): (String, SharedEntry<CachedCrl>)| {
             let entry = entry.try_lock().ok()?;
             let entry = Some(&entry.value).filter(|e| now <= e.looked + REFRESH)?;
             let ended = entry.crl.as_ref().and_then(|crl| crl.next_update());
@@ -207,7 +207,7 @@ impl CrlCache {
                 (None, None) => None,
             }
         };
-        let mut all: Vec<String> = self.entries.all().into_iter().filter_map(trouble).collect();
+        let mut all: Vec<String> = self.entries.all().into_iter().filter_map(failure).collect();
         all.sort_unstable();
         all
     }

@@ -89,9 +89,9 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
     assert_eq!(count.load(Ordering::SeqCst), 1);
     revocations.at(&uris, UnixMillis(NOW.0 + 31_000)).await;
     assert_eq!(count.load(Ordering::SeqCst), 2);
-    let troubles = |later: u64| revocations.troubles(UnixMillis(NOW.0 + later)).len();
-    assert_eq!(troubles(32_000), 1);
-    assert_eq!(troubles(7_200_000), 0, "nobody needs it any more");
+    let failures = |later: u64| revocations.failures(UnixMillis(NOW.0 + later)).len();
+    assert_eq!(failures(32_000), 1);
+    assert_eq!(failures(7_200_000), 0, "nobody needs it any more");
 }
 
 #[tokio::test]
@@ -100,11 +100,11 @@ async fn a_list_is_over_when_there_is_no_newer_one() {
     let (revocations, uris) = (CrlCache::new(MAX_CRL), [uri]);
     // The CRL expires at the end of the year.
     let end = NOW.0 + 365 * 86_400_000;
-    let troubles = |at: u64| revocations.troubles(UnixMillis(at)).len();
+    let failures = |at: u64| revocations.failures(UnixMillis(at)).len();
     revocations.at(&uris, UnixMillis(end - 600_000)).await;
-    assert_eq!(troubles(end + 600_000), 0, "nobody has looked since");
+    assert_eq!(failures(end + 600_000), 0, "nobody has looked since");
     revocations.at(&uris, UnixMillis(end + 600_000)).await;
-    assert_eq!(troubles(end + 601_000), 1);
+    assert_eq!(failures(end + 601_000), 1);
 }
 
 #[tokio::test]

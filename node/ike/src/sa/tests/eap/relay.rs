@@ -87,9 +87,9 @@ fn relayed_between(mut pair: Pair, change: impl Fn(usize, RelayAnswer) -> RelayA
 
 #[test]
 fn a_relayed_login_outlasts_a_silent_or_lost_server() {
-    for trouble in [RelayAnswer::Silence, RelayAnswer::Restart] {
+    for failure in [RelayAnswer::Silence, RelayAnswer::Restart] {
         for nth in 1..=3 {
-            let pair = relayed(|n, answer| if n == nth { trouble.clone() } else { answer });
+            let pair = relayed(|n, answer| if n == nth { failure.clone() } else { answer });
             pair.check_agreement();
             assert_eq!(login(&pair).radius.as_deref(), Some("r"));
             assert!(failures(&pair.a.events).is_empty());

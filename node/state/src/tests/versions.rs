@@ -3,16 +3,16 @@
 use super::*;
 use crate::{FormatVersion, Refusal};
 
-fn announce(member: &str, incarnation: u128, level: u16) -> Command {
+fn announce(member: &str, incarnation: u128, version: u16) -> Command {
     Command::AnnounceFormatVersion {
         member: member.into(),
         incarnation,
-        version: FormatVersion(level),
+        version: FormatVersion(version),
     }
 }
 
 #[test]
-fn the_level_is_what_all_members_understand() {
+fn the_version_is_what_all_members_understand() {
     let mut state = State::new();
     for (member, incarnation) in [("a", 1), ("b", 2), ("c", 3)] {
         apply(&mut state, register(member, incarnation));
@@ -45,7 +45,7 @@ fn the_level_is_what_all_members_understand() {
 }
 
 #[test]
-fn a_state_of_a_later_level_is_refused_with_words() {
+fn a_state_of_a_later_version_is_refused_with_words() {
     let mut state = State::new();
     apply(&mut state, register("a", 1));
     apply(&mut state, announce("a", 1, FormatVersion::LATEST.0 + 1));
@@ -58,7 +58,7 @@ fn a_state_of_a_later_level_is_refused_with_words() {
 }
 
 #[test]
-fn who_knows_a_later_level_reads_what_is_written_in_it() {
+fn who_knows_a_later_version_reads_what_is_written_in_it() {
     let mut state = State::new();
     apply(&mut state, register("a", 1));
     let later = FormatVersion(FormatVersion::LATEST.0 + 1);

@@ -8,7 +8,8 @@ use evergate_member::running::RunningMember;
 use evergate_proto::{
     admin::{Attempts, ExplainedFailure, ListConnectionsRequest},
     forward::{
-        MissingChild, Troubles, UnresponsiveSas, call_reply::Result as Answer, call_request::Call,
+        ConnectionFailures, MissingChild, UnresponsiveSas, call_reply::Result as Answer,
+        call_request::Call,
     },
 };
 use std::{collections::HashMap, time::Instant};
@@ -19,9 +20,9 @@ evergate_catalog::limits! {
     const MAX_EXPLAINED: usize = 1000;
 }
 
-/// The troubles of all members.
+/// The connection failures of all members.
 #[derive(Default)]
-pub(crate) struct ClusterTroubles {
+pub(crate) struct ClusterFailures {
     /// By connection.
     pub(crate) failures: HashMap<String, ExplainedFailure>,
     /// By connection and child.
@@ -32,43 +33,46 @@ pub(crate) struct ClusterTroubles {
     pub(crate) is_incomplete: bool,
 }
 
-impl ClusterTroubles {
+impl ClusterFailures {
     /// Asks all members about the connections that a request names.
     pub(crate) async fn gather(node: &RunningMember, request: &ListConnectionsRequest) -> Self {
         let mut all = Self::default();
         all.add(here(node, request).await);
-        for (_, answer) in ask_others(node, &Call::Troubles(request.clone())).await {
+        for (_, answer) in ask_others(node, &Call::ConnectionFailures(request.clone())).await {
             match answer {
-                Some(Answer::Troubles(there)) => all.add(there),
+                Some(Answer::ConnectionFailures(there)) => all.add(there),
                 _ => all.is_incomplete = true,
             }
         }
         all
     }
 
-    fn add(&mut self, troubles: Troubles) {
-        self.is_incomplete |= troubles.missing.len() == MAX_EXPLAINED;
-        for (connection, failure) in troubles.failures {
+    fn add(&mut self, reported: ConnectionFailures) {
+        self.is_incomplete |= reported.missing.len() == MAX_EXPLAINED;
+        for (connection, failure) in reported.failures {
             let known = self.failures.entry(connection).or_default();
             if known.time_ms < failure.time_ms {
                 *known = failure;
             }
         }
-        for (connection, there) in troubles.unresponsive {
+        for (connection, there) in reported.unresponsive {
             let sum = self.unresponsive.entry(connection).or_default();
             sum.ike_sas += there.ike_sas;
             for (child, count) in there.child_sas {
                 *sum.child_sas.entry(child).or_default() += count;
             }
         }
-        let missing = troubles.missing.into_iter();
+        let missing = reported.missing.into_iter();
         let keyed = missing.filter_map(|m| Some(((m.connection, m.child), m.attempts?)));
         self.missing.extend(keyed);
     }
 }
 
 /// The troubles of the connections that this member serves.
-pub(crate) async fn here(node: &RunningMember, request: &ListConnectionsRequest) -> Troubles {
+pub(crate) async fn here(
+    node: &RunningMember,
+    request: &ListConnectionsRequest,
+) -> ConnectionFailures {
     let unresponsive = unresponsive(node).await;
     let (parts, services) = (&node.gateways.parts, node.gateways.all());
     let is_asked = |name: &str| request.name.as_deref().is_none_or(|only| only == name);
@@ -98,7 +102,7 @@ pub(crate) async fn here(node: &RunningMember, request: &ListConnectionsRequest)
             failure: m.why.unwrap_or_default(),
         }),
     });
-    Troubles {
+    ConnectionFailures {
         failures: failures.collect(),
         missing: missing.collect(),
         unresponsive,
