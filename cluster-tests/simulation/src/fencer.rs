@@ -10,7 +10,7 @@ use crate::{
 };
 use evergate_faults::Faults;
 use evergate_fencer::{Ending, FenceHost, FencerError, fence_and_notify};
-use evergate_links::{FenceProof, Links};
+use evergate_interconnect::{FenceProof, Interconnect};
 use std::{sync::Arc, time::Duration};
 use tokio::io::AsyncWriteExt;
 

@@ -15,7 +15,7 @@ use crate::{
 use anyhow::Context;
 use evergate_cluster::{
     Replica,
-    raft::{Cluster, LinkSource},
+    raft::{Cluster, InterconnectSource},
 };
 use evergate_config::Config;
 use evergate_dataplane::PlaneError;
@@ -23,7 +23,7 @@ use evergate_faults::Faults;
 use evergate_gateway::operations::{self, RekeyKind};
 use evergate_host::{HostError, Switch};
 use evergate_ike::{policy::Policy, record::ChildState};
-use evergate_links::{FenceProof, TlsCredentials};
+use evergate_interconnect::{FenceProof, TlsCredentials};
 use evergate_member::{
     arbiter, failure,
     machine::{self, AddressControl, AddressManager, ConflictDetector, Machine},
@@ -252,8 +252,10 @@ enum Started {
 async fn start(machine: &SimulatedMachine, config: &Config) -> anyhow::Result<Started> {
     let faults = Faults::from_env()?;
     if config.is_arbiter() {
-        let links = machine.links()?.context("an arbiter has no links")?;
-        let replica = arbiter::start_on(config, machine.storage(), links, &faults).await?;
+        let interconnect = machine
+            .interconnect()?
+            .context("an arbiter has no interconnect")?;
+        let replica = arbiter::start_on(config, machine.storage(), interconnect, &faults).await?;
         return Ok(Started::Arbiter(replica));
     }
     let key = ClusterKey::from_bytes([7; 32]);
@@ -468,13 +470,13 @@ impl Machine for SimulatedMachine {
         Storage::Memory(self.disk.clone())
     }
 
-    fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>> {
+    fn interconnect(&self) -> anyhow::Result<Option<(InterconnectSource, TlsCredentials)>> {
         let wires = Wires {
             host: self.host,
             process: self.process,
             door: Arc::clone(&self.door),
         };
-        let source = |credentials| (LinkSource::Other(Arc::new(wires)), credentials);
+        let source = |credentials| (InterconnectSource::Other(Arc::new(wires)), credentials);
         Ok(self.credentials.clone().map(source))
     }
 

@@ -15,7 +15,7 @@ use crate::{
     world::{Event, World},
 };
 use anyhow::Context;
-use evergate_links::TlsCredentials;
+use evergate_interconnect::TlsCredentials;
 use evergate_provision::pki;
 use evergate_store::Disk;
 use std::{

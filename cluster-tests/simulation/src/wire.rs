@@ -6,7 +6,7 @@ use crate::{
     network::HostId,
     world::{Event, World, world},
 };
-use evergate_links::{Accepted, BoxStream, Links};
+use evergate_interconnect::{Accepted, BoxStream, Interconnect};
 use evergate_sync::{Mutex, MutexGuard};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use std::{
@@ -257,7 +257,7 @@ impl fmt::Debug for Wires {
     }
 }
 
-impl Links for Wires {
+impl Interconnect for Wires {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         let taken = std::future::poll_fn(|cx| self.door.poll(cx));
         taken.map_ok(|stream| (stream, None)).boxed()

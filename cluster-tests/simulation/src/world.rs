@@ -16,7 +16,7 @@ use crate::{
     trace::say,
     wire::{AcceptQueue, Connection},
 };
-use evergate_links::FenceProof;
+use evergate_interconnect::FenceProof;
 use evergate_member::running::RunningMember;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{

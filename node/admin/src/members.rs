@@ -6,7 +6,7 @@ use crate::AdminError;
 use evergate_catalog::log;
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::is_member_address;
-use evergate_links::{JoinToken, tls::is_certifiable_name};
+use evergate_interconnect::{JoinToken, tls::is_certifiable_name};
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_ownership::{
@@ -86,7 +86,7 @@ pub(super) async fn remove(
 /// Has the leader do it. A member that leads no more says so, and the next one is asked.
 async fn at_leader(node: &Arc<RunningMember>, call: Call) -> Result<Answer, AdminError> {
     let cluster = &node.coordinator.cluster;
-    if !cluster.has_links() {
+    if !cluster.has_interconnect() {
         return Err(AdminError::Refused(
             "this member has no [cluster] table: other members cannot join it".into(),
         ));

@@ -9,9 +9,9 @@
 
 use evergate_cluster::{
     Replica, ReplicaConfig,
-    raft::{LinkSource, RaftConfig},
+    raft::{InterconnectSource, RaftConfig},
 };
-use evergate_links::TlsCredentials;
+use evergate_interconnect::TlsCredentials;
 use evergate_model::{Secret, UnixMillis};
 use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_provision::pki;
@@ -56,10 +56,10 @@ impl Cluster {
             replica: replica_config(),
             storage: Storage::Directory(dir.join(&name)),
             name,
-            links: self.listeners[n]
+            interconnect: self.listeners[n]
                 .take()
                 .or_else(|| TcpListener::bind(address).ok())
-                .map(|listener| LinkSource::Tcp(vec![listener])),
+                .map(|listener| InterconnectSource::Tcp(vec![listener])),
             members: self.members.clone(),
             arbiters: [].into(),
             join: None,

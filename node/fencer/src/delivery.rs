@@ -1,6 +1,6 @@
 //! Sends a fence proof to several members at once, so that one that is gone too delays none.
 
-use evergate_links::FenceProof;
+use evergate_interconnect::FenceProof;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, Socket, Type};
 use std::{

@@ -6,7 +6,7 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_host::{Addresses, AddressesConfig, DeadManTrigger};
-use evergate_links::FenceProof;
+use evergate_interconnect::FenceProof;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::{

@@ -6,7 +6,7 @@
 
 use crate::{ExitWatch, FencerError, error::cannot};
 use evergate_host::DeadManTrigger;
-use evergate_links::FenceProof;
+use evergate_interconnect::FenceProof;
 use ipnet::IpNet;
 use nix::{
     errno::Errno,

@@ -135,7 +135,7 @@ fn completed(release: &Release, mut data: Data) -> anyhow::Result<Option<Data>> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_links::{TlsCredentials, TlsError};
+    use evergate_interconnect::{TlsCredentials, TlsError};
 
     #[test]
     fn no_key_of_a_ca_is_kept_and_a_removed_key_revokes_its_certificate() {

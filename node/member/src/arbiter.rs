@@ -10,10 +10,10 @@ use anyhow::Context;
 use evergate_catalog::log;
 use evergate_cluster::{
     Replica, ReplicaConfig,
-    raft::{LinkSource, RaftConfig},
+    raft::{InterconnectSource, RaftConfig},
 };
 use evergate_config::{ClusterConfig, Config, MemberTable};
-use evergate_links::TlsCredentials;
+use evergate_interconnect::TlsCredentials;
 use evergate_model::UnixMillis;
 use evergate_store::{ClusterKey, Storage};
 use std::sync::Arc;
@@ -32,19 +32,19 @@ fn tables(config: &Config) -> anyhow::Result<(&MemberTable, &ClusterConfig)> {
 /// If its credentials, address or state cannot be used, or the cluster refuses it.
 pub async fn start(config: &Config) -> anyhow::Result<Replica> {
     let (member, cluster) = tables(config)?;
-    let links = kernel::links(cluster, &member.name)?;
+    let interconnect = kernel::interconnect(cluster, &member.name)?;
     let storage = Storage::Directory(member.state_dir.clone());
-    start_on(config, storage, links, &Undecorated).await
+    start_on(config, storage, interconnect, &Undecorated).await
 }
 
-/// Starts an arbiter with this storage and these links. The replica's state stays empty.
+/// Starts an arbiter with this storage and this interconnect. The replica's state stays empty.
 ///
 /// # Errors
 /// As for [`start`].
 pub async fn start_on(
     config: &Config,
     storage: Storage,
-    (links, credentials): (LinkSource, TlsCredentials),
+    (interconnect, credentials): (InterconnectSource, TlsCredentials),
     decorator: &dyn PartDecorator,
 ) -> anyhow::Result<Replica> {
     let (member, cluster) = tables(config)?;
@@ -53,7 +53,7 @@ pub async fn start_on(
         replica: ReplicaConfig::new(ClusterKey::generate()?, || UnixMillis(0)),
         storage,
         name: member.name.clone(),
-        links: Some(links),
+        interconnect: Some(interconnect),
         members: cluster.members.clone(),
         arbiters: cluster.arbiters.clone(),
         join: entrance(cluster)?,

@@ -12,13 +12,13 @@ use crate::{
 };
 use anyhow::Context;
 use evergate_catalog::log;
-use evergate_cluster::raft::LinkSource;
+use evergate_cluster::raft::InterconnectSource;
 use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FenceOrder, FencerError};
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
-use evergate_links::{FenceProof, TlsCredentials, TlsError};
+use evergate_interconnect::{FenceProof, TlsCredentials, TlsError};
 use evergate_store::Storage;
 use std::{net::IpAddr, sync::OnceLock};
 
@@ -118,11 +118,11 @@ impl Machine for LinuxMachine<'_> {
         Storage::Directory(self.member.state_dir.clone())
     }
 
-    fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>> {
+    fn interconnect(&self) -> anyhow::Result<Option<(InterconnectSource, TlsCredentials)>> {
         let Some(config) = &self.config.cluster else {
             return Ok(None);
         };
-        links(config, &self.member.name).map(Some)
+        interconnect(config, &self.member.name).map(Some)
     }
 
     fn keep_fence_proof(&self, proof: FenceProof) {
@@ -171,10 +171,10 @@ impl Machine for LinuxMachine<'_> {
 }
 
 /// Reads the credentials of the member of this name, and listens for the other members.
-pub(crate) fn links(
+pub(crate) fn interconnect(
     config: &ClusterConfig,
     name: &str,
-) -> anyhow::Result<(LinkSource, TlsCredentials)> {
+) -> anyhow::Result<(InterconnectSource, TlsCredentials)> {
     let credentials = reload::credentials(config)?;
     match credentials.check(name, config.arbiters.contains(name)) {
         // The clock may not be set yet, and a renewed certificate needs no restart.
@@ -190,7 +190,7 @@ pub(crate) fn links(
     };
     let listeners = config.listen.iter().map(listen);
     Ok((
-        LinkSource::Tcp(listeners.collect::<Result<_, _>>()?),
+        InterconnectSource::Tcp(listeners.collect::<Result<_, _>>()?),
         credentials,
     ))
 }

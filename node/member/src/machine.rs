@@ -2,11 +2,11 @@
 //! of the member unchanged.
 
 use crate::privileges::Privileges;
-use evergate_cluster::raft::LinkSource;
+use evergate_cluster::raft::InterconnectSource;
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
 use evergate_host::{HostError, Switch};
 use evergate_ike::policy::{GatewayConfig, Policy};
-use evergate_links::{FenceProof, TlsCredentials};
+use evergate_interconnect::{FenceProof, TlsCredentials};
 use evergate_model::GatewayId;
 use evergate_store::Storage;
 use futures::future::BoxFuture;
@@ -32,11 +32,11 @@ pub trait Machine: Send + Sync {
     /// Returns the storage for the log and snapshots.
     fn storage(&self) -> Storage;
 
-    /// Returns the links to other members, or `None` if there are none.
+    /// Returns the interconnect, or `None` for a standalone member.
     ///
     /// # Errors
     /// If credentials cannot be read, or the address cannot be listened on.
-    fn links(&self) -> anyhow::Result<Option<(LinkSource, TlsCredentials)>>;
+    fn interconnect(&self) -> anyhow::Result<Option<(InterconnectSource, TlsCredentials)>>;
 
     /// Keeps the fence proof of a process that has joined a cluster, for its fencer.
     fn keep_fence_proof(&self, proof: FenceProof);

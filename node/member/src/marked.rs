@@ -88,7 +88,7 @@ pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
         mark(socket);
         Ok(())
     };
-    evergate_links::connect(host, MARK.load(Ordering::Relaxed), prepare).await
+    evergate_interconnect::connect(host, MARK.load(Ordering::Relaxed), prepare).await
 }
 
 /// Notes which tunnels of a policy need the revocation status of their own peers.
@@ -135,7 +135,7 @@ pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Res
 /// # Errors
 /// If it has no address, or none answers.
 pub async fn connect_by_policy(host: (&str, u16)) -> io::Result<TcpStream> {
-    evergate_links::connect(host, 0, |_: &TcpSocket| Ok(())).await
+    evergate_interconnect::connect(host, 0, |_: &TcpSocket| Ok(())).await
 }
 
 /// Resolves a host name.

@@ -8,7 +8,7 @@ use evergate_cluster::Replica;
 use evergate_dataplane::DataPlane;
 use evergate_gateway::{clock::SystemEntropy, log::ReplicatedLog};
 use evergate_ike::env::Entropy;
-use evergate_links::FenceProof;
+use evergate_interconnect::FenceProof;
 use evergate_model::GatewayId;
 use evergate_state::{Command, LeaseTerms, MemberPlacement, Outcome, Owner};
 use std::time::Duration;

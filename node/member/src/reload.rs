@@ -6,7 +6,7 @@ use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_ike::certificate::Certificate;
-use evergate_links::TlsCredentials;
+use evergate_interconnect::TlsCredentials;
 use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{

@@ -10,7 +10,7 @@ use crate::{
     files::{FileError, at, write_private},
     x509::{self, AUTHORITY_DAYS},
 };
-use evergate_links::tls::{ARBITER_URI, is_certifiable_name};
+use evergate_interconnect::tls::{ARBITER_URI, is_certifiable_name};
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
 };

@@ -2,7 +2,7 @@
 
 use super::{Access, ApiTls, Caller, tokens};
 use crate::AdminError;
-use evergate_links::{BoxStream, handshakes::HandshakePermit};
+use evergate_interconnect::{BoxStream, handshakes::HandshakePermit};
 use evergate_state::ApiRole;
 use evergate_sync::{Mutex, MutexGuard};
 use futures::FutureExt;

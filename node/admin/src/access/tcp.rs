@@ -4,7 +4,7 @@
 use super::{Access, ApiStream, ApiTls, connection::ApiClient};
 use crate::AdminError;
 use evergate_catalog::log;
-use evergate_links::handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME};
+use evergate_interconnect::handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME};
 use evergate_member::marked;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{

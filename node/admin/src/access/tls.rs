@@ -14,7 +14,7 @@ use evergate_ike::{
     certificate::{Certificate, CertificateError},
     identity::{IdPattern, Identity},
 };
-use evergate_links::tls::{is_arbiters, names};
+use evergate_interconnect::tls::{is_arbiters, names};
 use evergate_member::running::RunningMember;
 use evergate_state::ApiRole;
 use rustls::{

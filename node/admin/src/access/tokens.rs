@@ -3,7 +3,7 @@
 use super::{ApiTls, Caller, random, role_from_proto, role_to_proto};
 use crate::AdminError;
 use aws_lc_rs::digest::{SHA256, digest};
-use evergate_links::tls::is_certifiable_name;
+use evergate_interconnect::tls::is_certifiable_name;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{
     CreateTokenRequest, CreateTokenResponse, ListTokensResponse, RevokeTokenRequest,

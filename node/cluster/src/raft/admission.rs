@@ -7,7 +7,7 @@ use super::{
 };
 use crate::context::ReplicaContext;
 use evergate_catalog::log;
-use evergate_links::JoinToken;
+use evergate_interconnect::JoinToken;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};
 use evergate_sync::Mutex;

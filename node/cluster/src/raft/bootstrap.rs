@@ -17,7 +17,7 @@ use aws_lc_rs::{
 };
 use bytes::Bytes;
 use evergate_catalog::log;
-use evergate_links::JoinToken;
+use evergate_interconnect::JoinToken;
 use evergate_proto::cluster::{HelloRequest, JoinRequest};
 use evergate_store::{Generation, KeyRing, SnapshotStore};
 use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};

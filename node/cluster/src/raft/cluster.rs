@@ -16,7 +16,7 @@ use super::{
 use crate::context::ReplicaContext;
 use bytes::Bytes;
 use evergate_catalog::log;
-use evergate_links::{TlsCredentials, TlsError};
+use evergate_interconnect::{TlsCredentials, TlsError};
 use evergate_ownership::{election::ElectionTiming, paths::PathStatus};
 use evergate_proto::forward::{CallReply, CallRequest};
 use evergate_state::KeyId;
@@ -184,8 +184,8 @@ impl Cluster {
         nodes.map(|(id, _)| *id).eq([self.0.id])
     }
 
-    /// Whether this member has links, and so could have other members.
-    pub fn has_links(&self) -> bool {
+    /// Whether this member has an interconnect, and so could have other members.
+    pub fn has_interconnect(&self) -> bool {
         self.0.peers.is_some()
     }
 

@@ -3,7 +3,7 @@
 use super::types::ARBITER_BIT;
 use crate::ReplicaConfig;
 use bytes::Bytes;
-use evergate_links::{JoinToken, Links, TlsCredentials, TlsError};
+use evergate_interconnect::{Interconnect, JoinToken, TlsCredentials, TlsError};
 use evergate_ownership::election::{ElectionTiming, NodeId, RaftNode};
 use evergate_state::SnapshotError;
 use evergate_store::{Storage, StoreError, seal::BlobSealError};
@@ -28,7 +28,7 @@ pub struct RaftConfig {
     /// This member's name. It must be among the members, and in the certificate.
     pub name: String,
     /// Source of connections to other members; `None` on a standalone member.
-    pub links: Option<LinkSource>,
+    pub interconnect: Option<InterconnectSource>,
     /// The initial members, with the same order and addresses on each of them. A member with an
     /// empty log first queries all others: if none belongs to a cluster yet they form one,
     /// otherwise it joins theirs. After that, Raft tracks the membership.
@@ -55,11 +55,11 @@ pub struct JoinConfig {
 
 /// Source of connections to other members.
 #[derive(Debug)]
-pub enum LinkSource {
+pub enum InterconnectSource {
     /// TCP, with these listeners for incoming connections.
     Tcp(Vec<std::net::TcpListener>),
     /// A custom transport.
-    Other(Arc<dyn Links>),
+    Other(Arc<dyn Interconnect>),
 }
 
 /// Error that prevents a member from starting.
@@ -127,7 +127,7 @@ impl RaftConfig {
             replica,
             storage,
             name: name.to_owned(),
-            links: None,
+            interconnect: None,
             members: vec![RaftNode {
                 name: name.to_owned(),
                 address: String::new(),
@@ -176,8 +176,8 @@ impl RaftConfig {
         let wrong = |what: String| Err(JoinError::Config(what));
         let own = self.members.iter().filter(|n| n.name == self.name).count();
         if let Some(join_config) = &self.join {
-            if self.links.is_none() || self.credentials.is_none() {
-                return wrong("joining a cluster needs links and credentials".into());
+            if self.interconnect.is_none() || self.credentials.is_none() {
+                return wrong("joining a cluster needs an interconnect and credentials".into());
             }
             if join_config.addresses.is_empty() {
                 return wrong("joining a cluster needs the address of a member".into());
@@ -193,8 +193,8 @@ impl RaftConfig {
         if names.windows(2).any(|pair| pair[0] == pair[1]) {
             return wrong("two members have the same name".into());
         }
-        if self.members.len() > 1 && (self.links.is_none() || self.credentials.is_none()) {
-            return wrong("several members need links and credentials".into());
+        if self.members.len() > 1 && (self.interconnect.is_none() || self.credentials.is_none()) {
+            return wrong("several members need an interconnect and credentials".into());
         }
         Ok(())
     }
@@ -208,7 +208,7 @@ impl RaftConfig {
             heartbeat_interval: millis(RAFT_HEARTBEAT.max(self.timing.heartbeat)),
             election_timeout_min: millis(patience),
             election_timeout_max: millis(patience + patience / 5),
-            // Our links report a log that has shrunk. Raft must bear the cases that they miss.
+            // Our transport reports a log that has shrunk. Raft must bear the cases that it misses.
             allow_log_reversion: Some(true),
             enable_pre_vote: Some(true),
             install_snapshot_timeout: 60_000,

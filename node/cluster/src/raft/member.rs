@@ -6,7 +6,7 @@ use super::{
     arbiter,
     bootstrap::{StartPlan, ask_to_join, decide, ensure_no_cluster, random, start_when_safe},
     cluster::ClusterInner,
-    config::LinkSource,
+    config::InterconnectSource,
     copy_guard::CopyGuard,
     generation_guard::{self, GenerationGuard},
     leader_view::LeaderView,
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{context::ReplicaContext, queue::ProposeError};
 use evergate_catalog::log;
-use evergate_links::{Links, TcpLinks, tls::Tls};
+use evergate_interconnect::{Interconnect, TcpInterconnect, tls::Tls};
 use evergate_ownership::election::ElectionTiming;
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
 use evergate_sync::Mutex;
@@ -105,7 +105,10 @@ impl Drop for RuntimeGuard {
 
 /// Runs a member from start to shutdown.
 fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndSignals) {
-    let for_lease_heartbeats = config.links.is_some().then(|| new_runtime("heartbeats", 1));
+    let for_lease_heartbeats = config
+        .interconnect
+        .is_some()
+        .then(|| new_runtime("heartbeats", 1));
     let for_lease_heartbeats = match for_lease_heartbeats.transpose() {
         Ok(made) => made,
         Err(e) => return drop(ready.send(Err(e))),
@@ -304,8 +307,9 @@ async fn start_transport(
 ) -> Result<Transport, JoinError> {
     let secured = open_transport(config)?;
     let generation_guard = GenerationGuard::new(identity, log.clone(), shared.failed.clone())?;
-    let clients =
-        |(tls, links)| MemberClients::new(tls, links, &generation_guard.own, lease_heartbeats);
+    let clients = |(tls, interconnect)| {
+        MemberClients::new(tls, interconnect, &generation_guard.own, lease_heartbeats)
+    };
     let peers = secured.clone().map(clients);
     let copy_guard = CopyGuard::new(log, shared, &generation_guard.own, peers.as_ref())?;
     let (running, is_running) = watch::channel(None);
@@ -327,8 +331,8 @@ async fn start_transport(
         lease_heartbeats: lease_heartbeats.clone(),
         log: log.clone(),
     };
-    if let Some((tls, links)) = secured {
-        listen(tasks, links, tls, handler);
+    if let Some((tls, interconnect)) = secured {
+        listen(tasks, interconnect, tls, handler);
     }
 
     if config.bootstraps_alone() && identity.pristine {
@@ -344,17 +348,21 @@ async fn start_transport(
     })
 }
 
-type SecuredLinks = (Tls, Arc<dyn Links>);
+type SecuredInterconnect = (Tls, Arc<dyn Interconnect>);
 
 /// Opens the listener and prepares TLS. A member without a cluster has neither.
-fn open_transport(config: &mut RaftConfig) -> Result<Option<SecuredLinks>, JoinError> {
+fn open_transport(config: &mut RaftConfig) -> Result<Option<SecuredInterconnect>, JoinError> {
     let credentials = config.credentials.as_ref();
     let tls = credentials.map(|c| c.tls(&config.name)).transpose()?;
     if let Some(tls) = &tls {
         tls.configs().check_role(config.is_arbiter())?;
     }
-    let links = config.links.take().map(open_links).transpose()?;
-    Ok(tls.zip(links))
+    let interconnect = config
+        .interconnect
+        .take()
+        .map(open_interconnect)
+        .transpose()?;
+    Ok(tls.zip(interconnect))
 }
 
 fn forwarder(
@@ -445,7 +453,7 @@ fn spawn_membership_tasks(
 ) {
     if is_arbiter(cluster.id()) {
         tasks.spawn(arbiter::hand_over(cluster.clone()));
-    } else if cluster.has_links() {
+    } else if cluster.has_interconnect() {
         tasks.spawn(arbiter::supply_snapshots(cluster.clone()));
         tasks.spawn(reconciler::run(cluster.clone(), Arc::clone(shared)));
     }
@@ -453,21 +461,26 @@ fn spawn_membership_tasks(
     liveness::spawn(tasks, cluster, ring, known, shared, guards);
 }
 
-fn open_links(source: LinkSource) -> Result<Arc<dyn Links>, JoinError> {
+fn open_interconnect(source: InterconnectSource) -> Result<Arc<dyn Interconnect>, JoinError> {
     match source {
-        LinkSource::Tcp(listeners) => {
-            let tcp =
-                TcpLinks::new(listeners).map_err(|e| JoinError::System("member listener", e))?;
+        InterconnectSource::Tcp(listeners) => {
+            let tcp = TcpInterconnect::new(listeners)
+                .map_err(|e| JoinError::System("member listener", e))?;
             Ok(Arc::new(tcp))
         }
-        LinkSource::Other(links) => Ok(links),
+        InterconnectSource::Other(interconnect) => Ok(interconnect),
     }
 }
 
 /// Answers other members.
-fn listen(tasks: &mut JoinSet<()>, links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) {
+fn listen(
+    tasks: &mut JoinSet<()>,
+    interconnect: Arc<dyn Interconnect>,
+    tls: Tls,
+    handler: RpcHandler,
+) {
     tasks.spawn(async move {
-        if let Err(error) = serve(links, tls, handler).await {
+        if let Err(error) = serve(interconnect, tls, handler).await {
             log!(ClusterPortFailed, %error, "no longer accepting requests from members");
         }
     });
@@ -518,7 +531,8 @@ impl RaftMember {
             log!(RaftStopFailed, %error, "raft did not shut down cleanly");
         }
         let failed = &self.shared.failed;
-        let promises = failed.get().is_some() && !failed.is_excluded() && self.cluster.has_links();
+        let promises =
+            failed.get().is_some() && !failed.is_excluded() && self.cluster.has_interconnect();
         promises.then_some(self.listener)
     }
 

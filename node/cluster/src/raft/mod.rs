@@ -67,7 +67,7 @@ mod window;
 mod writer;
 
 pub use cluster::{Cluster, ClusterError, Leader, MemberStatus};
-pub use config::{JoinConfig, JoinError, LinkSource, RaftConfig};
+pub use config::{InterconnectSource, JoinConfig, JoinError, RaftConfig};
 pub use copies::CopyKind;
 pub use log::sealed_proposals;
 pub use measurements::Measured;

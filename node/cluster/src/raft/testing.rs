@@ -11,7 +11,7 @@ use super::{
     window::{self, ProposalWindow},
 };
 use crate::{ReplicaConfig, context::ReplicaContext, entry, failure::FailureSignal};
-use evergate_links::{TcpLinks, TlsCredentials};
+use evergate_interconnect::{TcpInterconnect, TlsCredentials};
 use evergate_model::UnixMillis;
 use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_proto::{
@@ -107,12 +107,13 @@ impl Caller {
     /// # Errors
     /// If the credentials cannot be used, or are of another name.
     pub fn new(credentials: &TlsCredentials, name: &str) -> Result<Self, JoinError> {
-        let listener = TcpListener::bind("127.0.0.1:0").and_then(|one| TcpLinks::new(vec![one]));
-        let links = listener.map_err(|e| JoinError::System("no socket", e))?;
+        let listener =
+            TcpListener::bind("127.0.0.1:0").and_then(|one| TcpInterconnect::new(vec![one]));
+        let interconnect = listener.map_err(|e| JoinError::System("no socket", e))?;
         let tls = credentials.tls(name)?;
         Ok(Self(MemberClients::new(
             tls,
-            Arc::new(links),
+            Arc::new(interconnect),
             &OwnGeneration::default(),
             &LeaseHeartbeats::new(
                 Handle::current(),

@@ -5,7 +5,7 @@ use evergate_cluster::{
     Replica, ReplicaConfig,
     raft::{RaftConfig, testing::Caller},
 };
-use evergate_links::TlsCredentials;
+use evergate_interconnect::TlsCredentials;
 use evergate_model::{Secret, UnixMillis};
 use evergate_ownership::election::RaftNode;
 use evergate_provision::pki;
@@ -285,7 +285,7 @@ async fn members_and_those_that_are_alone_are_not_mixed_up() {
         within(replica.close()).await;
     }
     let mut config = lab.config(0);
-    (config.links, config.credentials) = (None, None);
+    (config.interconnect, config.credentials) = (None, None);
     config.members.retain(|m| m.name == "m0");
     let refused = within(Replica::join(config)).await.unwrap_err();
     let text = refused.to_string();

@@ -2,9 +2,9 @@
 
 use evergate_cluster::{
     Replica, ReplicaConfig,
-    raft::{JoinConfig, JoinError, LinkSource, RaftConfig},
+    raft::{InterconnectSource, JoinConfig, JoinError, RaftConfig},
 };
-use evergate_links::{JoinToken, TlsCredentials};
+use evergate_interconnect::{JoinToken, TlsCredentials};
 use evergate_model::{GatewayId, UnixMillis};
 use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_provision::pki;
@@ -118,7 +118,7 @@ impl Lab {
             },
             storage: Storage::Directory(self.dir.path().join(format!("m{n}"))),
             name: format!("m{n}"),
-            links: Some(LinkSource::Tcp(vec![listener])),
+            interconnect: Some(InterconnectSource::Tcp(vec![listener])),
             members: self.members.clone(),
             arbiters: self.arbiters.clone(),
             join: None,

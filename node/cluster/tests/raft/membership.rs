@@ -5,7 +5,7 @@ use evergate_cluster::{
     Replica,
     raft::{JoinError, MemberStatus, RaftConfig, testing::open_log},
 };
-use evergate_links::JoinToken;
+use evergate_interconnect::JoinToken;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, Refusal};
 use openraft::storage::RaftLogStorage as _;

@@ -44,7 +44,7 @@ use evergate_gateway::clock::ClusterClock;
 use evergate_gateway::{service::GatewayService, takeover::standby::WarmStandby};
 use evergate_host::{boot_time, upkeep::Upkeep};
 use evergate_ike::policy::GatewayConfig;
-use evergate_links::{JoinToken, TokenError};
+use evergate_interconnect::{JoinToken, TokenError};
 use evergate_model::GatewayId;
 use evergate_ownership::lease::{BootTime, LeaseTiming};
 use evergate_state::{Owner, State};
@@ -284,7 +284,8 @@ pub(crate) fn raft_config(
     let clock = Arc::clone(clock);
     let replica = evergate_cluster::ReplicaConfig::new(keys, move || clock.now());
     let storage = machine.storage();
-    let (Some(config), Some((links, credentials))) = (config, machine.links()?) else {
+    let (Some(config), Some((interconnect, credentials))) = (config, machine.interconnect()?)
+    else {
         return Ok(RaftConfig::single(replica, storage, &member.name));
     };
     log!(
@@ -297,7 +298,7 @@ pub(crate) fn raft_config(
         replica,
         storage,
         name: member.name.clone(),
-        links: Some(links),
+        interconnect: Some(interconnect),
         members: config.members.clone(),
         arbiters: config.arbiters.clone(),
         join: entrance(config)?,

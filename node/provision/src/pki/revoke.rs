@@ -121,7 +121,7 @@ fn invalid(path: &Path, why: &dyn Display) -> FileError {
 mod tests {
     use super::*;
     use crate::pki::{init, issue_in};
-    use evergate_links::{TlsCredentials, TlsError};
+    use evergate_interconnect::{TlsCredentials, TlsError};
 
     #[test]
     fn the_list_grows_and_spares_a_new_certificate_of_the_same_name() {

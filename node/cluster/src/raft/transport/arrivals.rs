@@ -2,7 +2,7 @@
 //! heartbeats, all others by Raft's runtime.
 
 use super::{MAX_MESSAGE, forward, listener::MemberConnection, server::RpcHandler};
-use evergate_links::{BoxStream as Link, adopt, tls::LEASE_PROTOCOL};
+use evergate_interconnect::{BoxStream as Link, adopt, tls::LEASE_PROTOCOL};
 use evergate_proto::cluster::member_server::MemberServer;
 use std::{io, time::Duration};
 use tokio::{runtime::Handle, sync::mpsc, task::JoinSet};

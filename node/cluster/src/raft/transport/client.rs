@@ -13,8 +13,8 @@ use crate::raft::{
     types::{Membership, NodeId, ProposalBatch, RaftNode, Vote},
 };
 use bytes::Bytes;
-use evergate_links::{
-    Links, TlsCredentials, TlsError, UntilRevoked,
+use evergate_interconnect::{
+    Interconnect, TlsCredentials, TlsError, UntilRevoked,
     tls::{Tls, TlsConfigs},
 };
 use evergate_ownership::{Acks, Promise, paths::split};
@@ -111,7 +111,7 @@ type Channels = HashMap<(String, String, Purpose), Channel>;
 #[derive(Clone)]
 pub(crate) struct MemberClients {
     tls: Tls,
-    links: Arc<dyn Links>,
+    interconnect: Arc<dyn Interconnect>,
     channels: Arc<Mutex<Channels>>,
     acks: Acks<Vote>,
     refusals: Refusals,
@@ -123,7 +123,7 @@ pub(crate) struct MemberClients {
 impl MemberClients {
     pub(crate) fn new(
         tls: Tls,
-        links: Arc<dyn Links>,
+        interconnect: Arc<dyn Interconnect>,
         generation: &OwnGeneration,
         lease_heartbeats: &LeaseHeartbeats,
     ) -> Self {
@@ -131,7 +131,7 @@ impl MemberClients {
             generation: generation.clone(),
             lease_heartbeats: lease_heartbeats.clone(),
             tls,
-            links,
+            interconnect,
             channels: Arc::default(),
             unconfirmed: Unconfirmed::default(),
             acks: Acks::default(),
@@ -366,16 +366,20 @@ fn connect(
     (name, address): Target<'_>,
     MemberClients {
         tls,
-        links,
+        interconnect,
         refusals,
         ..
     }: &MemberClients,
     as_whom: fn(&TlsConfigs) -> &Arc<ClientConfig>,
 ) -> Channel {
-    let (address, name, links) = (address.to_owned(), name.to_owned(), Arc::clone(links));
+    let (address, name, interconnect) = (
+        address.to_owned(),
+        name.to_owned(),
+        Arc::clone(interconnect),
+    );
     let (tls, refusals) = (tls.clone(), refusals.clone());
     let dial = service_fn(move |_| {
-        let (dialled, name) = (links.dial(address.clone()), name.clone());
+        let (dialled, name) = (interconnect.dial(address.clone()), name.clone());
         let connector = TlsConnector::from(Arc::clone(as_whom(&tls.configs())));
         let tls = tls.clone();
         let attempt = Attempt {

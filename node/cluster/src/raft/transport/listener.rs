@@ -6,8 +6,8 @@ use super::{
     services::Services,
 };
 use evergate_catalog::log;
-use evergate_links::{
-    BoxStream as Link, Links, Preamble, UntilRevoked,
+use evergate_interconnect::{
+    BoxStream as Link, Interconnect, Preamble, UntilRevoked,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
     tls::{Tls, is_callers},
 };
@@ -38,7 +38,11 @@ evergate_catalog::limits! {
 pub(super) struct PeerCertificate(pub(super) CertificateDer<'static>);
 
 /// Accepts connections until the future is dropped.
-pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) -> io::Result<()> {
+pub(crate) async fn serve(
+    interconnect: Arc<dyn Interconnect>,
+    tls: Tls,
+    handler: RpcHandler,
+) -> io::Result<()> {
     let mut servers = JoinSet::new();
     let arrivals = Arrivals::start(&handler, &mut servers);
     let known = handler.known.clone();
@@ -50,7 +54,7 @@ pub(crate) async fn serve(links: Arc<dyn Links>, tls: Tls, handler: RpcHandler) 
     let services = handler.services.clone();
     let accept = async move {
         loop {
-            let (link, from) = match links.accept().await {
+            let (link, from) = match interconnect.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     // Usually too many open files, which may be transient.

@@ -26,7 +26,7 @@ use crate::{
     },
 };
 use bytes::{Bytes, BytesMut};
-use evergate_links::tls::{is_arbiters, names};
+use evergate_interconnect::tls::{is_arbiters, names};
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, ProposeEnd, RelayEnd, SnapshotPart,
     member_server::Member, snapshot_part::Part,

@@ -1,14 +1,14 @@
 //! Connections and authentication between members.
 //!
-//! A member is reached over any byte stream ([`Links`]). Both ends present certificates from the
-//! cluster's own CA ([`tls`]), and handshakes from unknown sources are limited ([`handshakes`]).
-//! New members need a [`JoinToken`]. A fencer needs no credentials to deliver a
+//! A member is reached over any byte stream ([`Interconnect`]). Both ends present certificates from
+//! the cluster's own CA ([`tls`]), and handshakes from unknown sources are limited
+//! ([`handshakes`]). New members need a [`JoinToken`]. A fencer needs no credentials to deliver a
 //! [`FenceProof`]. The protocols on top belong to other crates.
 
 mod address_book;
 mod fence_proof;
 pub mod handshakes;
-mod links;
+mod interconnect;
 mod path_length;
 mod revocation;
 pub mod tls;
@@ -17,7 +17,9 @@ mod token;
 mod until_revoked;
 
 pub use fence_proof::{FenceProof, Preamble};
-pub use links::{Accepted, BoxStream, LinkStream, Links, TcpLinks, adopt, connect};
+pub use interconnect::{
+    Accepted, BoxStream, Interconnect, LinkStream, TcpInterconnect, adopt, connect,
+};
 pub use tls::TlsCredentials;
 pub use tls_error::TlsError;
 pub use token::{JoinToken, TokenError};

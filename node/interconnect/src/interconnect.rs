@@ -43,7 +43,7 @@ pub type BoxStream = Box<dyn LinkStream>;
 pub type Accepted = (BoxStream, Option<IpAddr>);
 
 /// Dials and accepts connections between members.
-pub trait Links: fmt::Debug + Send + Sync {
+pub trait Interconnect: fmt::Debug + Send + Sync {
     /// Accepts the next connection, from a member or anyone else. Only one call is pending at a
     /// time.
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>>;
@@ -54,7 +54,7 @@ pub trait Links: fmt::Debug + Send + Sync {
 
 /// TCP.
 #[derive(Debug)]
-pub struct TcpLinks {
+pub struct TcpInterconnect {
     listeners: Vec<TcpListener>,
     /// The listeners' firewall mark. Accepted connections inherit it, and it is set on outgoing
     /// ones.
@@ -62,7 +62,7 @@ pub struct TcpLinks {
     book: Arc<AddressBook>,
 }
 
-impl TcpLinks {
+impl TcpInterconnect {
     /// Accepts connections from these listeners, which have the same mark. Bound to the current
     /// runtime.
     ///
@@ -85,7 +85,7 @@ impl TcpLinks {
     }
 }
 
-impl Links for TcpLinks {
+impl Interconnect for TcpInterconnect {
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         let accepted = async {
             let all = self.listeners.iter().map(|one| one.accept().boxed());
@@ -201,7 +201,7 @@ mod tests {
         if mark != 0 {
             SockRef::from(&listener).set_mark(mark).unwrap();
         }
-        let tcp = TcpLinks::new(vec![listener]).unwrap();
+        let tcp = TcpInterconnect::new(vec![listener]).unwrap();
         let address = tcp.listeners[0].local_addr().unwrap();
         let host = address.ip().to_string();
         let dialled = connect((&host, address.port()), tcp.mark, |s| set_mark(s, tcp.mark));
