@@ -156,7 +156,7 @@ impl DataPlane for InterceptedPlane {
         fn set_interfaces(interfaces: &[InterfaceSpec]) -> PlaneResult;
         fn restore() -> Restored;
         fn needs_restore() -> bool;
-        fn unshielded() -> Option<String>;
+        fn leak_filter_failure() -> Option<String>;
         fn port() -> u32;
         fn assign_address(address: IpAddr) -> PlaneResult;
         fn release_address(address: IpAddr) -> PlaneResult;

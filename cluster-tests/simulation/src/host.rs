@@ -136,7 +136,7 @@ impl Host {
         conductor::drift(process, this.ppm);
         this.process = Some(process);
         this.door = Some(Arc::default());
-        this.disk.mend();
+        this.disk.repair();
         let (orders, received) = mpsc::unbounded_channel();
         this.orders = Some(orders);
         let machine = SimulatedMachine {

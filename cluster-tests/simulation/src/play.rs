@@ -299,7 +299,7 @@ fn heal(world: &World, hosts: HostId) {
         scene.weather = Weather::FINE;
         for host in &mut scene.hosts {
             host.disk_delay = 0;
-            host.disk.mend();
+            host.disk.repair();
             (host.deadly_send, host.deadly_append) = (None, None);
         }
     }

@@ -197,7 +197,7 @@ fn standby(plane: Plane) -> Result<()> {
         )
     };
     let before = dropped(&sites)?;
-    until(secs(20), "the backstop drops it", || {
+    until(secs(20), "the exclusive filter drops it", || {
         from.send_to(b"nor must this", first.local_addr()?)?;
         Ok(dropped(&sites)? > before)
     })?;

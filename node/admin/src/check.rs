@@ -44,9 +44,9 @@ pub(crate) fn check_surroundings(config: &Config, member: &MemberTable) -> Vec<F
     let rerouted = host::reached_otherwise(policy, &members, way).into_iter();
     found.extend(rerouted.map(|text| Subject::Network.finding(Severity::Info, text)));
     let peers: Vec<(IpAddr, IpAddr)> = host::peers(policy, source).into_iter().collect();
-    let mut picture = host::look(policy, &plane.tun, &peers, &members);
+    let mut picture = host::snapshot(policy, &plane.tun, &peers, &members);
     picture.heed_priority(plane.route_table);
-    found.extend(host::judge(&picture, policy, &plane.tun));
+    found.extend(host::evaluate(&picture, policy, &plane.tun));
     found
 }
 

@@ -4,11 +4,11 @@
 //! after a kill. The next process adopts what it needs, and recognises the rest by an alias on the
 //! devices and by protocol and metric on the routes. The data plane makes the devices themselves.
 
-mod backstop;
+mod exclusive_filter;
 mod kernel;
 
 use crate::{HostError, ProtectionConfig, netlink::Netlink, protection::Restored, refused};
-use backstop::Backstop;
+use exclusive_filter::ExclusiveFilter;
 use ipnet::IpNet;
 use kernel::{InterfaceRoute, Kernel};
 use std::{collections::BTreeSet, net::Ipv4Addr};
@@ -49,7 +49,7 @@ pub type Attach<'a> = &'a mut dyn FnMut(&str) -> Result<(), HostError>;
 pub struct Interfaces {
     kernel: Kernel,
     netlink: Netlink,
-    backstop: Backstop,
+    exclusive_filter: ExclusiveFilter,
     /// The alias of the devices that this member made.
     alias: String,
     /// Added to the metrics, which tells our routes from those of another member on this host.
@@ -68,7 +68,7 @@ impl Interfaces {
         Ok(Self {
             kernel: Kernel::open().map_err(|e| refused("open netlink socket", e))?,
             netlink: Netlink::open(config)?,
-            backstop: Backstop::new(config),
+            exclusive_filter: ExclusiveFilter::new(config),
             alias: format!("tunnel of {}", config.tun_name),
             offset: config.route_table % 1000,
             wanted: None,
@@ -97,7 +97,7 @@ impl Interfaces {
     pub fn restore(&mut self, attach: Attach<'_>) -> Restored {
         match self.wanted.clone() {
             Some(wanted) if !wanted.is_empty() || self.incomplete => {
-                let was_gone = self.backstop.is_gone();
+                let was_gone = self.exclusive_filter.is_gone();
                 let mut done = self.reconcile(&wanted, attach, was_gone || self.incomplete);
                 done.note(Ok(was_gone), "the rules for exclusive interfaces");
                 done
@@ -106,10 +106,10 @@ impl Interfaces {
         }
     }
 
-    /// Whether something failed or the backstop is gone, and [`Self::restore`] is due. The kernel
-    /// does not report the latter, so it must be polled.
+    /// Whether something failed or the exclusive filter is gone, and [`Self::restore`] is due. The
+    /// kernel does not report the latter, so it must be polled.
     pub fn is_incomplete(&mut self) -> bool {
-        self.incomplete || self.backstop.is_gone()
+        self.incomplete || self.exclusive_filter.is_gone()
     }
 
     /// Brings up a device that only stands for marks, and that no route leads to.
@@ -136,10 +136,10 @@ impl Interfaces {
         &mut self,
         wanted: &[InterfaceSpec],
         attach: Attach<'_>,
-        with_backstop: bool,
+        with_exclusive_filter: bool,
     ) -> Restored {
         let mut done = Restored::default();
-        if with_backstop && let Err(e) = self.backstop.set(wanted) {
+        if with_exclusive_filter && let Err(e) = self.exclusive_filter.set(wanted) {
             done.failed
                 .push(refused("set the rules for exclusive interfaces", e));
         }

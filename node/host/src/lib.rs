@@ -1,8 +1,8 @@
 //! Host networking: the kernel state that a member installs and maintains.
 //!
 //! State that other programs change or remove is restored: [`NetworkWatch`] detects the change,
-//! [`protection::RouteProtection`] and [`Addresses`] hold the desired state, and [`upkeep::Upkeep`]
-//! tracks failed repairs. The [`DeadMan`] switch fences all sending.
+//! [`protection::RouteProtection`] and [`Addresses`] hold the desired state, and
+//! [`drift::DriftTracker`] tracks failed repairs. The [`DeadMan`] switch fences all sending.
 //!
 //! All this crate knows about tunnels is their device and the mark on outer packets.
 
@@ -10,11 +10,13 @@ mod addresses;
 mod clock;
 mod config;
 mod deadman;
+pub mod drift;
 mod error;
 mod forwarding;
 pub mod guard;
 pub mod hop;
 pub mod interfaces;
+mod leak_filter;
 mod local;
 mod log_events;
 pub mod nat;
@@ -29,17 +31,15 @@ mod reverse_path;
 mod route_lookup;
 pub mod routes;
 pub mod rtnl;
-mod shield;
 mod switch;
 pub mod sys;
-pub mod upkeep;
 pub mod uplink;
 mod watch;
 
 pub use addresses::{
     ANNOUNCEMENTS, AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer,
     AssignedAddress,
-    conflict::{ConflictSocket, Sighting},
+    conflict::{AddressUse, ConflictSocket},
 };
 pub use clock::boot_time;
 pub use config::ProtectionConfig;

@@ -3,7 +3,7 @@
 //! A load balancer delivers the datagrams of a *forwarded* gateway to ports of that address. They
 //! are translated back to the gateway's outer address and the usual ports, so neither data plane
 //! knows about the balancer. Replies are translated only after the `output` hook, so the dead-man
-//! switch and the shield see the outer address.
+//! switch and the leak filter see the outer address.
 //!
 //! The balancer can only carry replies. A datagram that we sent first would make it create a
 //! mapping of its own, which the peer's flow then collides with. So each flow is marked with the

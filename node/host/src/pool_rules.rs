@@ -3,9 +3,9 @@
 
 use crate::{
     HostError,
+    leak_filter::{ADDRESS_OFFSETS, ROOM, octets, ranges},
     nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
     refused,
-    shield::{ADDRESS_OFFSETS, ROOM, octets, ranges},
 };
 use evergate_model::prefix::PrefixMap;
 use ipnet::IpNet;

@@ -3,11 +3,12 @@
 pub use crate::protected_prefix::ProtectedPrefix;
 
 use crate::{
-    HostError, ProtectionConfig, local,
+    HostError, ProtectionConfig,
+    leak_filter::LeakFilter,
+    local,
     netlink::Netlink,
     refused,
     routes::{self, Hints, InstalledRoutes, KernelRoute, PrefixPolicy, RouteTarget},
-    shield::Shield,
 };
 use evergate_catalog::log;
 use evergate_model::prefix::PrefixMap;
@@ -67,11 +68,11 @@ pub trait RouteBackend {
     fn add_missing_rules(&mut self) -> Result<usize, HostError>;
     /// Brings the device up and returns whether it was down.
     fn raise_device(&mut self) -> Result<bool, HostError>;
-    /// Updates the shield, the firewall that backs up the routes, for the changed prefixes or for
+    /// Updates the leak filter, which backs up the routes, for the changed prefixes or for
     /// all.
-    fn shield(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>);
-    /// Recreates the shield if another program removed it, and returns whether one had.
-    fn restore_shield(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
+    fn leak_filter(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>);
+    /// Recreates the leak filter if another program removed it, and returns whether one had.
+    fn restore_leak_filter(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
         let _ = all;
         Ok(false)
     }
@@ -83,10 +84,10 @@ pub struct TunnelDevice {
     pub netlink: Netlink,
     /// The device's index.
     pub index: u32,
-    /// `None` if the shield is disabled or unavailable.
-    shield: Option<Shield>,
-    /// The reason why a wanted shield is unavailable.
-    lacks_shield: Option<String>,
+    /// `None` if the leak filter is disabled or unavailable.
+    leak_filter: Option<LeakFilter>,
+    /// The reason why a wanted leak filter is unavailable.
+    lacks_leak_filter: Option<String>,
 }
 
 impl RouteBackend for TunnelDevice {
@@ -124,28 +125,28 @@ impl RouteBackend for TunnelDevice {
         self.netlink.raise(self.index)
     }
 
-    fn shield(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>) {
-        let Some(shield) = &mut self.shield else {
+    fn leak_filter(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>) {
+        let Some(leak_filter) = &mut self.leak_filter else {
             return;
         };
         let set = match changed {
-            Some(changed) => shield.change(changed, all),
-            None => shield.set(all),
+            Some(changed) => leak_filter.change(changed, all),
+            None => leak_filter.set(all),
         };
         if let Err(error) = set {
             log!(LeakFilterFailed, %error, "nf_tables refused the rules: only routes prevent cleartext leaks");
         }
     }
 
-    fn restore_shield(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
+    fn restore_leak_filter(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
         let gone = self
-            .shield
+            .leak_filter
             .as_mut()
-            .and_then(|shield| shield.is_gone().then_some(shield));
-        let Some(shield) = gone else {
+            .and_then(|leak_filter| leak_filter.is_gone().then_some(leak_filter));
+        let Some(leak_filter) = gone else {
             return Ok(false);
         };
-        let made = shield.restore(all).map(|()| true);
+        let made = leak_filter.restore(all).map(|()| true);
         made.map_err(|e| refused("restore the rules for protected packets", e))
     }
 }
@@ -178,10 +179,11 @@ impl RouteProtection {
         config: &ProtectionConfig,
     ) -> Result<Self, HostError> {
         let routes = netlink.own_routes()?;
-        // A rule after the main table's means that other routes should apply, so use no shield.
-        let shield = (config.rule_priority < MAIN_TABLE).then(|| Shield::make(config));
-        let (shield, error) = match shield.transpose() {
-            Ok(shield) => (shield, None),
+        // A rule after the main table's means that other routes should apply, so use no leak
+        // filter.
+        let leak_filter = (config.rule_priority < MAIN_TABLE).then(|| LeakFilter::make(config));
+        let (leak_filter, error) = match leak_filter.transpose() {
+            Ok(leak_filter) => (leak_filter, None),
             Err(error) => (None, Some(error)),
         };
         if let Some(error) = &error {
@@ -190,26 +192,29 @@ impl RouteProtection {
         let kernel = TunnelDevice {
             netlink,
             index: device,
-            shield,
-            lacks_shield: error.map(|e| e.to_string()),
+            leak_filter,
+            lacks_leak_filter: error.map(|e| e.to_string()),
         };
         Ok(Self::over(kernel, routes, METRIC))
     }
 
     /// Returns the reason if protection unintentionally relies on routes alone.
-    pub fn unshielded(&self) -> Option<String> {
-        self.kernel.lacks_shield.clone()
+    pub fn leak_filter_failure(&self) -> Option<String> {
+        self.kernel.lacks_leak_filter.clone()
     }
 
-    /// Whether the shield is gone. The kernel does not report this, so it must be polled.
-    pub fn is_shield_gone(&mut self) -> bool {
-        self.kernel.shield.as_mut().is_some_and(Shield::is_gone)
+    /// Whether the leak filter is gone. The kernel does not report this, so it must be polled.
+    pub fn is_leak_filter_gone(&mut self) -> bool {
+        self.kernel
+            .leak_filter
+            .as_mut()
+            .is_some_and(LeakFilter::is_gone)
     }
 
-    /// Removes the shield and keeps the routes.
-    pub fn lower_shield(&mut self) {
-        if let Some(mut shield) = self.kernel.shield.take()
-            && let Err(error) = shield.remove()
+    /// Removes the leak filter and keeps the routes.
+    pub fn remove_leak_filter(&mut self) {
+        if let Some(mut leak_filter) = self.kernel.leak_filter.take()
+            && let Err(error) = leak_filter.remove()
         {
             tracing::debug!(%error, "cannot remove the rules for protected packets");
         }
@@ -258,7 +263,7 @@ impl<K: RouteBackend> RouteProtection<K> {
     pub fn protect(&mut self, prefixes: &[ProtectedPrefix]) -> Result<(), HostError> {
         self.protected = routes::prefix_policies(prefixes);
         self.set = true;
-        self.kernel.shield(None, &self.protected);
+        self.kernel.leak_filter(None, &self.protected);
         self.apply_all()
     }
 
@@ -272,7 +277,7 @@ impl<K: RouteBackend> RouteProtection<K> {
             self.protected.insert(prefix, *policy);
         }
         let changed: Vec<IpNet> = policy.iter().map(|(prefix, _)| prefix).collect();
-        self.kernel.shield(Some(&changed), &self.protected);
+        self.kernel.leak_filter(Some(&changed), &self.protected);
         self.apply(changed.into_iter().collect())
     }
 
@@ -285,7 +290,7 @@ impl<K: RouteBackend> RouteProtection<K> {
             self.protected.remove(*prefix);
         }
         let changed: Vec<IpNet> = prefixes.iter().map(IpNet::trunc).collect();
-        self.kernel.shield(Some(&changed), &self.protected);
+        self.kernel.leak_filter(Some(&changed), &self.protected);
         self.apply(changed.into_iter().collect())
     }
 
@@ -422,8 +427,8 @@ impl<K: RouteBackend> RouteProtection<K> {
             rules.map(|n| n > 0),
             "the rule that leads to the protected routes",
         );
-        let shield = self.kernel.restore_shield(&self.protected);
-        restored.note(shield, "the rules for protected packets in nf_tables");
+        let leak_filter = self.kernel.restore_leak_filter(&self.protected);
+        restored.note(leak_filter, "the rules for protected packets in nf_tables");
         let device = self.kernel.raise_device();
         restored.deviceless = device.as_ref().is_err_and(is_absent);
         restored.note(device, "the state of the tunnel device");

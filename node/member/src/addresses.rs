@@ -8,8 +8,8 @@ use crate::{
 use anyhow::{Context, bail, ensure};
 use evergate_catalog::log;
 use evergate_host::{
-    ANNOUNCEMENTS, AddressSide, Addresses, AddressesConfig, Announcer, AssignedAddress, DeadMan,
-    DeadManConfig, HostError, Sighting,
+    ANNOUNCEMENTS, AddressSide, AddressUse, Addresses, AddressesConfig, Announcer, AssignedAddress,
+    DeadMan, DeadManConfig, HostError,
 };
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
@@ -233,7 +233,7 @@ impl KernelAddressManager {
 async fn defend(announcer: Arc<Announcer>, taken: Vec<AssignedAddress>) {
     let mut by_arp = taken.clone();
     by_arp.retain(|place| place.address.addr().is_ipv4());
-    let probes = LinkWatch::open(&by_arp, Sighting::Probe);
+    let probes = LinkWatch::open(&by_arp, AddressUse::Probe);
     repeat(&announcer, &taken).await;
     let probes = match probes {
         Ok(probes) => probes,
@@ -242,7 +242,7 @@ async fn defend(announcer: Arc<Announcer>, taken: Vec<AssignedAddress>) {
         }
     };
     loop {
-        if probes.sighting().await.is_ok() {
+        if probes.address_use().await.is_ok() {
             probes.discard();
             repeat(&announcer, &taken).await;
         }

@@ -2,7 +2,7 @@
 
 use crate::machine::{Conflict, ConflictDetector};
 use arc_swap::ArcSwap;
-use evergate_host::{AssignedAddress, ConflictSocket, Sighting};
+use evergate_host::{AddressUse, AssignedAddress, ConflictSocket};
 use evergate_ike::policy::GatewayConfig;
 use evergate_model::GatewayId;
 use futures::{
@@ -42,14 +42,14 @@ impl GatewayLinks {
 impl ConflictDetector for GatewayLinks {
     fn watch(&mut self, gateway: &GatewayConfig) -> Option<BoxFuture<'static, Conflict>> {
         let blind = |error: io::Error| Conflict::Blind(error.to_string());
-        let watch = match LinkWatch::open(self.0.load().get(&gateway.id)?, Sighting::Claim) {
+        let watch = match LinkWatch::open(self.0.load().get(&gateway.id)?, AddressUse::Claim) {
             Ok(watch) => watch,
             Err(error) => return Some(ready(blind(error)).boxed()),
         };
         let is_on_link = gateway.outer.iter().all(|net| watch.covers(net.addr()));
         let conflict = async move {
             tokio::select! {
-                seen = watch.sighting() => seen.map_or_else(blind, Conflict::InUse),
+                seen = watch.address_use() => seen.map_or_else(blind, Conflict::InUse),
                 error = watch.keep_probing() => blind(error),
             }
         };
@@ -62,7 +62,7 @@ impl ConflictDetector for GatewayLinks {
 pub(crate) struct LinkWatch(Vec<(ConflictSocket, UdpSocket)>);
 
 impl LinkWatch {
-    pub(crate) fn open(places: &[AssignedAddress], wanted: Sighting) -> io::Result<Self> {
+    pub(crate) fn open(places: &[AssignedAddress], wanted: AddressUse) -> io::Result<Self> {
         let mut watch = Self(Vec::new());
         for place in places {
             if let Some(socket) = ConflictSocket::open(place, wanted)? {
@@ -74,7 +74,7 @@ impl LinkWatch {
     }
 
     /// Waits for a packet of another host, and returns the address that it is about.
-    pub(crate) async fn sighting(&self) -> io::Result<IpAddr> {
+    pub(crate) async fn address_use(&self) -> io::Result<IpAddr> {
         if self.0.is_empty() {
             return pending().await;
         }
@@ -89,7 +89,7 @@ impl LinkWatch {
 
     /// Discards the packets that have been received.
     pub(crate) fn discard(&self) {
-        while let Some(Ok(_)) = self.sighting().now_or_never() {}
+        while let Some(Ok(_)) = self.address_use().now_or_never() {}
     }
 
     fn covers(&self, address: IpAddr) -> bool {

@@ -27,7 +27,7 @@ pub(crate) struct GuardSettings {
 }
 
 /// Where the members are.
-struct Whereabouts {
+struct MemberLocations {
     /// The addresses and ports of each member that has reported them, and of this one.
     reported: Vec<(BTreeSet<IpAddr>, MemberPorts)>,
     /// The addresses at which any member may be: those of virtual gateways, and those of the
@@ -101,7 +101,7 @@ impl GuardSettings {
         floating.extend(policy.gateway_addresses());
         let name_servers = policy.pools.iter().flat_map(|pool| &pool.dns);
         GuardRules {
-            ports: self.guarded(&Whereabouts {
+            ports: self.guarded(&MemberLocations {
                 reported,
                 floating,
                 endpoints: endpoints.to_vec(),
@@ -112,7 +112,7 @@ impl GuardSettings {
         }
     }
 
-    fn guarded(&self, members: &Whereabouts) -> Vec<GuardedPort> {
+    fn guarded(&self, members: &MemberLocations) -> Vec<GuardedPort> {
         let mut all: BTreeMap<(bool, u16), BTreeSet<IpAddr>> = BTreeMap::new();
         for (addresses, ports) in &members.reported {
             for port in kinds(ports) {
@@ -161,7 +161,7 @@ mod tests {
             closed: [8].into(),
             ..MemberPorts::default()
         };
-        let guarded = own.guarded(&Whereabouts {
+        let guarded = own.guarded(&MemberLocations {
             reported: vec![(at(1), own.ports.clone()), (at(2), other)],
             floating: at(9),
             endpoints: vec!["10.0.0.3:6".parse().unwrap()],

@@ -3,7 +3,7 @@
 
 use crate::{cluster::MemberContext, marked};
 use evergate_catalog::log;
-use evergate_host::{NetworkWatch, host_addresses, loosen_filters, upkeep::UpkeepPart};
+use evergate_host::{NetworkWatch, drift::DriftPart, host_addresses, loosen_filters};
 use evergate_ike::protected_prefixes::covered_peers;
 use std::{
     io,
@@ -85,7 +85,7 @@ fn spawn(
                 Ok(heard) => {
                     // Restore immediately: until then, protected packets may leak.
                     let is_lacking = || {
-                        context.upkeep.is_broken(UpkeepPart::Protection)
+                        context.drift.is_broken(DriftPart::Protection)
                             || context.gateways.parts.plane.needs_restore()
                     };
                     let has_interfaces =
@@ -126,7 +126,7 @@ fn spawn(
 fn restore(context: &MemberContext) {
     let restored = context.gateways.parts.plane.restore();
     let (back, failed) = (&restored.back, &restored.failed);
-    context.upkeep.note(UpkeepPart::Protection, back, failed);
+    context.drift.note(DriftPart::Protection, back, failed);
     if restored.deviceless {
         context.health.fail(&"the tunnel device was removed");
     }

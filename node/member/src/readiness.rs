@@ -3,7 +3,7 @@
 //! take its gateways.
 
 use crate::running::RunningMember;
-use evergate_host::upkeep::UpkeepPart;
+use evergate_host::drift::DriftPart;
 use evergate_state::Enrolment;
 
 /// Maximum number of committed entries that a ready member has yet to apply: a few round trips'
@@ -15,8 +15,8 @@ impl RunningMember {
     /// not have one.
     pub fn is_ready(&self) -> bool {
         let coordinator = &self.coordinator;
-        let mut needed = [UpkeepPart::Protection, UpkeepPart::Switch, UpkeepPart::Nat].into_iter();
-        let works = !self.health.has_failed() && !needed.any(|part| self.upkeep.is_broken(part));
+        let mut needed = [DriftPart::Protection, DriftPart::Switch, DriftPart::Nat].into_iter();
+        let works = !self.health.has_failed() && !needed.any(|part| self.drift.is_broken(part));
         works
             && !self.stopping.is_cancelled()
             && !coordinator.is_leaving()

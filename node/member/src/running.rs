@@ -10,7 +10,7 @@ use crate::{
 use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_gateway::hooks::Hooks;
-use evergate_host::upkeep::Upkeep;
+use evergate_host::drift::DriftTracker;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -34,7 +34,7 @@ pub struct RunningMember {
     /// Its RADIUS clients.
     pub radius: Arc<Radius>,
     /// Tracks outside changes to our kernel configuration.
-    pub upkeep: Arc<Upkeep>,
+    pub drift: Arc<DriftTracker>,
     /// Whether it may serve anything.
     pub health: Health,
     /// The directory of its log.
@@ -65,7 +65,7 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
         gateways,
         credentials,
         radius,
-        upkeep,
+        drift,
         health,
         state_dir,
         stopping,
@@ -76,7 +76,7 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
     Box::new((
         (name, replica, coordinator, gateways, credentials, radius),
         (
-            upkeep,
+            drift,
             health,
             state_dir,
             stopping,
@@ -94,7 +94,7 @@ impl RunningMember {
             coordinator: Arc::clone(&self.coordinator),
             gateways: Arc::clone(&self.gateways),
             replica: self.replica.clone(),
-            upkeep: Arc::clone(&self.upkeep),
+            drift: Arc::clone(&self.drift),
             health: self.health.clone(),
         }
     }

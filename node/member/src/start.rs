@@ -50,7 +50,7 @@ use evergate_gateway::{
         local::{IkePorts, LocalContext},
     },
 };
-use evergate_host::upkeep::Upkeep;
+use evergate_host::drift::DriftTracker;
 use evergate_ike::sa::IvCounter;
 use evergate_ownership::lease::LeaseTiming;
 use evergate_state::{MemberPlacement, Owner, State};
@@ -156,7 +156,7 @@ pub async fn start_on(
         coordinator,
         gateways: Arc::new(Gateways::new(parts, own.handovers)),
         replica,
-        upkeep: Arc::new(Upkeep::default()),
+        drift: Arc::new(DriftTracker::default()),
         health: own.health,
     };
     let dispatcher = Dispatcher {
@@ -187,7 +187,7 @@ pub async fn start_on(
         gateways: context.gateways,
         credentials: own.credentials,
         radius: own.radius,
-        upkeep: context.upkeep,
+        drift: context.drift,
         health: context.health,
         state_dir: member.state_dir.clone(),
         stopping: stop,

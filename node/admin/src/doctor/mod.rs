@@ -83,7 +83,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
             .load()
             .own
             .map_or(0, |own| own.1.0),
-        kernel: node.upkeep.failures(),
+        kernel: node.drift.failures(),
         cut_off: cut_off(node, doctor),
         findings,
     }

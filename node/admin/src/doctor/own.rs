@@ -69,7 +69,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         Subject::Revocation,
         of_api.map(|text| (Severity::Warning, text)).collect(),
     );
-    add(Subject::Kernel, unshielded(node));
+    add(Subject::Kernel, leak_filter_failure(node));
     add(Subject::Link, uplinks(node));
     add(Subject::Lease, holdovers(node, &policy));
     let refusals = node.coordinator.realtime.refusals().into_iter();
@@ -279,7 +279,7 @@ fn refused(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
 }
 
 /// Warns if only routes keep protected packets from leaking.
-fn unshielded(node: &RunningMember) -> Vec<(Severity, String)> {
+fn leak_filter_failure(node: &RunningMember) -> Vec<(Severity, String)> {
     let say = |why: String| {
         let text = format!(
             "nf_tables cannot be used ({why}): only routes prevent cleartext leaks, and other programs may remove those; peers can reach the members' ports and link-local addresses"
@@ -289,7 +289,7 @@ fn unshielded(node: &RunningMember) -> Vec<(Severity, String)> {
     node.gateways
         .parts
         .plane
-        .unshielded()
+        .leak_filter_failure()
         .map(say)
         .into_iter()
         .collect()
@@ -379,14 +379,14 @@ fn on_host(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<Findin
     }));
     let peers: Vec<(IpAddr, IpAddr)> = peers.into_iter().collect();
     let tun = &surroundings.tun;
-    let mut host = host::look(
+    let mut host = host::snapshot(
         policy,
         tun,
         &peers,
         &node.gateways.parts.protection.members(),
     );
     host.heed_priority(surroundings.route_table);
-    let mut found = host::judge(&host, policy, tun);
+    let mut found = host::evaluate(&host, policy, tun);
     found.extend(confinement(&surroundings.privileges, policy));
     if let Some(path) = &surroundings.file {
         found.extend(file(node, path).map(|text| Subject::File.finding(Severity::Warning, text)));

@@ -1,11 +1,11 @@
 //! Host properties that tunnels depend on: kernel settings, links, routes and other programs.
-//! [`look`] takes a snapshot and [`judge`] evaluates it.
+//! [`snapshot`] takes a snapshot and [`evaluate`] evaluates it.
 
-mod judge;
-mod look;
+mod evaluate;
+mod snapshot;
 
-pub(crate) use judge::judge;
-pub(crate) use look::{look, peers};
+pub(crate) use evaluate::evaluate;
+pub(crate) use snapshot::{peers, snapshot};
 
 use evergate_host::{HostLink, host_networks, protection::MAIN_TABLE};
 use evergate_ike::policy::Policy;

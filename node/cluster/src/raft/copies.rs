@@ -10,7 +10,7 @@ use std::{
 const CLONE_GONE: Duration = Duration::from_secs(5);
 
 /// Maximum number of sightings; far more than a cluster has members. Beyond it all are forgotten.
-const MAX_SIGHTINGS: usize = 256;
+const MAX_ADDRESS_USES: usize = 256;
 
 /// The way in which a member was copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ pub(crate) struct Copies(BTreeMap<(String, CopyKind), (NodeId, Instant)>);
 impl Copies {
     /// Notes that a node is a copy of a member.
     pub(crate) fn note(&mut self, member: &str, kind: CopyKind, node: NodeId) {
-        if self.0.len() >= MAX_SIGHTINGS {
+        if self.0.len() >= MAX_ADDRESS_USES {
             self.0.clear();
         }
         self.0

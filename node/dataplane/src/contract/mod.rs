@@ -166,7 +166,7 @@ pub trait DataPlane: Send + Sync {
     fn unprotect(&self, prefixes: &[IpNet]) -> Result<(), PlaneError>;
 
     /// Sets what packets out of tunnels may not reach. Does nothing if that is unchanged. A failure
-    /// shows in [`DataPlane::unshielded`].
+    /// shows in [`DataPlane::leak_filter_failure`].
     fn guard(&self, rules: &GuardRules) {
         let _ = rules;
     }
@@ -195,7 +195,7 @@ pub trait DataPlane: Send + Sync {
 
     /// Returns the reason if protection relies only on routes, which others may remove, or if
     /// [`DataPlane::guard`] has no effect.
-    fn unshielded(&self) -> Option<String> {
+    fn leak_filter_failure(&self) -> Option<String> {
         None
     }
 

@@ -380,13 +380,13 @@ impl DataPlane for Userspace {
 
     fn needs_restore(&self) -> bool {
         self.shared.devices.needs_restore()
-            || self.protection.lock().is_shield_gone()
+            || self.protection.lock().is_leak_filter_gone()
             || self.guard.lock().is_gone()
     }
 
-    fn unshielded(&self) -> Option<String> {
-        let unshielded = self.protection.lock().unshielded();
-        unshielded.or_else(|| self.guard.lock().failure())
+    fn leak_filter_failure(&self) -> Option<String> {
+        let leak_filter_failure = self.protection.lock().leak_filter_failure();
+        leak_filter_failure.or_else(|| self.guard.lock().failure())
     }
 
     fn port(&self) -> u32 {
@@ -485,7 +485,7 @@ impl DataPlane for Userspace {
     }
 
     fn shutdown(&self) {
-        self.protection.lock().lower_shield();
+        self.protection.lock().remove_leak_filter();
         // It fails if the pacer has stopped already.
         let _ = self.pacer.send(PacerCommand::Stop);
         if let Err(error) = self.shared.stop.stop() {

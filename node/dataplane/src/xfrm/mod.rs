@@ -397,12 +397,12 @@ impl DataPlane for Xfrm {
 
     fn needs_restore(&self) -> bool {
         let is_incomplete = self.interfaces.lock().is_incomplete();
-        is_incomplete || self.protection.lock().is_shield_gone() || self.guard.lock().is_gone()
+        is_incomplete || self.protection.lock().is_leak_filter_gone() || self.guard.lock().is_gone()
     }
 
-    fn unshielded(&self) -> Option<String> {
-        let unshielded = self.protection.lock().unshielded();
-        unshielded.or_else(|| self.guard.lock().failure())
+    fn leak_filter_failure(&self) -> Option<String> {
+        let leak_filter_failure = self.protection.lock().leak_filter_failure();
+        leak_filter_failure.or_else(|| self.guard.lock().failure())
     }
 
     fn port(&self) -> u32 {
@@ -508,7 +508,7 @@ impl DataPlane for Xfrm {
             log!(PlaneStopFailed, %error, "cannot remove XFRM states and policies");
         }
         let mut protection = self.protection.lock();
-        protection.lower_shield();
+        protection.remove_leak_filter();
         let TunnelDevice { netlink, index, .. } = protection.device();
         if let Err(error) = netlink.remove_device(*index) {
             log!(PlaneStopFailed, %error, "cannot remove the XFRM device");

@@ -16,7 +16,7 @@ use std::{
 
 /// The packets about an address that a [`ConflictSocket`] receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sighting {
+pub enum AddressUse {
     /// ARP from the address, or a neighbour advertisement for it: the sender uses the address.
     Claim,
     /// A probe: the sender asks whether anybody else uses the address.
@@ -39,7 +39,7 @@ impl ConflictSocket {
     ///
     /// # Errors
     /// If the process lacks `CAP_NET_RAW`, or the interface is gone.
-    pub fn open(place: &AssignedAddress, wanted: Sighting) -> io::Result<Option<Self>> {
+    pub fn open(place: &AssignedAddress, wanted: AddressUse) -> io::Result<Option<Self>> {
         let (net, device) = (place.address, place.device);
         let query = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
         let resolves = sys::link_flags(query.as_fd(), device)? & libc::IFF_NOARP == 0;
@@ -130,14 +130,14 @@ fn solicitation(target: Ipv6Addr) -> (Vec<u8>, [u8; 6]) {
 }
 
 /// A socket filter that leaves all other packets in the kernel.
-fn filter(address: IpAddr, wanted: Sighting) -> Vec<SockFilter> {
+fn filter(address: IpAddr, wanted: AddressUse) -> Vec<SockFilter> {
     // ICMPv6 that no router has forwarded (RFC 4861 §7.1.2).
     let on_link = (6, &[58, 255][..]);
     match (address, wanted) {
-        (IpAddr::V4(a), Sighting::Claim) => matching(&[(14, &a.octets())]),
-        (IpAddr::V4(a), Sighting::Probe) => matching(&[(14, &[0; 4]), (24, &a.octets())]),
-        (IpAddr::V6(a), Sighting::Claim) => matching(&[on_link, (40, &[136]), (48, &a.octets())]),
-        (IpAddr::V6(a), Sighting::Probe) => {
+        (IpAddr::V4(a), AddressUse::Claim) => matching(&[(14, &a.octets())]),
+        (IpAddr::V4(a), AddressUse::Probe) => matching(&[(14, &[0; 4]), (24, &a.octets())]),
+        (IpAddr::V6(a), AddressUse::Claim) => matching(&[on_link, (40, &[136]), (48, &a.octets())]),
+        (IpAddr::V6(a), AddressUse::Probe) => {
             matching(&[on_link, (8, &[0; 16]), (40, &[135]), (48, &a.octets())])
         }
     }

@@ -9,10 +9,10 @@ mod table;
 
 use crate::{
     interfaces::InterfaceSpec,
+    leak_filter::ROOM,
     nftables::{NftFamily, Nftables, Transaction},
     protection::Restored,
     refused,
-    shield::ROOM,
 };
 use evergate_catalog::log;
 use ipnet::IpNet;

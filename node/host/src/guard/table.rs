@@ -6,9 +6,9 @@
 use super::{GuardDrops, GuardRules};
 use crate::{
     interfaces::InterfaceSpec,
+    leak_filter::ADDRESS_OFFSETS,
     nftables::{Base, Expression as E, NftFamily, NftKeyType, Transaction},
     pool_rules::add_sets,
-    shield::ADDRESS_OFFSETS,
 };
 use ipnet::IpNet;
 

@@ -102,7 +102,7 @@ impl RouteBackend for Fake {
         Ok(std::mem::take(&mut self.0.borrow_mut().down))
     }
 
-    fn shield(&mut self, _: Option<&[IpNet]>, _: &PrefixMap<PrefixPolicy>) {}
+    fn leak_filter(&mut self, _: Option<&[IpNet]>, _: &PrefixMap<PrefixPolicy>) {}
 }
 
 fn net(text: &str) -> IpNet {

@@ -6,7 +6,7 @@
 //! - `leader`: grants leases and assigns unowned virtual gateways.
 //! - `follow`: starts and stops serving virtual gateways according to the replicated state.
 //! - `mailbox`: carries the messages between these tasks.
-//! - `realtime`: shields the threads that keep leases from other load.
+//! - `realtime`: protects the threads that keep leases from other load.
 //! - `deaths`: takes the proofs of other members' fencers.
 //! - `quorum`: tracks whether a majority is reachable.
 //! - `handover_relay`, `relay`: hold packets for a gateway that was handed over and send them to
@@ -42,7 +42,7 @@ use evergate_cluster::{
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::ClusterClock;
 use evergate_gateway::{service::GatewayService, takeover::standby::WarmStandby};
-use evergate_host::{boot_time, upkeep::Upkeep};
+use evergate_host::{boot_time, drift::DriftTracker};
 use evergate_ike::policy::GatewayConfig;
 use evergate_interconnect::{JoinToken, TokenError};
 use evergate_model::GatewayId;
@@ -78,7 +78,7 @@ pub(crate) struct MemberContext {
     /// The replicated state.
     pub(crate) replica: Replica,
     /// Tracks outside changes to our kernel configuration.
-    pub(crate) upkeep: Arc<Upkeep>,
+    pub(crate) drift: Arc<DriftTracker>,
     /// Whether anything may be served.
     pub(crate) health: Health,
 }

@@ -4,7 +4,7 @@
 //! commits an order; their owners carry it out. The log also remembers the request, so a repeated
 //! or replayed one gets the same answer from any member, and does nothing.
 
-use super::{Group, Radius, UPKEEP_PERIOD, grant::MAX_CLASSES, nas::NasPort};
+use super::{DRIFT_CHECK_PERIOD, Group, Radius, grant::MAX_CLASSES, nas::NasPort};
 use aws_lc_rs::digest::{Context, SHA256};
 use evergate_catalog::log;
 use evergate_gateway::{
@@ -96,7 +96,7 @@ pub(super) async fn run(radius: &Arc<Radius>, parts: &Arc<ServiceParts>) {
     let mut listeners = Listeners::default();
     loop {
         listeners.follow_policy(radius, parts);
-        sleep(UPKEEP_PERIOD).await;
+        sleep(DRIFT_CHECK_PERIOD).await;
     }
 }
 

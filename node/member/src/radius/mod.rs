@@ -31,7 +31,7 @@ use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
 /// Interval between looks at the policy and at silent servers.
-const UPKEEP_PERIOD: Duration = Duration::from_secs(1);
+const DRIFT_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// This process's RADIUS clients.
 pub struct Radius {
@@ -215,9 +215,9 @@ impl Radius {
 
     /// Serves dynamic authorization and looks after silent servers, forever.
     pub(crate) async fn run(self: Arc<Self>, parts: Arc<ServiceParts>) {
-        let upkeep = async {
+        let drift = async {
             loop {
-                sleep(UPKEEP_PERIOD).await;
+                sleep(DRIFT_CHECK_PERIOD).await;
                 let policy = parts.policy.load_full();
                 self.groups
                     .lock()
@@ -229,7 +229,7 @@ impl Radius {
                 join_all(watches).await;
             }
         };
-        tokio::join!(upkeep, dae::run(&self, &parts));
+        tokio::join!(drift, dae::run(&self, &parts));
     }
 
     /// Replicates which servers are silent, for the leader's alerts.

@@ -177,7 +177,7 @@ impl Disk {
     }
 
     /// Clears injected faults.
-    pub fn mend(&self) {
+    pub fn repair(&self) {
         self.lock().broken = None;
     }
 

@@ -20,7 +20,7 @@ use evergate_cluster::Replica;
 use evergate_gateway::{
     serve::PreparedGateway, service::GatewayService, takeover::standby::WarmStandby,
 };
-use evergate_host::upkeep::{Upkeep, UpkeepPart};
+use evergate_host::drift::{DriftPart, DriftTracker};
 use evergate_model::GatewayId;
 use evergate_ownership::leadership::HandOver;
 use evergate_state::{Command, MemberCapabilities};
@@ -73,7 +73,7 @@ struct GatewaySupervisor {
     coordinator: Arc<Coordinator>,
     gateways: Arc<Gateways>,
     replica: Replica,
-    upkeep: Arc<Upkeep>,
+    drift: Arc<DriftTracker>,
     health: Health,
     address_manager: Box<dyn AddressManager>,
     outsiders: OutsiderTracker,
@@ -106,7 +106,7 @@ pub(super) async fn run(
         coordinator,
         gateways,
         replica,
-        upkeep,
+        drift,
         health,
     } = context;
     let mut applied = replica.applied();
@@ -117,7 +117,7 @@ pub(super) async fn run(
         coordinator: Arc::clone(&coordinator),
         gateways,
         replica,
-        upkeep,
+        drift,
         health,
         address_manager,
         outsiders: OutsiderTracker::default(),
@@ -224,7 +224,7 @@ impl GatewaySupervisor {
             .address_manager
             .restore(&self.gateways.parts.policy.load());
         let failed: &[String] = &[];
-        self.upkeep.note(UpkeepPart::Addresses, &back, failed);
+        self.drift.note(DriftPart::Addresses, &back, failed);
     }
 
     /// Keeps address translation in line with the policy and this process's epochs.
@@ -237,8 +237,8 @@ impl GatewaySupervisor {
         self.coordinator.ruled.send_replace(changes);
         let back = matches!(done, Ok(true)).then(|| "a table for translation or pools".to_owned());
         let failed = done.err();
-        self.upkeep
-            .note(UpkeepPart::Nat, back.as_slice(), failed.as_slice());
+        self.drift
+            .note(DriftPart::Nat, back.as_slice(), failed.as_slice());
     }
 
     /// Tells watchers which gateways are served.

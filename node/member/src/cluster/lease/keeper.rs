@@ -16,7 +16,7 @@ use evergate_catalog::log;
 use evergate_gateway::service::GatewayService;
 use evergate_host::{
     Switch,
-    upkeep::{Upkeep, UpkeepPart},
+    drift::{DriftPart, DriftTracker},
 };
 use evergate_model::GatewayId;
 use evergate_ownership::{
@@ -78,7 +78,7 @@ pub(in crate::cluster) fn spawn(
         holdovers: Holdovers::new(timing, leases.holdover, detector),
         coordinator: Arc::clone(&context.coordinator),
         gateways: Arc::clone(&context.gateways),
-        upkeep: Arc::clone(&context.upkeep),
+        drift: Arc::clone(&context.drift),
         health: context.health.clone(),
         switch,
         guarded: BTreeSet::new(),
@@ -131,7 +131,7 @@ pub(in crate::cluster) async fn at(time: Option<Instant>) {
 struct LeaseKeeper {
     coordinator: Arc<Coordinator>,
     gateways: Arc<Gateways>,
-    upkeep: Arc<Upkeep>,
+    drift: Arc<DriftTracker>,
     health: Health,
     /// The dead-man switch, absent if there is no address to silence.
     switch: Option<Box<dyn Switch>>,
@@ -464,13 +464,13 @@ impl LeaseKeeper {
                 self.switchless = None;
                 let back = restored.then(|| "the tables of the dead-man switch".to_owned());
                 let (back, failed): (Vec<String>, &[String]) = (back.into_iter().collect(), &[]);
-                self.upkeep.note(UpkeepPart::Switch, &back, failed);
+                self.drift.note(DriftPart::Switch, &back, failed);
             }
             Err(e) => {
-                if !self.upkeep.is_broken(UpkeepPart::Switch) {
+                if !self.drift.is_broken(DriftPart::Switch) {
                     log!(SwitchFailed, "cannot refresh the dead-man switch: {e}");
                 }
-                self.upkeep.note(UpkeepPart::Switch, &[], &[e]);
+                self.drift.note(DriftPart::Switch, &[], &[e]);
                 let since = *self.switchless.get_or_insert_with(Instant::now);
                 if since.elapsed() > SWITCHLESS && !self.coordinator.is_alone() {
                     self.health

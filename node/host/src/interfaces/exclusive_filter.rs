@@ -5,9 +5,9 @@
 use super::InterfaceSpec;
 use crate::{
     ProtectionConfig,
+    leak_filter::{ADDRESS_OFFSETS, PRIORITY, ROOM},
     nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
     pool_rules::add_sets,
-    shield::{ADDRESS_OFFSETS, PRIORITY, ROOM},
 };
 use ipnet::IpNet;
 use std::io;
@@ -18,14 +18,14 @@ const CHAINS: [(&str, u32); 2] = [("forward", 2), ("output", 3)];
 const NETS: [&str; 2] = ["nets4", "nets6"];
 
 /// The table, in the network namespace of the thread that first sets it.
-pub(super) struct Backstop {
+pub(super) struct ExclusiveFilter {
     table: String,
     config: ProtectionConfig,
     /// The socket that owns the table, while there is one.
     socket: Option<Nftables>,
 }
 
-impl Backstop {
+impl ExclusiveFilter {
     pub(super) fn new(config: &ProtectionConfig) -> Self {
         Self {
             table: format!("evergate-routed-{}", config.tun_name),

@@ -1,5 +1,5 @@
-//! The shield: a second line of defence against leaks of protected packets. Routes are the first,
-//! but any program can remove routes and rules, and packets take other routes until they are
+//! The leak filter: a second line of defence against leaks of protected packets. Routes are the
+//! first, but any program can remove routes and rules, and packets take other routes until they are
 //! restored. nf_tables therefore drops packets to protected prefixes unless they leave through the
 //! tunnel device. Outer packets are recognised by their mark.
 //!
@@ -42,7 +42,7 @@ const NEIGHBOURS: [&str; 3] = ["224.0.0.0/3", "ff00::/8", "fe80::/10"];
 const DISCOVERY: std::ops::RangeInclusive<u8> = 133..=137;
 
 /// The rules, in the network namespace in which they were made.
-pub(crate) struct Shield {
+pub(crate) struct LeakFilter {
     nftables: Nftables,
     table: String,
     config: ProtectionConfig,
@@ -54,10 +54,10 @@ pub(crate) struct Shield {
     bypassed_hosts: BTreeSet<IpNet>,
 }
 
-impl Shield {
+impl LeakFilter {
     /// Creates the rules, replacing those of an earlier process. Nothing is dropped yet.
     pub(crate) fn make(config: &ProtectionConfig) -> io::Result<Self> {
-        let mut shield = Self {
+        let mut leak_filter = Self {
             nftables: Nftables::open()?,
             table: table(&config.tun_name),
             config: config.clone(),
@@ -66,15 +66,15 @@ impl Shield {
             bypassed_hosts: BTreeSet::new(),
         };
         // This is not permitted in a user namespace, which limits the number of prefixes there.
-        if let Err(error) = shield.nftables.set_send_buffer(ROOM) {
+        if let Err(error) = leak_filter.nftables.set_send_buffer(ROOM) {
             tracing::debug!(%error, "cannot enlarge the buffer for nf_tables transactions");
         }
         // Since Linux 6.9 nobody else can touch it while this process lives.
-        if shield.make_table().is_err() {
-            shield.owned = false;
-            shield.make_table()?;
+        if leak_filter.make_table().is_err() {
+            leak_filter.owned = false;
+            leak_filter.make_table()?;
         }
-        Ok(shield)
+        Ok(leak_filter)
     }
 
     /// Whether the rules were removed, as by a firewall reload that flushes everything, or were
@@ -379,47 +379,47 @@ mod tests {
     #[test]
     fn what_others_take_away_is_noticed_and_made_again() {
         in_namespace(|| {
-            let mut shield = Shield::make(&ProtectionConfig::default()).unwrap();
+            let mut leak_filter = LeakFilter::make(&ProtectionConfig::default()).unwrap();
             // Simulate a kernel on which anyone can change the table.
-            shield.owned = false;
-            shield.make_table().unwrap();
+            leak_filter.owned = false;
+            leak_filter.make_table().unwrap();
             let changes = NftMonitor::open().unwrap();
-            assert!(!shield.is_gone());
-            let heard = changes.of(&shield.table, 0);
+            assert!(!leak_filter.is_gone());
+            let heard = changes.of(&leak_filter.table, 0);
             assert_eq!(heard, ForeignChange::Nothing, "to look is no change");
             let mut transaction = Transaction::default();
-            transaction.remove_table(NftFamily::Inet, &shield.table);
+            transaction.remove_table(NftFamily::Inet, &leak_filter.table);
             Nftables::open().unwrap().commit(transaction).unwrap();
-            assert!(shield.is_gone() && shield.is_gone());
+            assert!(leak_filter.is_gone() && leak_filter.is_gone());
             let all = map(&["10.2.0.0/16"], |_| PrefixPolicy::Protect(None));
-            shield.restore(&all).unwrap();
-            assert!(!shield.is_gone());
+            leak_filter.restore(&all).unwrap();
+            assert!(!leak_filter.is_gone());
             // Make the restore fail with a name that the kernel rejects.
-            let name = std::mem::replace(&mut shield.table, "x".repeat(999));
-            assert!(shield.restore(&all).is_err());
-            shield.table = name;
-            assert!(shield.is_gone(), "it may be empty");
-            shield.restore(&all).unwrap();
-            assert!(!shield.is_gone());
+            let name = std::mem::replace(&mut leak_filter.table, "x".repeat(999));
+            assert!(leak_filter.restore(&all).is_err());
+            leak_filter.table = name;
+            assert!(leak_filter.is_gone(), "it may be empty");
+            leak_filter.restore(&all).unwrap();
+            assert!(!leak_filter.is_gone());
         });
     }
 
     #[test]
     fn removing_a_host_bypass_rebuilds_the_network_sets() {
         in_namespace(|| {
-            let mut shield = Shield::make(&ProtectionConfig::default()).unwrap();
+            let mut leak_filter = LeakFilter::make(&ProtectionConfig::default()).unwrap();
             let mut all = map(&["10.2.0.0/16", "fd00::/64"], |_| {
                 PrefixPolicy::Protect(None)
             });
-            shield.set(&all).unwrap();
+            leak_filter.set(&all).unwrap();
             for host in ["10.2.0.9/32", "fd00::9/128"] {
                 let host: IpNet = host.parse().unwrap();
                 all.insert(host, PrefixPolicy::Bypass);
-                shield.change(&[host], &all).unwrap();
-                assert!(shield.bypassed_hosts.contains(&host));
+                leak_filter.change(&[host], &all).unwrap();
+                assert!(leak_filter.bypassed_hosts.contains(&host));
                 all.remove(host);
-                shield.change(&[host], &all).unwrap();
-                assert!(shield.bypassed_hosts.is_empty());
+                leak_filter.change(&[host], &all).unwrap();
+                assert!(leak_filter.bypassed_hosts.is_empty());
             }
         });
     }
@@ -427,7 +427,7 @@ mod tests {
     #[test]
     fn the_kernel_takes_what_is_to_be_dropped() {
         in_namespace(|| {
-            let mut shield = Shield::make(&ProtectionConfig::default()).unwrap();
+            let mut leak_filter = LeakFilter::make(&ProtectionConfig::default()).unwrap();
             let policy = |yes| {
                 if yes {
                     PrefixPolicy::Protect(None)
@@ -438,7 +438,7 @@ mod tests {
             let many =
                 (0..=255_u8).flat_map(|a| (0..=20).map(move |b| format!("10.{a}.{}.0/24", b * 2)));
             let many = many.map(|net| (net.parse().unwrap(), policy(true)));
-            shield.set(&many.collect()).unwrap();
+            leak_filter.set(&many.collect()).unwrap();
             let mut all = map(
                 &[
                     "0.0.0.0/0",
@@ -449,17 +449,17 @@ mod tests {
                 ],
                 policy,
             );
-            shield.set(&all).unwrap();
-            shield.set(&all).unwrap();
+            leak_filter.set(&all).unwrap();
+            leak_filter.set(&all).unwrap();
             let host: IpNet = "192.0.2.9/32".parse().unwrap();
             all.insert(host, PrefixPolicy::Protect(None));
-            shield.change(&[host], &all).unwrap();
+            leak_filter.change(&[host], &all).unwrap();
             all.remove(host);
-            shield
+            leak_filter
                 .change(&[host, "10.1.0.0/16".parse().unwrap()], &all)
                 .unwrap();
-            shield.remove().unwrap();
-            shield.remove().unwrap();
+            leak_filter.remove().unwrap();
+            leak_filter.remove().unwrap();
         });
     }
 }

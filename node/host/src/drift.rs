@@ -22,7 +22,7 @@ const LATELY: Duration = Duration::from_secs(60);
 
 /// A separately maintained part of the kernel state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum UpkeepPart {
+pub enum DriftPart {
     /// The protection against cleartext leaks.
     Protection,
     /// Addresses of virtual gateways.
@@ -33,7 +33,7 @@ pub enum UpkeepPart {
     Nat,
 }
 
-impl UpkeepPart {
+impl DriftPart {
     /// The name for logs.
     fn label(self) -> &'static str {
         match self {
@@ -47,26 +47,26 @@ impl UpkeepPart {
 
 /// The repair status of all parts.
 #[derive(Debug, Default)]
-pub struct Upkeep(Mutex<UpkeepState>);
+pub struct DriftTracker(Mutex<DriftState>);
 
 #[derive(Debug, Default)]
-struct UpkeepState {
+struct DriftState {
     /// Times of recent repairs, oldest first, and a description of the latest.
     lately: VecDeque<Instant>,
     last: String,
     /// Time of the last log message.
     logged_at: Option<Instant>,
     /// The parts that cannot be restored, with the reason.
-    broken: BTreeMap<UpkeepPart, String>,
+    broken: BTreeMap<DriftPart, String>,
 }
 
-impl Upkeep {
+impl DriftTracker {
     /// Records the check of a part: the items restored and those that could not be.
-    pub fn note(&self, part: UpkeepPart, back: &[String], failed: &[impl Display]) {
+    pub fn note(&self, part: DriftPart, back: &[String], failed: &[impl Display]) {
         self.note_at(part, back, failed, Instant::now());
     }
 
-    fn note_at(&self, part: UpkeepPart, back: &[String], failed: &[impl Display], now: Instant) {
+    fn note_at(&self, part: DriftPart, back: &[String], failed: &[impl Display], now: Instant) {
         let mut inner = self.0.lock();
         if !back.is_empty() {
             inner.restored(back.join(", "), now);
@@ -93,7 +93,7 @@ impl Upkeep {
     }
 
     /// Whether a part is broken and must be checked again.
-    pub fn is_broken(&self, part: UpkeepPart) -> bool {
+    pub fn is_broken(&self, part: DriftPart) -> bool {
         self.0.lock().broken.contains_key(&part)
     }
 
@@ -120,7 +120,7 @@ impl Upkeep {
     }
 }
 
-impl UpkeepState {
+impl DriftState {
     fn restored(&mut self, what: String, now: Instant) {
         let is_news = self
             .logged_at
@@ -148,26 +148,26 @@ mod tests {
 
     #[test]
     fn what_is_put_back_is_no_failure_unless_it_goes_again_and_again() {
-        let (upkeep, start) = (Upkeep::default(), Instant::now());
+        let (drift, start) = (DriftTracker::default(), Instant::now());
         let back = ["the rule".to_owned()];
         for n in 0..3 {
-            assert_eq!(upkeep.failures_at(start), NOTHING, "after {n}");
+            assert_eq!(drift.failures_at(start), NOTHING, "after {n}");
             let now = start + Duration::from_secs(n);
-            upkeep.note_at(UpkeepPart::Protection, &back, NOTHING, now);
+            drift.note_at(DriftPart::Protection, &back, NOTHING, now);
         }
         let now = start + Duration::from_secs(2);
-        assert!(upkeep.failures_at(now)[0].contains("repeatedly removed"));
-        assert_eq!(upkeep.failures_at(now + LATELY), NOTHING);
+        assert!(drift.failures_at(now)[0].contains("repeatedly removed"));
+        assert_eq!(drift.failures_at(now + LATELY), NOTHING);
     }
 
     #[test]
     fn what_cannot_be_put_back_is_a_failure_until_it_can() {
-        let upkeep = Upkeep::default();
-        upkeep.note(UpkeepPart::Protection, NOTHING, &["no such device"]);
-        assert!(upkeep.is_broken(UpkeepPart::Protection) && !upkeep.is_broken(UpkeepPart::Switch));
-        upkeep.note(UpkeepPart::Switch, NOTHING, NOTHING);
-        assert!(upkeep.failures()[0].contains("no such device"));
-        upkeep.note(UpkeepPart::Protection, NOTHING, NOTHING);
-        assert_eq!(upkeep.failures(), NOTHING);
+        let drift = DriftTracker::default();
+        drift.note(DriftPart::Protection, NOTHING, &["no such device"]);
+        assert!(drift.is_broken(DriftPart::Protection) && !drift.is_broken(DriftPart::Switch));
+        drift.note(DriftPart::Switch, NOTHING, NOTHING);
+        assert!(drift.failures()[0].contains("no such device"));
+        drift.note(DriftPart::Protection, NOTHING, NOTHING);
+        assert_eq!(drift.failures(), NOTHING);
     }
 }

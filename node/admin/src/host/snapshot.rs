@@ -14,7 +14,7 @@ const SAMPLES: usize = 32;
 /// Inspects the host in the calling thread's network namespace. `tun` is the tunnel device; `peers`
 /// are pairs of local and remote IPv4 addresses; `members` are reached directly, even inside
 /// protected networks.
-pub(crate) fn look(
+pub(crate) fn snapshot(
     policy: &Policy,
     tun: &str,
     peers: &[(IpAddr, IpAddr)],
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn this_host_can_be_looked_at() {
-        let host = look(&Policy::default(), "nothing", &[], &BTreeSet::new());
+        let host = snapshot(&Policy::default(), "nothing", &[], &BTreeSet::new());
         assert!(host.links.iter().any(|link| link.name == "lo"), "{host:?}");
     }
 }

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use std::{collections::BTreeSet, net::IpAddr};
 
 /// Checks a host against a policy. `tun` is the tunnel device.
-pub(crate) fn judge(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> {
+pub(crate) fn evaluate(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut add = |severity, subject: Subject, text| found.push(subject.finding(severity, text));
     for text in dead_links(host, policy) {
@@ -248,7 +248,7 @@ mod tests {
         let policy = parse(TEXT, Path::new(".")).unwrap().policy;
         let mut host = well();
         change(&mut host);
-        let all = judge(&host, &policy, "evergate0").into_iter();
+        let all = evaluate(&host, &policy, "evergate0").into_iter();
         all.map(|f| (f.subject, f.text)).collect()
     }
 
