@@ -18,13 +18,13 @@ pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
         return Vec::from_iter(credentials(cluster, &member.name));
     }
     let mut found = ports::taken(&[member.ike_port, member.nat_port]);
-    let others = check_surroundings(config, member).into_iter();
+    let others = check_host_environment(config, member).into_iter();
     found.extend(others.map(|finding| finding.text));
     found
 }
 
 /// The same without the ports, which a member that is starting may have itself.
-pub(crate) fn check_surroundings(config: &Config, member: &MemberTable) -> Vec<Finding> {
+pub(crate) fn check_host_environment(config: &Config, member: &MemberTable) -> Vec<Finding> {
     let (policy, plane) = (&config.policy, &config.dataplane);
     let mut found = Vec::new();
     if let Err(error) = KeyRing::from_file(&member.key_file) {
@@ -96,7 +96,7 @@ mod tests {
         let text = "[member]\nname = 'm'\n[admin]\nlisten = '[::1]:2'\n\
                     ca = 'a'\ncert = 'b'\nkey = 'c'\ncrl = 'lost.crl'";
         let config = evergate_config::parse(text, Path::new("/nowhere")).unwrap();
-        let found = check_surroundings(&config, config.member.as_ref().unwrap());
+        let found = check_host_environment(&config, config.member.as_ref().unwrap());
         let is_named = |finding: &Finding| finding.text.contains("lost.crl");
         assert!(found.iter().any(is_named), "{found:?}");
     }

@@ -54,7 +54,7 @@ pub struct Listeners<'a> {
 /// If the socket or the port cannot be opened, or the TLS files are unusable.
 pub async fn serve(
     node: Arc<RunningMember>,
-    surroundings: HostEnvironment,
+    host_environment: HostEnvironment,
     Listeners { socket, tcp }: Listeners<'_>,
     signals: ReloadSignals,
 ) -> anyhow::Result<()> {
@@ -70,7 +70,7 @@ pub async fn serve(
         .map(Arc::new);
     let doctor = Arc::new(Doctor {
         tls: tls.clone(),
-        environment: Some(surroundings),
+        environment: Some(host_environment),
         ..Doctor::default()
     });
     forwarded::answer_others(&node, &doctor);

@@ -115,7 +115,7 @@ pub(crate) fn exit_code(format: LogFormat, ended: anyhow::Result<ExitCode>) -> E
         }
         Err(e) => {
             last_words(format, &format_args!("{e:#}"));
-            match e.is::<evergate_member::failure::Curable>() {
+            match e.is::<evergate_member::failure::RestartRequired>() {
                 true => evergate_fencer::TRY_AGAIN.into(),
                 false => ExitCode::FAILURE,
             }

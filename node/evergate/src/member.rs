@@ -85,7 +85,7 @@ async fn until_stopped(
         () = failure::until_curable(&running) => {
             limit_stop();
             running.stop().await;
-            return Err(failure::Curable.into());
+            return Err(failure::RestartRequired.into());
         }
     };
     log!(Stopping, signal = name, "stopping");
@@ -150,7 +150,7 @@ async fn start_all(
     if let Some(telemetry) = observers.telemetry {
         telemetry.observe(&running, logging::dropped_lines)?;
     }
-    let surroundings = HostEnvironment {
+    let host_environment = HostEnvironment {
         file: config.file.clone(),
         tun: config.dataplane.tun.clone(),
         route_table: config.dataplane.route_table,
@@ -163,7 +163,7 @@ async fn start_all(
             socket: &member.admin_socket,
             tcp: config.admin.as_ref(),
         };
-        evergate_admin::serve(Arc::clone(&running), surroundings, listeners, reload).await?;
+        evergate_admin::serve(Arc::clone(&running), host_environment, listeners, reload).await?;
         log!(Started, member = member.name, "serving");
     }
     checks.started(&running);

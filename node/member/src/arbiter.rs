@@ -72,7 +72,7 @@ pub async fn start_on(
 /// Logs an arbiter's leaders, and reloads its credentials when they change or `now` is notified.
 ///
 /// # Errors
-/// [`failure::Curable`], once the arbiter has failed and a new process could vote.
+/// [`failure::RestartRequired`], once the arbiter has failed and a new process could vote.
 pub async fn run(config: &Config, replica: &Replica, now: Arc<Notify>) -> anyhow::Result<()> {
     let (member, cluster) = tables(config)?;
     let files = ReloadPaths::new(member, Some(cluster));
@@ -88,7 +88,7 @@ pub async fn run(config: &Config, replica: &Replica, now: Arc<Notify>) -> anyhow
         _ = failed.wait_for(Option::is_some) => {}
     }
     failure::until_restartable(replica, &member.state_dir).await;
-    Err(failure::Curable.into())
+    Err(failure::RestartRequired.into())
 }
 
 async fn log_leaders(replica: &Replica) {

@@ -22,7 +22,7 @@ const SUCCESSION: Duration = Duration::from_secs(10);
 /// The error that ends a member which should be started again.
 #[derive(Debug, thiserror::Error)]
 #[error("this member has failed, and exits so that it is started again")]
-pub struct Curable;
+pub struct RestartRequired;
 
 /// Marks the member as failed when its log does.
 pub(crate) async fn watch_log(context: MemberContext) {

@@ -30,11 +30,11 @@ impl RunningMember {
     fn has_joined(&self) -> bool {
         let cluster = &self.coordinator.cluster;
         let members = cluster.members();
-        let namesakes = members.iter().filter(|member| member.name == self.name);
+        let same_name = members.iter().filter(|member| member.name == self.name);
         let joins = |e: &Enrolment| e.is_pending_for(cluster.id());
         let is_joining = self
             .replica
             .read(|s| s.enrolment(&self.name).is_some_and(joins));
-        namesakes.map(|member| member.id).eq([cluster.id()]) && !is_joining
+        same_name.map(|member| member.id).eq([cluster.id()]) && !is_joining
     }
 }

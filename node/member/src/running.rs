@@ -2,7 +2,7 @@
 
 use crate::{
     cluster::{Coordinator, MemberContext},
-    credentials::PkiAuthenticator,
+    credentials::MemberAuthenticator,
     gateways::Gateways,
     health::Health,
     radius::Radius,
@@ -30,7 +30,7 @@ pub struct RunningMember {
     /// The virtual gateways that it serves.
     pub gateways: Arc<Gateways>,
     /// Creates signatures and verifies peers.
-    pub credentials: Arc<PkiAuthenticator>,
+    pub credentials: Arc<MemberAuthenticator>,
     /// Its RADIUS clients.
     pub radius: Arc<Radius>,
     /// Tracks outside changes to our kernel configuration.

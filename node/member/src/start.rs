@@ -7,7 +7,7 @@ use crate::{
     balance::{self, ClusterDestinations},
     capabilities,
     cluster::{self, Coordinator, Realtime},
-    credentials::PkiAuthenticator,
+    credentials::MemberAuthenticator,
     decorator::PartDecorator,
     dispatch::Dispatcher,
     failure,
@@ -201,7 +201,7 @@ pub async fn start_on(
 struct MemberParts {
     log: ReplicatedLog,
     destinations: Arc<ClusterDestinations>,
-    credentials: Arc<PkiAuthenticator>,
+    credentials: Arc<MemberAuthenticator>,
     radius: Arc<Radius>,
     process: Arc<MemberProcess>,
     handovers: Arc<Handovers>,
@@ -216,7 +216,7 @@ impl MemberParts {
             health: health.clone(),
         });
         let radius = Arc::new(Radius::new(coordinator.me.clone()));
-        let credentials = PkiAuthenticator::new(config.limits.crl_bytes, Arc::clone(&radius));
+        let credentials = MemberAuthenticator::new(config.limits.crl_bytes, Arc::clone(&radius));
         let handovers = Arc::<Handovers>::default();
         Self {
             destinations: Arc::new(ClusterDestinations::new(log.clone())),

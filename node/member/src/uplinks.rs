@@ -1,6 +1,6 @@
 //! Watches the links, routes and next hops that each virtual gateway would use on this member,
 //! whether or not it serves it. The leader compares what members find
-//! ([`Fitness`]), which includes their progress.
+//! ([`UplinkHealth`]), which includes their progress.
 //!
 //! The checks use the member's own address on a link, never a gateway's, so the owner looks neither
 //! better nor worse for being the owner.
@@ -17,7 +17,7 @@ use evergate_host::{
     uplink::{Neighbour, NextHop, UplinkProbe},
 };
 use evergate_ike::policy::{Connection, GatewayConfig, Policy};
-use evergate_ownership::placement::{Fitness, FitnessTracker, Impairment};
+use evergate_ownership::placement::{Impairment, UplinkHealth, UplinkHealthTracker};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     io,
@@ -55,7 +55,7 @@ pub(crate) fn watch(
             policy: Arc::default(),
             peers: HashMap::new(),
             routed: BTreeSet::new(),
-            tracker: FitnessTracker::default(),
+            tracker: UplinkHealthTracker::default(),
         };
         let (mut workers, mut delay) = (ProgressWatch::new(), Duration::ZERO);
         thread::Builder::new()
@@ -64,11 +64,11 @@ pub(crate) fn watch(
                 while !stop.is_cancelled() {
                     let progress = workers.check(&context.gateways, delay);
                     let policy = context.gateways.parts.policy.load_full();
-                    let (fitness, faults) = checker.check(policy, progress.is_stalled);
+                    let (uplink_health, faults) = checker.check(policy, progress.is_stalled);
                     let uplinks = &context.coordinator.uplinks;
                     log_changes(&uplinks.faults(), &faults);
                     *uplinks.lock() = Checked {
-                        fitness,
+                        uplink_health,
                         faults,
                         progress,
                     };
@@ -103,7 +103,7 @@ struct Checker {
     peers: HashMap<IpAddr, Vec<IpAddr>>,
     /// Our addresses that have had a default route. Where there never was one, none may be needed.
     routed: BTreeSet<IpAddr>,
-    tracker: FitnessTracker,
+    tracker: UplinkHealthTracker,
 }
 
 /// The results of one check so far. Gateways mostly share links and peers.
@@ -114,8 +114,12 @@ struct Round {
 }
 
 impl Checker {
-    /// Returns the fitness, and the faults that an operator should know of.
-    fn check(&mut self, policy: Arc<Policy>, is_stalled: bool) -> (Fitness, BTreeSet<UplinkFault>) {
+    /// Returns the uplink health, and the faults that an operator should know of.
+    fn check(
+        &mut self,
+        policy: Arc<Policy>,
+        is_stalled: bool,
+    ) -> (UplinkHealth, BTreeSet<UplinkFault>) {
         if !Arc::ptr_eq(&policy, &self.policy) {
             let outer = policy.gateways.iter().flat_map(|g| &g.outer);
             self.peers = outer
@@ -151,15 +155,15 @@ impl Checker {
             let faults = found.get(&g.id).map_or(&[][..], Vec::as_slice);
             (g.id, impairment(faults, is_stalled))
         });
-        let fitness = self.tracker.observe(boot_time(), seen.collect());
+        let uplink_health = self.tracker.observe(boot_time(), seen.collect());
         let lasting = found
             .into_iter()
-            .filter(|(id, _)| fitness.of(*id).lasting != Impairment::default());
+            .filter(|(id, _)| uplink_health.of(*id).lasting != Impairment::default());
         let mut faults: BTreeSet<UplinkFault> = lasting.flat_map(|(_, faults)| faults).collect();
         faults.retain(
             |f| !matches!(f, UplinkFault::NoDefaultRoute(from) if !self.routed.contains(from)),
         );
-        (fitness, faults)
+        (uplink_health, faults)
     }
 
     fn faults(&mut self, gateway: &GatewayConfig, round: &mut Round) -> Vec<UplinkFault> {

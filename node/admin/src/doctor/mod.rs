@@ -124,11 +124,11 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     facts.is_detached = is_detached;
     facts.on_two_paths = progress::on_two_paths(node);
     let policy = node.gateways.parts.policy.load_full();
-    let held_over = policy
+    let watches_for_successor = policy
         .gateways
         .iter()
         .filter(|g| node.coordinator.watches_for_successor(g));
-    facts.held_over = held_over.map(|g| g.name.clone()).collect();
+    facts.watches_for_successor = watches_for_successor.map(|g| g.name.clone()).collect();
     facts.relies_on_promises = node.coordinator.holds_over();
     let members = facts.answered();
     DiagnoseResponse {

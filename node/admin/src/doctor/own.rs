@@ -362,7 +362,7 @@ fn confinement(privileges: &Privileges, policy: &Policy) -> Vec<Finding> {
 
 /// Inspects the host, which takes a while.
 fn on_host(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<Finding> {
-    let Some(surroundings) = &doctor.environment else {
+    let Some(host_environment) = &doctor.environment else {
         return Vec::new();
     };
     let mut peers = host::peers(policy, |peer| {
@@ -378,17 +378,17 @@ fn on_host(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<Findin
         v4.take(PEERS).collect::<Vec<(IpAddr, IpAddr)>>()
     }));
     let peers: Vec<(IpAddr, IpAddr)> = peers.into_iter().collect();
-    let tun = &surroundings.tun;
+    let tun = &host_environment.tun;
     let mut host = host::snapshot(
         policy,
         tun,
         &peers,
         &node.gateways.parts.protection.members(),
     );
-    host.heed_priority(surroundings.route_table);
+    host.heed_priority(host_environment.route_table);
     let mut found = host::evaluate(&host, policy, tun);
-    found.extend(confinement(&surroundings.privileges, policy));
-    if let Some(path) = &surroundings.file {
+    found.extend(confinement(&host_environment.privileges, policy));
+    if let Some(path) = &host_environment.file {
         found.extend(file(node, path).map(|text| Subject::File.finding(Severity::Warning, text)));
     }
     found

@@ -60,7 +60,7 @@ pub(super) struct ClusterFacts {
     /// The members that the asked one reaches on more than one path.
     pub(super) on_two_paths: BTreeSet<String>,
     /// The gateways whose owners go on forwarding without a majority.
-    pub(super) held_over: BTreeSet<String>,
+    pub(super) watches_for_successor: BTreeSet<String>,
     /// Whether the other gateways go on while half of the voters are in touch with their owners.
     pub(super) relies_on_promises: bool,
     /// Cluster-wide findings, with their subjects.
@@ -120,7 +120,7 @@ impl ClusterFacts {
             format_versions: known().map(|(name, m)| (name, m.format_version)).collect(),
             is_detached: false,
             on_two_paths: BTreeSet::new(),
-            held_over: BTreeSet::new(),
+            watches_for_successor: BTreeSet::new(),
             relies_on_promises: false,
             shared: Vec::new(),
         }

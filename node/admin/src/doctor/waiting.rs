@@ -3,7 +3,7 @@
 
 use super::{own::truncated, space};
 use crate::{
-    check::check_surroundings,
+    check::check_host_environment,
     subject::{Subject, severity},
 };
 use evergate_config::{Config, review};
@@ -52,7 +52,7 @@ fn local(config: &Config) -> Vec<Finding> {
     let Some(member) = &config.member else {
         return Vec::new();
     };
-    let mut found = check_surroundings(config, member);
+    let mut found = check_host_environment(config, member);
     let disk = super::rules::nearly_full(space(&member.state_dir));
     found.extend(disk.map(|text| Subject::Disk.finding(Severity::Warning, text)));
     let concerns = review::policy(&config.policy, calendar()).into_iter();

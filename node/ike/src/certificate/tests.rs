@@ -297,7 +297,7 @@ fn a_path_that_is_too_long_is_refused() {
 
 /// Certificates of one name fit together in any order.
 #[test]
-fn the_search_for_a_path_finds_the_right_namesake_and_ends() {
+fn the_search_for_a_path_finds_the_right_issuer_of_a_name_and_ends() {
     let root = root("root");
     let all = [(); MAX_CERTIFICATES - 1].map(|()| root.intermediate("root", |_| {}));
     let others: Vec<&Issued> = all.iter().collect();

@@ -30,7 +30,7 @@ pub(super) struct Offer {
 }
 
 /// The environment that a document is validated against.
-pub(super) struct Surroundings<'a> {
+pub(super) struct ValidationContext<'a> {
     /// The directory that the paths of its files start from.
     pub(super) directory: &'a Path,
     /// The files that are not there, with the reason.
@@ -210,11 +210,14 @@ impl Document {
 }
 
 /// Merges the offers. Among entries of the same name, that of the earlier offer wins.
-pub(super) fn merge(offers: &[&Offer], surroundings: &Surroundings<'_>) -> Result<Merged, Blocked> {
+pub(super) fn merge(
+    offers: &[&Offer],
+    validation_context: &ValidationContext<'_>,
+) -> Result<Merged, Blocked> {
     let mut chosen = vec![0; offers.len()];
     let mut rejections = BTreeMap::<usize, Rejection>::new();
     loop {
-        let problems = match attempt(offers, &chosen, surroundings) {
+        let problems = match attempt(offers, &chosen, validation_context) {
             Ok((document, policy)) => {
                 return Ok(Merged {
                     document,
@@ -248,7 +251,7 @@ pub(super) fn merge(offers: &[&Offer], surroundings: &Surroundings<'_>) -> Resul
 fn attempt(
     offers: &[&Offer],
     chosen: &[usize],
-    surroundings: &Surroundings<'_>,
+    validation_context: &ValidationContext<'_>,
 ) -> Result<(Document, Policy), Problems> {
     let (mut fragments, mut problems, mut names) = (Vec::new(), Problems::new(), BTreeSet::new());
     for (source, offer) in offers.iter().enumerate() {
@@ -260,7 +263,7 @@ fn attempt(
                 let missing = fragment
                     .files
                     .iter()
-                    .find_map(|f| surroundings.missing.get(f));
+                    .find_map(|f| validation_context.missing.get(f));
                 let mut entries = fragment.entries.iter();
                 let twice = entries.find(|entry| !names.insert((entry.table, &entry.name)));
                 let twice = twice.map(|e| format!("another object defines {}.{}", e.table, e.name));
@@ -273,8 +276,8 @@ fn attempt(
         return Err(problems);
     }
     let document = Document::new(&fragments);
-    let policy = document.validate(surroundings.directory)?;
-    for address in surroundings.api_addresses {
+    let policy = document.validate(validation_context.directory)?;
+    for address in validation_context.api_addresses {
         document.leaves_reachable(&policy, *address)?;
     }
     spares_sites(&fragments, &policy)?;

@@ -21,7 +21,7 @@ use crate::{
     member::{LocalMember, leads, within},
     resources::{VpnConnection, VpnPool, VpnUser},
 };
-use document::{Blocked, Merged, Rejection, Surroundings};
+use document::{Blocked, Merged, Rejection, ValidationContext};
 use evergate_catalog::log;
 use evergate_proto::admin::{ApplyConfigRequest, ApplyConfigResponse};
 use futures::FutureExt;
@@ -191,13 +191,13 @@ impl PolicyReconciler {
             return Ok(());
         }
         let written = term.secrets.write(&self.api, &wanted, &self.directory)?;
-        let surroundings = Surroundings {
+        let validation_context = ValidationContext {
             directory: &written.directory,
             missing: &written.missing,
             api_addresses: &self.api.addresses().await?,
         };
         let offers: Vec<_> = term.sources.iter().map(|source| &source.offer).collect();
-        let outcome = match document::merge(&offers, &surroundings) {
+        let outcome = match document::merge(&offers, &validation_context) {
             Ok(merged) => self.apply(&merged, version).await?.map(|a| (merged, a)),
             Err(blocked) => Err(blocked),
         };

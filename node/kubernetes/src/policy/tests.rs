@@ -1,7 +1,7 @@
 //! From objects to a policy, without an API server.
 
 use super::{
-    document::{Blocked, Merged, Offer, Surroundings, merge},
+    document::{Blocked, Merged, Offer, ValidationContext, merge},
     fragment::{Fragment, FragmentError},
     source::{Kind, Source},
     users::{self, Admitted},
@@ -67,12 +67,12 @@ fn merged(text: &str, sources: &[Source]) -> Result<Merged, Blocked> {
     };
     let offers = sources.iter().map(|source| &source.offer);
     let offers: Vec<&Offer> = [&map].into_iter().chain(offers).collect();
-    let surroundings = Surroundings {
+    let validation_context = ValidationContext {
         directory: dir.path(),
         missing: &BTreeMap::new(),
         api_addresses: &["10.96.0.1".parse().unwrap()],
     };
-    merge(&offers, &surroundings)
+    merge(&offers, &validation_context)
 }
 
 #[test]

@@ -15,7 +15,7 @@ use evergate_model::GatewayId;
 use evergate_ownership::{
     leadership::{LeaderSettings, Leadership, MoveRefusal, PERIOD},
     lease::{BootTime, Grantor, RenewalRequest},
-    placement::{Fitness, PlacementAction},
+    placement::{PlacementAction, UplinkHealth},
 };
 use evergate_state::{Command, Outcome, Owner, State};
 use evergate_sync::{Mutex, MutexGuard};
@@ -99,10 +99,10 @@ async fn respond(
 ) -> Result<Bytes, CoordinationError> {
     let coordinator = coordinator.upgrade().ok_or(CoordinationError::Stopping)?;
     match decode(&request)? {
-        LeaderRequest::Leases(request, fitness) => {
+        LeaderRequest::Leases(request, uplink_health) => {
             is_own(&name, &request.owner)?;
             until_elected(&coordinator).await;
-            grant(&coordinator, &request, fitness)
+            grant(&coordinator, &request, uplink_health)
         }
         LeaderRequest::Move { gateway, member } => {
             let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
@@ -138,7 +138,7 @@ async fn until_elected(coordinator: &Coordinator) {
 fn grant(
     coordinator: &Coordinator,
     request: &RenewalRequest,
-    fitness: Fitness,
+    uplink_health: UplinkHealth,
 ) -> Result<Bytes, CoordinationError> {
     let until = coordinator
         .quorum_until()
@@ -154,7 +154,7 @@ fn grant(
     let was_live = leading.leadership.is_live(owner, now());
     let owned = coordinator.owners.of(owner);
     let epoch_of = |gateway| owned.iter().find(|(g, _)| *g == gateway).map(|(_, e)| *e);
-    let renewal = (leading.leadership).renew((request, fitness), now(), until, epoch_of)?;
+    let renewal = (leading.leadership).renew((request, uplink_health), now(), until, epoch_of)?;
     let renewed = renewal.grant.gateways.iter();
     let renewed = renewed.map(|(gateway, _)| (*gateway, Instant::now()));
     leading.renewed.extend(renewed);
@@ -255,7 +255,7 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
                 continue;
             }
         }
-        assigned.extend(look(&replica, &coordinator));
+        assigned.extend(plan_placement(&replica, &coordinator));
         let pause = coordinator
             .leader
             .state()
@@ -311,7 +311,7 @@ async fn elected(
 }
 
 /// Computes the placement and starts the resulting actions.
-fn look(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
+fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
     let quorum_until = coordinator.quorum_until().filter(|until| now() < *until)?;
     let members = coordinator.cluster.serving_members().len();
     let returned = (coordinator.quorum.returned()).filter(|_| coordinator.holds_over());

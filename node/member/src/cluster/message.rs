@@ -2,7 +2,7 @@
 
 use super::CoordinationError;
 use evergate_model::GatewayId;
-use evergate_ownership::{lease::RenewalRequest, placement::Fitness};
+use evergate_ownership::{lease::RenewalRequest, placement::UplinkHealth};
 use evergate_state::Owner;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum LeaderRequest {
     /// Renew the member's leases, and note the state of its links.
-    Leases(RenewalRequest, Fitness),
+    Leases(RenewalRequest, UplinkHealth),
     /// Move a gateway.
     Move {
         /// The gateway to move.

@@ -4,7 +4,7 @@
 //! - `lease`: continuously renews leases on a dedicated thread, opens gates and keeps the dead-man
 //!   switch alive.
 //! - `leader`: grants leases and assigns unowned virtual gateways.
-//! - `follow`: starts and stops serving virtual gateways according to the replicated state.
+//! - `supervisor`: starts and stops serving virtual gateways according to the replicated state.
 //! - `mailbox`: carries the messages between these tasks.
 //! - `realtime`: protects the threads that keep leases from other load.
 //! - `deaths`: takes the proofs of other members' fencers.
@@ -15,7 +15,6 @@
 
 mod deaths;
 mod error;
-mod follow;
 mod handover_relay;
 mod leader;
 mod lease;
@@ -24,6 +23,7 @@ mod message;
 mod quorum;
 mod realtime;
 mod relay;
+mod supervisor;
 mod timeline;
 
 use crate::certificate_periods::CertificatePeriods;
@@ -49,7 +49,6 @@ use evergate_model::GatewayId;
 use evergate_ownership::lease::{BootTime, LeaseTiming};
 use evergate_state::{Owner, State};
 use evergate_store::KeyRing;
-use follow::SupervisorMessage;
 use leader::Leader;
 use lease::Leases;
 use mailbox::Mailbox;
@@ -61,6 +60,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
+use supervisor::SupervisorMessage;
 pub use timeline::{TakeoverPhase, Timeline};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -361,7 +361,7 @@ pub(crate) fn serve(
         tasks.spawn(stop.clone().run_until_cancelled_owned(following));
     }
     let standby = WarmStandby::new(&context.gateways.parts, warm_standby);
-    let followed = follow::run(context.clone(), address_manager, standby, stop.clone());
+    let followed = supervisor::run(context.clone(), address_manager, standby, stop.clone());
     let guard = over.clone().drop_guard();
     tasks.spawn(async move {
         followed.await;

@@ -37,7 +37,7 @@ use tokio::{
 };
 
 /// Creates signatures and verifies peers' certificates.
-pub struct PkiAuthenticator {
+pub struct MemberAuthenticator {
     keys: Arc<KeyStore>,
     revocations: Arc<CrlCache>,
     responders: Arc<OcspCache>,
@@ -47,7 +47,7 @@ pub struct PkiAuthenticator {
     threads: Arc<Semaphore>,
 }
 
-impl PkiAuthenticator {
+impl MemberAuthenticator {
     /// `crl_bytes` is the maximum size of one CRL.
     pub(crate) fn new(crl_bytes: u32, radius: Arc<Radius>) -> Self {
         let processors = thread::available_parallelism().map_or(1, usize::from);
@@ -79,7 +79,7 @@ impl PkiAuthenticator {
     }
 }
 
-impl Authenticator for PkiAuthenticator {
+impl Authenticator for MemberAuthenticator {
     fn sign(
         &self,
         policy: Arc<Policy>,

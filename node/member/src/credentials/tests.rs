@@ -59,7 +59,7 @@ async fn a_key_that_is_gone_signs_nothing() {
         member: "m1".into(),
         incarnation: 1,
     };
-    let credentials = PkiAuthenticator::new(0, Arc::new(Radius::new(me)));
+    let credentials = MemberAuthenticator::new(0, Arc::new(Radius::new(me)));
     let policy = Arc::new(Policy::default());
     let signed = credentials.sign(policy, "gone".to_owned(), Scheme::Ed25519, vec![1]);
     assert_eq!(signed.await, None);

@@ -1,7 +1,7 @@
 //! The result of the latest check of the uplinks.
 
 use crate::progress::Progress;
-use evergate_ownership::placement::Fitness;
+use evergate_ownership::placement::UplinkHealth;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -43,8 +43,8 @@ impl Uplinks {
         self.lock().progress
     }
 
-    pub(crate) fn fitness(&self) -> Fitness {
-        self.lock().fitness.clone()
+    pub(crate) fn uplink_health(&self) -> UplinkHealth {
+        self.lock().uplink_health.clone()
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Checked> {
@@ -54,7 +54,7 @@ impl Uplinks {
 
 #[derive(Default)]
 pub(super) struct Checked {
-    pub(super) fitness: Fitness,
+    pub(super) uplink_health: UplinkHealth,
     pub(super) faults: BTreeSet<UplinkFault>,
     pub(super) progress: Progress,
 }

@@ -9,7 +9,7 @@ mod tests;
 
 use crate::{
     lease::{BootTime, Denied, Grant, Grantor, RenewalRequest},
-    placement::{Candidate, Fitness, GatewayPlacement, Holding, PlacementAction, plan},
+    placement::{Candidate, GatewayPlacement, Holding, PlacementAction, UplinkHealth, plan},
 };
 use evergate_model::GatewayId;
 use evergate_state::{Owner, State};
@@ -104,7 +104,7 @@ pub struct Leadership {
     /// Processes that announced their shutdown.
     leaving: BTreeSet<Owner>,
     /// Each process's last report on its links.
-    fitness: BTreeMap<Owner, Fitness>,
+    uplink_health: BTreeMap<Owner, UplinkHealth>,
     flapping: Flapping,
     rebalancing: Rebalancing,
     /// Whether placement was stable at the last decision.
@@ -115,20 +115,20 @@ pub struct Leadership {
 /// does not undo an operator's move.
 #[derive(Debug, Default)]
 struct Rebalancing {
-    /// The candidates at the last decision, without their fitness, and the time of their last
+    /// The candidates at the last decision, without their uplink health, and the time of their last
     /// change.
     candidates: Vec<Candidate>,
     changed: BootTime,
     pending: bool,
-    /// Whether gateways were placed while members differed in fitness. They are balanced again once
-    /// that is over.
+    /// Whether gateways were placed while members differed in uplink health. They are balanced
+    /// again once that is over.
     displaced: bool,
 }
 
 impl Rebalancing {
     fn is_due(&mut self, live: &[Candidate], complete: bool, now: BootTime) -> bool {
         let bare = |c: &Candidate| Candidate {
-            fitness: Fitness::default(),
+            uplink_health: UplinkHealth::default(),
             ..c.clone()
         };
         let members: Vec<Candidate> = live.iter().map(bare).collect();
@@ -142,7 +142,7 @@ impl Rebalancing {
 
 fn are_equally_fit(live: &[Candidate]) -> bool {
     let mut pairs = live.iter().zip(live.iter().skip(1));
-    pairs.all(|(a, b)| a.fitness.gateways == b.fitness.gateways)
+    pairs.all(|(a, b)| a.uplink_health.gateways == b.uplink_health.gateways)
 }
 
 impl Leadership {
@@ -157,7 +157,7 @@ impl Leadership {
             moving: BTreeMap::new(),
             assigning: BTreeSet::new(),
             leaving: BTreeSet::new(),
-            fitness: BTreeMap::new(),
+            uplink_health: BTreeMap::new(),
             flapping: Flapping::default(),
             rebalancing: Rebalancing {
                 changed: now,
@@ -179,7 +179,7 @@ impl Leadership {
     /// If nothing may be granted at the moment.
     pub fn renew(
         &mut self,
-        (request, fitness): (&RenewalRequest, Fitness),
+        (request, uplink_health): (&RenewalRequest, UplinkHealth),
         now: BootTime,
         quorum_until: BootTime,
         epoch_of: impl Fn(GatewayId) -> Option<u32>,
@@ -190,7 +190,7 @@ impl Leadership {
         if !was_live && self.is_live(owner, now) {
             self.flapping.appeared(owner, now);
         }
-        self.fitness.insert(owner.clone(), fitness);
+        self.uplink_health.insert(owner.clone(), uplink_health);
         let is_theirs =
             |h: &&HandOver| request.gateways.contains(&(h.gateway, h.epoch)) && h.to != *owner;
         let moving = self.moving.values().map(|(hand_over, _)| hand_over);
@@ -235,7 +235,8 @@ impl Leadership {
         let live = self.candidates(state, now);
         let target = live.iter().find(|c| c.owner.member == member);
         let target = target.ok_or(MoveRefusal::Down)?;
-        let relieves = |c: &Candidate| !c.draining && c.fitness.relieves(&target.fitness, gateway);
+        let relieves =
+            |c: &Candidate| !c.draining && c.uplink_health.relieves(&target.uplink_health, gateway);
         if live.iter().any(relieves) {
             return Err(MoveRefusal::Unfit);
         }
@@ -261,11 +262,13 @@ impl Leadership {
         self.forget(state, &live, now);
         let unassigned = state.policy().gateway_ids().into_iter();
         let unassigned = unassigned.filter(|id| !self.assigning.contains(id));
-        let seats: Vec<_> = unassigned.map(|id| self.seat(state, id, now)).collect();
-        let mut actions = self.plan(state, &seats, (&live, complete), now);
+        let placements: Vec<_> = unassigned
+            .map(|id| self.placement_of(state, id, now))
+            .collect();
+        let mut actions = self.plan(state, &placements, (&live, complete), now);
         // Live members contact a new leader at once; first assignments wait longer. While a member
         // that has not made contact may still serve gateways, the least loaded one is unknown.
-        let unheard = seats.iter().any(|s| s.holding == Holding::Uncertain);
+        let unheard = placements.iter().any(|s| s.holding == Holding::Uncertain);
         // Nobody waits for a member that is certified as dead.
         let dead = self.grantor.fenced().filter(|dead| state.is_current(dead));
         let all_known = live.len() + dead.count() >= members;
@@ -315,7 +318,7 @@ impl Leadership {
     fn plan(
         &mut self,
         state: &State,
-        seats: &[GatewayPlacement],
+        placements: &[GatewayPlacement],
         (live, complete): (&[Candidate], bool),
         now: BootTime,
     ) -> Vec<PlacementAction> {
@@ -324,13 +327,17 @@ impl Leadership {
         let is_due = self.rebalancing.is_due(live, complete, now) && moving.is_empty();
         // A forwarded gateway works at another member only once somebody has told its load
         // balancer, which may be impossible just now. It moves only if it must.
-        let forwarded = seats.iter().any(|s| state.policy().is_forwarded(s.gateway));
+        let forwarded = placements
+            .iter()
+            .any(|s| state.policy().is_forwarded(s.gateway));
         let balance = is_due && self.settings.rebalance && !forwarded;
-        let actions = plan(seats, live, &moving, balance);
+        let actions = plan(placements, live, &moving, balance);
         self.rebalancing.displaced |= (is_due || !actions.is_empty()) && !are_equally_fit(live);
         self.rebalancing.pending &= !(is_due && actions.is_empty());
         let at_rest = moving.is_empty() && self.assigning.is_empty() && self.leaving.is_empty();
-        let all_held = seats.iter().all(|s| matches!(s.holding, Holding::Held(_)));
+        let all_held = placements
+            .iter()
+            .all(|s| matches!(s.holding, Holding::Held(_)));
         self.calm = at_rest && all_held && actions.is_empty() && !self.rebalancing.pending;
         actions
     }
@@ -338,7 +345,8 @@ impl Leadership {
     /// Discards stale entries.
     fn forget(&mut self, state: &State, live: &[Candidate], now: BootTime) {
         self.leaving.retain(|owner| state.is_current(owner));
-        self.fitness.retain(|owner, _| state.is_current(owner));
+        self.uplink_health
+            .retain(|owner, _| state.is_current(owner));
         self.flapping.retain(|owner| state.is_current(owner));
         self.moving.retain(|gateway, (hand_over, asked)| {
             state.epoch(*gateway) == hand_over.epoch
@@ -358,7 +366,7 @@ impl Leadership {
         let candidate = |owner: &Owner| Candidate {
             owner: owner.clone(),
             placement: state.placement(&owner.member),
-            fitness: self.fitness.get(owner).cloned().unwrap_or_default(),
+            uplink_health: self.uplink_health.get(owner).cloned().unwrap_or_default(),
             draining: self.leaving.contains(owner)
                 || state.member(&owner.member).is_some_and(|m| m.draining),
         };
@@ -374,7 +382,7 @@ impl Leadership {
         live
     }
 
-    fn seat(&self, state: &State, gateway: GatewayId, now: BootTime) -> GatewayPlacement {
+    fn placement_of(&self, state: &State, gateway: GatewayId, now: BootTime) -> GatewayPlacement {
         let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
         let is_awaited = |o: &Owner| {
             let may_return = now < self.awaited_until && state.is_current(o);

@@ -95,7 +95,7 @@ impl Scene {
             unheard: Duration::ZERO,
             lease: LeaseTiming::default().grant,
         };
-        let asked = (&request, Fitness::default());
+        let asked = (&request, UplinkHealth::default());
         let renewal = self
             .leadership
             .renew(asked, self.now, BootTime::FOREVER, epoch_of);

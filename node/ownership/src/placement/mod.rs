@@ -1,11 +1,11 @@
 //! Placement of virtual gateways on members. Pure and deterministic: the leader reruns it on every
 //! change.
 
-mod fitness;
 #[cfg(test)]
 mod tests;
+mod uplink_health;
 
-pub use fitness::{Condition, Fitness, FitnessTracker, Impairment};
+pub use uplink_health::{Condition, Impairment, UplinkHealth, UplinkHealthTracker};
 
 use evergate_model::GatewayId;
 use evergate_state::{MemberPlacement, Owner};
@@ -46,7 +46,7 @@ pub struct Candidate {
     /// Its zone and weight.
     pub placement: MemberPlacement,
     /// The state of its links.
-    pub fitness: Fitness,
+    pub uplink_health: UplinkHealth,
 }
 
 /// A placement action.
@@ -82,8 +82,8 @@ pub enum PlacementAction {
 ///
 /// A free gateway goes to the member with the smallest resulting share for its weight; ties are
 /// broken by zone share, then by lowest name. Draining members are used only if there are no
-/// others. [`Fitness`] comes before shares: a gateway goes to the fittest members, leaves one that
-/// another relieves, and is not moved for balance to one that is less fit than another.
+/// others. [`UplinkHealth`] comes before shares: a gateway goes to the healthiest members, leaves
+/// one that another relieves, and is not moved for balance to one that is less fit than another.
 pub fn plan(
     placements: &[GatewayPlacement],
     candidates: &[Candidate],
@@ -130,7 +130,7 @@ impl Eq for WeightedShare {}
 /// The zone and planned share of an eligible member.
 struct Load<'a> {
     zone: &'a str,
-    fitness: &'a Fitness,
+    uplink_health: &'a UplinkHealth,
     share: WeightedShare,
 }
 
@@ -154,12 +154,12 @@ impl<'a> Plan<'a> {
                 let weight = u64::from(c.placement.weight.max(1));
                 let share = WeightedShare { count: 0, weight };
                 let zone = c.placement.zone.as_str();
-                let fitness = &c.fitness;
+                let uplink_health = &c.uplink_health;
                 (
                     &c.owner,
                     Load {
                         zone,
-                        fitness,
+                        uplink_health,
                         share,
                     },
                 )
@@ -224,16 +224,16 @@ impl<'a> Plan<'a> {
         self.least_by(|_| ())
     }
 
-    /// The same among the members that are fittest for a gateway.
+    /// The same among the members that are healthiest for a gateway.
     fn best_for(&self, gateway: GatewayId) -> Option<&'a Owner> {
-        self.least_by(|fitness| fitness.of(gateway))
+        self.least_by(|uplink_health| uplink_health.of(gateway))
     }
 
-    fn least_by<K: Ord>(&self, first: impl Fn(&Fitness) -> K) -> Option<&'a Owner> {
+    fn least_by<K: Ord>(&self, first: impl Fn(&UplinkHealth) -> K) -> Option<&'a Owner> {
         let least = self.load.iter().min_by_key(|(owner, load)| {
             let zone = self.zone(load.zone).with_one_more();
             (
-                first(load.fitness),
+                first(load.uplink_health),
                 load.share.with_one_more(),
                 zone,
                 **owner,
@@ -318,13 +318,15 @@ impl<'a> Plan<'a> {
     fn relieve(&mut self) {
         for (placement, from) in self.resting() {
             let gateway = placement.gateway;
-            let owner = self.load.get(from).map(|load| load.fitness);
+            let owner = self.load.get(from).map(|load| load.uplink_health);
             let Some(owner) = owner.filter(|f| f.of(gateway).lasting != Impairment::default())
             else {
                 continue;
             };
             let best = self.least_by(|f| (!f.relieves(owner, gateway), f.of(gateway)));
-            if let Some(to) = best.filter(|to| self.load[*to].fitness.relieves(owner, gateway)) {
+            if let Some(to) =
+                best.filter(|to| self.load[*to].uplink_health.relieves(owner, gateway))
+            {
                 self.take(from);
                 self.move_gateway(placement, from, to);
             }
@@ -333,9 +335,9 @@ impl<'a> Plan<'a> {
 
     /// Drops the members that have lately been less fit than another for some gateway.
     fn leave_out_the_unfit(&mut self) {
-        let all: Vec<&Fitness> = self.load.values().map(|load| load.fitness).collect();
+        let all: Vec<&UplinkHealth> = self.load.values().map(|load| load.uplink_health).collect();
         self.load.retain(|_, load| {
-            let mut conditions = load.fitness.gateways.iter();
+            let mut conditions = load.uplink_health.gateways.iter();
             conditions.all(|(gateway, own)| all.iter().all(|f| own.recent <= f.of(*gateway).recent))
         });
     }

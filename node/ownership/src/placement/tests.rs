@@ -10,7 +10,7 @@ fn owner(name: &str) -> Owner {
 fn live(names: &[&str]) -> Vec<Candidate> {
     let candidate = |n: &&str| Candidate {
         owner: owner(n),
-        fitness: Fitness::default(),
+        uplink_health: UplinkHealth::default(),
         draining: false,
         placement: MemberPlacement::default(),
     };
@@ -342,13 +342,13 @@ fn a_gateway_goes_where_its_links_work_and_stays_if_they_work_nowhere() {
             };
             let recent = lasting;
             let conditions = [1, 2].map(|g| (GatewayId(g), Condition { lasting, recent }));
-            member.fitness.is_observed = true;
-            member.fitness.gateways = conditions.into();
+            member.uplink_health.is_observed = true;
+            member.uplink_health.gateways = conditions.into();
         }
         all
     };
-    let targets = |seats: &[GatewayPlacement], links, balance| -> Vec<String> {
-        let actions = plan(seats, &members(links), &BTreeMap::new(), balance).into_iter();
+    let targets = |placements: &[GatewayPlacement], links, balance| -> Vec<String> {
+        let actions = plan(placements, &members(links), &BTreeMap::new(), balance).into_iter();
         let target =
             |(PlacementAction::Assign { to, .. } | PlacementAction::Move { to, .. })| to.member;
         actions.map(target).collect()

@@ -191,15 +191,19 @@ fn a_client_keeps_its_ticket_only_after_an_interruption() {
 
 #[test]
 fn a_resumed_session_gets_its_address_unless_another_sa_has_it() {
-    let namesake = |address| established(7, 1, "a", vec![], vec![ip(address)]);
+    let same_identity = |address| established(7, 1, "a", vec![], vec![ip(address)]);
     let cases = [
-        (vec![namesake("10.0.0.6")], "0.0.0.0", ADDRESS),
+        (vec![same_identity("10.0.0.6")], "0.0.0.0", ADDRESS),
         (
-            vec![silent(1, 2), namesake("10.0.0.6"), closed(7, 2)],
+            vec![silent(1, 2), same_identity("10.0.0.6"), closed(7, 2)],
             "0.0.0.0",
             ADDRESS,
         ),
-        (vec![silent(1, 2), namesake(ADDRESS)], ADDRESS, "10.0.0.1"),
+        (
+            vec![silent(1, 2), same_identity(ADDRESS)],
+            ADDRESS,
+            "10.0.0.1",
+        ),
     ];
     for (meanwhile, requested, expected) in cases {
         let mut state = presented();

@@ -275,7 +275,7 @@ fn a_name_is_somebody_elses_where_something_else_vouches_for_it() {
 }
 
 #[test]
-fn a_namesake_is_known_by_what_it_would_get() {
+fn an_identity_conflict_is_known_by_what_the_peer_would_get() {
     let mut state = with_others(Unique::Replace);
     let (address, free) = (ip("10.0.0.1"), ip("10.0.0.2"));
     apply(&mut state, put(1, vec![half_open(1)]));

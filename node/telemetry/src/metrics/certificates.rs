@@ -1,6 +1,6 @@
 //! Expiry times of the certificates of a member and of its policy.
 
-use super::sheet::Sheet;
+use super::writer::MetricWriter;
 use evergate_config::review::renewal_overdue;
 use evergate_ike::{
     certificate::Certificate,
@@ -41,7 +41,7 @@ impl Times {
 impl Certificates {
     pub(super) fn write(
         &mut self,
-        sheet: &mut Sheet<'_>,
+        writer: &mut MetricWriter<'_>,
         member: &RunningMember,
         policy: &Arc<Policy>,
     ) -> fmt::Result {
@@ -59,12 +59,12 @@ impl Certificates {
                 ([("kind", *kind), ("name", *name)], time(times).0 / 1000)
             })
         };
-        sheet.gauges(
+        writer.gauges(
             "certificate_expiry_timestamp_seconds",
             "When the first certificate of this kind and name expires, in Unix time.",
             series(|times| times.end),
         )?;
-        sheet.gauges(
+        writer.gauges(
             "certificate_overdue_timestamp_seconds",
             "When its replacement is overdue, in Unix time.",
             series(|times| times.overdue),

@@ -1,6 +1,6 @@
 //! Metrics of a member's part in its cluster: health, Raft, gateways and leases.
 
-use super::sheet::{NO_LABELS, Sheet};
+use super::writer::{MetricWriter, NO_LABELS};
 use evergate_ike::policy::Policy;
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
@@ -11,62 +11,66 @@ use std::{fmt, time::Duration};
 /// The least silence after which the leader reports a member as unreachable.
 const SILENCE: Duration = Duration::from_secs(1);
 
-pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> fmt::Result {
+pub(super) fn write(
+    writer: &mut MetricWriter<'_>,
+    member: &RunningMember,
+    policy: &Policy,
+) -> fmt::Result {
     let parts = &member.gateways.parts;
     let about = [
         ("member", &member.name[..]),
         ("version", env!("CARGO_PKG_VERSION")),
         ("data_plane", parts.plane.capabilities().name),
     ];
-    sheet.gauges(
+    writer.gauges(
         "build_info",
         "The member and its release; always 1.",
         [(about, 1)],
     )?;
     let uptime = Duration::from_millis(parts.local.clock.uptime_millis());
-    sheet.gauge(
+    writer.gauge(
         "uptime_seconds",
         "Time since the process started.",
         uptime.as_secs_f64(),
     )?;
     let help = "Whether the member may serve; 0 once its log or data plane has failed.";
-    sheet.gauge("healthy", help, u32::from(!member.health.has_failed()))?;
+    writer.gauge("healthy", help, u32::from(!member.health.has_failed()))?;
     let help = "The version of the policy that this member has applied.";
-    sheet.gauge(
+    writer.gauge(
         "policy_version",
         help,
         member.replica.read(State::policy_version),
     )?;
-    raft(sheet, member)?;
-    measured(sheet, member)?;
-    super::faults::write(sheet, member)?;
-    gateways(sheet, member, policy)
+    raft(writer, member)?;
+    measured(writer, member)?;
+    super::faults::write(writer, member)?;
+    gateways(writer, member, policy)
 }
 
-fn raft(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
+fn raft(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
     let (coordinator, stats) = (&member.coordinator, member.replica.stats());
     let has_majority = u32::from(coordinator.quorum.lost_for().is_none());
-    sheet.gauge(
+    writer.gauge(
         "has_majority",
         "Whether the member is in touch with a majority.",
         has_majority,
     )?;
-    sheet.gauge(
+    writer.gauge(
         "raft_leader",
         "Whether the member leads.",
         u32::from(coordinator.leads()),
     )?;
-    sheet.gauge(
+    writer.gauge(
         "raft_applied_index",
         "The last log entry that was applied.",
         stats.applied,
     )?;
-    sheet.counter(
+    writer.counter(
         "raft_snapshots",
         "Snapshots that were written.",
         stats.snapshots,
     )?;
-    sheet.histograms(
+    writer.histograms(
         "commit_duration_seconds",
         "Time from a proposal of this member until it is durable and applied here.",
         [(NO_LABELS, member.replica.latencies())],
@@ -83,18 +87,18 @@ fn raft(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
         ([("member", &other.name[..])], u32::from(heard))
     });
     let help = "Whether another member answers the leader; reported by the leader.";
-    sheet.gauges("raft_member_reachable", help, reachable)?;
+    writer.gauges("raft_member_reachable", help, reachable)?;
     let lags = others.iter();
     let lags = lags.filter_map(|other| Some(([("member", &other.name[..])], other.lag?)));
     let help = "Log entries that another member lacks; reported by the leader.";
-    sheet.gauges("raft_replication_lag_entries", help, lags)
+    writer.gauges("raft_replication_lag_entries", help, lags)
 }
 
-fn measured(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
+fn measured(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
     let cluster = &member.coordinator.cluster;
     let help = "Duration of a durable write to the log, or of one that has not ended.";
     let write = cluster.measured().usual_write.as_secs_f64();
-    sheet.gauge("disk_write_seconds", help, write)?;
+    writer.gauge("disk_write_seconds", help, write)?;
     let all = cluster.paths();
     let paths = || {
         all.iter().flat_map(|(name, paths)| {
@@ -109,17 +113,17 @@ fn measured(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
     };
     let is_up = |path: &PathStatus| path.down_for.is_none_or(|silence| silence < SILENCE);
     let up = paths().map(|(labels, path)| (labels, u32::from(is_up(path))));
-    sheet.gauges(
+    writer.gauges(
         "path_up",
         "Whether another member answers at an address.",
         up,
     )?;
     let times = paths().filter_map(|(labels, path)| Some((labels, path.round_trip?.as_secs_f64())));
     let help = "Round-trip time to another member at an address.";
-    sheet.gauges("path_round_trip_seconds", help, times)
+    writer.gauges("path_round_trip_seconds", help, times)
 }
 
-fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> fmt::Result {
+fn gateways(writer: &mut MetricWriter<'_>, member: &RunningMember, policy: &Policy) -> fmt::Result {
     let (coordinator, ids) = (&member.coordinator, policy.gateway_ids());
     let labels = |id: GatewayId| [("gateway", policy.gateway_name(id))];
     let is_served = |id| {
@@ -128,7 +132,7 @@ fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> f
             .get(id)
             .is_some_and(|s| member.gateways.is_served(&s))
     };
-    sheet.gauges(
+    writer.gauges(
         "gateway_served",
         "Whether this member serves a virtual gateway, with a valid lease.",
         ids.iter()
@@ -136,14 +140,14 @@ fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> f
     )?;
     let epoch = |id| member.replica.read(|state| state.epoch(id));
     let help = "The epoch of a virtual gateway, which grows with each change of owner.";
-    sheet.gauges(
+    writer.gauges(
         "gateway_epoch",
         help,
         ids.iter().map(|id| (labels(*id), epoch(*id))),
     )?;
     let established = |id| member.replica.read(|state| state.established(id));
     let help = "Established IKE SAs of a virtual gateway.";
-    sheet.gauges(
+    writer.gauges(
         "gateway_ike_sas",
         help,
         ids.iter().map(|id| (labels(*id), established(*id))),
@@ -152,7 +156,7 @@ fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> f
     let shared = !coordinator.is_alone();
     let lease = shared.then(|| coordinator.headroom(&member.gateways).0.as_secs_f64());
     let help = "The duration of a lease.";
-    sheet.gauges(
+    writer.gauges(
         "lease_duration_seconds",
         help,
         lease.map(|lease| (NO_LABELS, lease)),
@@ -162,8 +166,8 @@ fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> f
         Some((labels(*id), left.as_secs_f64()))
     });
     let help = "Time left of this member's lease for a virtual gateway.";
-    sheet.gauges("lease_headroom_seconds", help, own)?;
-    let held_over = ids.iter().filter(|_| shared).map(|id| {
+    writer.gauges("lease_headroom_seconds", help, own)?;
+    let in_holdover = ids.iter().filter(|_| shared).map(|id| {
         let service = member.gateways.get(*id);
         (
             labels(*id),
@@ -171,9 +175,9 @@ fn gateways(sheet: &mut Sheet<'_>, member: &RunningMember, policy: &Policy) -> f
         )
     });
     let help = "Whether this member forwards for a virtual gateway without a lease.";
-    sheet.gauges("gateway_holdover", help, held_over)?;
+    writer.gauges("gateway_holdover", help, in_holdover)?;
     let phases = coordinator.timeline.durations();
-    sheet.histograms(
+    writer.histograms(
         "takeover_phase_duration_seconds",
         "Duration of the phases of takeovers and handovers that this member performed.",
         phases.map(|(phase, took)| ([("phase", phase.label())], took)),

@@ -1,6 +1,6 @@
 //! Counts what the event stream reports: handshakes, rekeys and closed SAs.
 
-use super::sheet::{NO_LABELS, Sheet};
+use super::writer::{MetricWriter, NO_LABELS};
 use evergate_gateway::events::{GatewayEvent, SaEvent, StreamItem, Subscription, reason_name};
 use evergate_ike::{
     record::{AnyPhase, Role},
@@ -78,7 +78,7 @@ impl EventCounts {
         }
     }
 
-    pub(super) fn write(&self, sheet: &mut Sheet<'_>) -> fmt::Result {
+    pub(super) fn write(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
         let counts = self.counts();
         let roles = ["responder", "initiator"]
             .into_iter()
@@ -87,26 +87,26 @@ impl EventCounts {
             let kinds = ["full", "resumed"].into_iter().zip(counts);
             kinds.map(move |(kind, n)| ([("role", role), ("kind", kind)], n))
         });
-        sheet.counters(
+        writer.counters(
             "handshakes",
             "IKE SAs that this member established.",
             handshakes,
         )?;
-        sheet.histograms(
+        writer.histograms(
             "handshake_duration_seconds",
             "Time from the key exchange of a full handshake until both ends are authenticated.",
             [(NO_LABELS, self.handshake_durations.read())],
         )?;
         let help = "Child SAs that this member established, without rekeys.";
-        sheet.counter("child_sas_established", help, counts.children)?;
+        writer.counter("child_sas_established", help, counts.children)?;
         let rekeys = [("ike", counts.ike_rekeys), ("child", counts.child_rekeys)];
         let rekeys = rekeys.map(|(sa, n)| ([("sa", sa)], n));
-        sheet.counters("rekeys", "SAs that were replaced by a rekey.", rekeys)?;
+        writer.counters("rekeys", "SAs that were replaced by a rekey.", rekeys)?;
         let closed = counts.closed.iter();
         let closed = closed.map(|((sa, reason), n)| ([("sa", *sa), ("reason", *reason)], *n));
-        sheet.counters("sas_closed", "SAs that were closed, by reason.", closed)?;
+        writer.counters("sas_closed", "SAs that were closed, by reason.", closed)?;
         let help = "Events that came too fast to be counted in the other metrics.";
-        sheet.counter("events_missed", help, counts.missed)
+        writer.counter("events_missed", help, counts.missed)
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {

@@ -3,19 +3,18 @@
 //! Nearly all are read when they are asked for, so that they cost nothing in between, and a series
 //! ends with what it describes.
 
-mod census;
 mod certificates;
 mod cluster;
 mod events;
 mod faults;
 mod radius;
 mod server;
-mod sheet;
+mod state_counts;
 mod traffic;
 mod tunnels;
+mod writer;
 
 use crate::traces::ExportCounts;
-use census::Census;
 use certificates::Certificates;
 use events::EventCounts;
 use evergate_catalog::log;
@@ -27,10 +26,11 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, prometheus_text},
     registry::Registry,
 };
-use sheet::Sheet;
+use state_counts::StateCounts;
 use std::{fmt, io, sync::Arc};
 use tokio::net::TcpListener;
 use traffic::Traffic;
+use writer::MetricWriter;
 
 /// Serves a member's metrics on the current runtime, for as long as that runs.
 ///
@@ -85,42 +85,42 @@ impl fmt::Debug for MemberCollector {
 
 impl Collector for MemberCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (member, sheet) = (&*self.member, &mut Sheet(encoder));
+        let (member, writer) = (&*self.member, &mut MetricWriter(encoder));
         let mut remembered = self.remembered.lock();
         let (certificates, traffic) = &mut *remembered;
         let policy = member.gateways.parts.policy.load_full();
         let served: Vec<_> = member.gateways.all().iter().map(|s| s.gateway).collect();
-        let mut census = Census::new(&policy);
-        census::each_record(&member.replica, |record| {
-            census.count(record);
+        let mut state_counts = StateCounts::new(&policy);
+        state_counts::each_record(&member.replica, |record| {
+            state_counts.count(record);
             if served.contains(&record.gateway) {
                 traffic.note(record);
             }
         });
-        census::each_lease(&member.replica, |address| census.count_lease(address));
+        state_counts::each_lease(&member.replica, |address| state_counts.count_lease(address));
         // An address that waits for its owner is not free either.
         let withheld: Vec<_> = member.replica.read(|s| s.withheld_addresses().collect());
         for address in withheld {
-            census.count_lease(address);
+            state_counts.count_lease(address);
         }
         let plane = &member.gateways.parts.plane;
         traffic.update(|spi| plane.stats(spi).map(Into::into));
 
-        cluster::write(sheet, member, &policy)?;
-        census.write(sheet)?;
-        tunnels::write(sheet, member)?;
-        radius::write(sheet, member, &policy)?;
-        self.events.write(sheet)?;
-        certificates.write(sheet, member, &policy)?;
-        traffic.write(sheet)?;
+        cluster::write(writer, member, &policy)?;
+        state_counts.write(writer)?;
+        tunnels::write(writer, member)?;
+        radius::write(writer, member, &policy)?;
+        self.events.write(writer)?;
+        certificates.write(writer, member, &policy)?;
+        traffic.write(writer)?;
         let help = "Lines of the log that were dropped because its reader did not take them.";
-        sheet.counter("log_lines_dropped", help, (self.dropped_lines)())?;
+        writer.counter("log_lines_dropped", help, (self.dropped_lines)())?;
         if let Some(exports) = &self.exports {
             let help = "Spans that were meant for the collector, by result.";
             let results = exports
                 .by_result()
                 .map(|(result, n)| ([("result", result)], n));
-            sheet.counters("trace_spans", help, results)?;
+            writer.counters("trace_spans", help, results)?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Traffic by Child SA and by peer identity, for a bounded number of the Child SAs that this member
 //! serves. A Child SA that has a place keeps it for as long as it lives.
 
-use super::sheet::Sheet;
+use super::writer::MetricWriter;
 use evergate_config::TelemetryTable;
 use evergate_dataplane::ChildStats;
 use evergate_ike::record::Record;
@@ -130,7 +130,7 @@ impl Traffic {
         self.untracked = std::mem::take(&mut self.found).saturating_sub(self.children.len());
     }
 
-    pub(super) fn write(&self, sheet: &mut Sheet<'_>) -> fmt::Result {
+    pub(super) fn write(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
         if self.per_sa {
             let spis: Vec<String> = self
                 .children
@@ -150,10 +150,10 @@ impl Traffic {
             let volumes = children
                 .clone()
                 .map(|(labels, reading)| (labels, reading.volume));
-            write_volumes(sheet, ("sa", "a Child SA"), volumes)?;
+            write_volumes(writer, ("sa", "a Child SA"), volumes)?;
             let help = "Outbound sequence numbers left of a Child SA's reservation.";
             let reserved = children.map(|(labels, reading)| (labels, reading.reserved));
-            sheet.gauges("sa_reserved_sequence_numbers", help, reserved)?;
+            writer.gauges("sa_reserved_sequence_numbers", help, reserved)?;
         }
         if self.per_identity {
             let peers = self.peers.iter().map(|((connection, identity), volume)| {
@@ -162,18 +162,18 @@ impl Traffic {
                     *volume,
                 )
             });
-            write_volumes(sheet, ("identity", "a peer's Child SAs"), peers)?;
+            write_volumes(writer, ("identity", "a peer's Child SAs"), peers)?;
         }
         if self.per_sa || self.per_identity {
             let help = "Child SAs whose traffic is left out, because of traffic_limit.";
-            sheet.gauge("traffic_untracked_child_sas", help, self.untracked)?;
+            writer.gauge("traffic_untracked_child_sas", help, self.untracked)?;
         }
         Ok(())
     }
 }
 
 fn write_volumes<'a, const N: usize>(
-    sheet: &mut Sheet<'_>,
+    writer: &mut MetricWriter<'_>,
     (prefix, what): (&str, &str),
     all: impl Iterator<Item = ([(&'a str, &'a str); N], Volume)> + Clone,
 ) -> fmt::Result {
@@ -187,9 +187,9 @@ fn write_volumes<'a, const N: usize>(
         format!("{prefix}_packets"),
         format!("Inner packets of {what}."),
     );
-    sheet.counters(&name, &help, series(|volume| volume.packets))?;
+    writer.counters(&name, &help, series(|volume| volume.packets))?;
     let (name, help) = (format!("{prefix}_bytes"), format!("Inner bytes of {what}."));
-    sheet.counters(&name, &help, series(|volume| volume.bytes))
+    writer.counters(&name, &help, series(|volume| volume.bytes))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! The counters that a member keeps anyway: traffic, drops, failures and redirects.
 
-use super::sheet::Sheet;
+use super::writer::MetricWriter;
 use evergate_member::running::RunningMember;
 use std::{fmt, sync::atomic::Ordering};
 
-pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Result {
+pub(super) fn write(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
     let parts = &member.gateways.parts;
     let totals = parts.plane.totals();
     let both = |inbound, outbound| {
@@ -14,26 +14,26 @@ pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Resul
         ]
     };
     let help = "Inner packets that came out of tunnels (in) or went into them (out).";
-    sheet.counters(
+    writer.counters(
         "esp_packets",
         help,
         both(totals.packets_in, totals.packets_out),
     )?;
     let help = "Bytes of those packets.";
-    sheet.counters("esp_bytes", help, both(totals.bytes_in, totals.bytes_out))?;
+    writer.counters("esp_bytes", help, both(totals.bytes_in, totals.bytes_out))?;
     let help = "IKE messages received and sent.";
-    sheet.counters("ike_messages", help, both(totals.ike_in, totals.ike_out))?;
+    writer.counters("ike_messages", help, both(totals.ike_in, totals.ike_out))?;
     let help = "Open TCP connections with peers.";
-    sheet.gauge("tcp_connections", help, totals.tcp_connections)?;
+    writer.gauge("tcp_connections", help, totals.tcp_connections)?;
     let help = "Child SAs of other members that are ready for a takeover.";
-    sheet.gauge("preinstalled_child_sas", help, totals.preinstalled)?;
+    writer.gauge("preinstalled_child_sas", help, totals.preinstalled)?;
 
     let by_reason = |(reason, n)| ([("reason", reason)], n);
     let drops = totals.drops.iter().map(|(reason, n)| (reason.label(), n));
     let help = "Packets that the data plane dropped, by reason.";
-    sheet.counters("packet_drops", help, drops.map(by_reason))?;
+    writer.counters("packet_drops", help, drops.map(by_reason))?;
     let help = "IKE messages that were dropped, by reason.";
-    sheet.counters(
+    writer.counters(
         "ike_drops",
         help,
         parts.admission.drops.all().map(by_reason),
@@ -41,23 +41,23 @@ pub(super) fn write(sheet: &mut Sheet<'_>, member: &RunningMember) -> fmt::Resul
     let failures = parts.events.failures.counts();
     let failures = failures.map(|(reason, n)| (reason.label(), n));
     let help = "IKE exchanges that failed, by reason; unauthenticated peers included.";
-    sheet.counters("ike_failures", help, failures.map(by_reason))?;
+    writer.counters("ike_failures", help, failures.map(by_reason))?;
 
     let redirects = &parts.admission.redirects;
     let by_place = |(place, n)| ([("place", place)], n);
     let help = "Redirects sent to peers, by the exchange that carried them.";
-    sheet.counters(
+    writer.counters(
         "redirects_sent",
         help,
         redirects.sent.nonzero().map(by_place),
     )?;
     let help = "Redirects followed, by the exchange that carried them.";
-    sheet.counters(
+    writer.counters(
         "redirects_followed",
         help,
         redirects.followed.nonzero().map(by_place),
     )?;
-    sheet.counter(
+    writer.counter(
         "reservation_extensions",
         "Times that a Child SA was granted more sequence numbers.",
         parts.events.extensions.load(Ordering::Relaxed),

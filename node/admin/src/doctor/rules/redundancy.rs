@@ -25,8 +25,9 @@ pub(super) fn single_failures(facts: &ClusterFacts, found: &mut FindingList) {
         let votes = facts.voters.iter().any(|voter| owns(voter, g));
         facts.relies_on_promises && votes && facts.voters.len() <= 2
     };
-    let needs_majority =
-        |g: &OwnedGateway| has_majority && !facts.held_over.contains(&g.name) && !is_promised(g);
+    let needs_majority = |g: &OwnedGateway| {
+        has_majority && !facts.watches_for_successor.contains(&g.name) && !is_promised(g)
+    };
     for (name, report) in facts.examined() {
         if !is_majority(facts, |voter| voter != name) {
             add(name, NO_MAJORITY, &|g| owns(name, g) || needs_majority(g));

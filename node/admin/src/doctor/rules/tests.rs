@@ -47,7 +47,7 @@ fn cluster() -> ClusterFacts {
             .collect(),
         is_detached: false,
         on_two_paths: BTreeSet::new(),
-        held_over: ["east".into()].into(),
+        watches_for_successor: ["east".into()].into(),
         relies_on_promises: true,
         shared: vec![],
     }
@@ -282,10 +282,10 @@ fn single_failures(facts: &ClusterFacts) -> Vec<String> {
 }
 
 #[test]
-fn the_loss_of_the_majority_stops_only_what_is_not_held_over() {
+fn the_loss_of_the_majority_stops_only_gateways_without_holdover() {
     let mut facts = cluster();
     assert!(judge(&facts)[0].text.starts_with("no single failure"));
-    facts.held_over.clear();
+    facts.watches_for_successor.clear();
     assert_eq!(single_failures(&facts), ["the network between members"]);
     facts.on_two_paths.insert("m2".into());
     assert_eq!(single_failures(&facts), [""; 0]);
@@ -294,7 +294,7 @@ fn the_loss_of_the_majority_stops_only_what_is_not_held_over() {
         t.findings = vec![Subject::Quorum.finding(Severity::Warning, silent)]
     });
     assert_eq!(single_failures(&facts), ["m1", "m2"]);
-    facts.held_over.insert("east".into());
+    facts.watches_for_successor.insert("east".into());
     assert_eq!(single_failures(&facts), ["m1"]);
 }
 
@@ -318,7 +318,7 @@ fn an_arbiter_counts_as_a_voter_but_not_as_a_successor() {
     assert_eq!(single_failures(&facts), [""; 0]);
     change(&mut facts.members, "m2", |t| t.failure = "disk full".into());
     assert_eq!(single_failures(&facts), ["m1"]);
-    facts.held_over.clear();
+    facts.watches_for_successor.clear();
     assert_eq!(single_failures(&facts)[..2], ["m1", "m3"]);
 }
 
@@ -327,7 +327,7 @@ fn a_routed_gateway_needs_only_its_owner_if_that_is_one_of_two_voters() {
     let mut facts = cluster();
     facts.members.remove("m3");
     facts.voters.remove("m3");
-    facts.held_over.clear();
+    facts.watches_for_successor.clear();
     assert_eq!(single_failures(&facts), ["m1"]);
     facts.relies_on_promises = false;
     assert_eq!(single_failures(&facts).len(), 3);

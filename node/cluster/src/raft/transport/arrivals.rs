@@ -20,17 +20,17 @@ evergate_catalog::limits! {
 }
 
 /// Takes connections to one server.
-pub(super) type Entrance = mpsc::Sender<io::Result<MemberConnection>>;
+pub(super) type ConnectionSender = mpsc::Sender<io::Result<MemberConnection>>;
 
 /// The destinations of authenticated connections.
 #[derive(Clone)]
-pub(super) struct Arrivals {
-    usual: Entrance,
-    leases: Entrance,
+pub(super) struct ServerInboxes {
+    usual: ConnectionSender,
+    leases: ConnectionSender,
     lease_runtime: Handle,
 }
 
-impl Arrivals {
+impl ServerInboxes {
     /// Starts both servers in this set.
     pub(super) fn start(handler: &RpcHandler, servers: &mut JoinSet<io::Result<()>>) -> Self {
         let mut start = |runtime: &Handle| {
@@ -47,7 +47,7 @@ impl Arrivals {
     }
 
     /// Picks the server for a connection, and binds the connection to its runtime.
-    pub(super) fn direct(&self, stream: &mut TlsStream<Link>) -> io::Result<&Entrance> {
+    pub(super) fn direct(&self, stream: &mut TlsStream<Link>) -> io::Result<&ConnectionSender> {
         let (link, session) = stream.get_mut();
         if session.alpn_protocol() != Some(LEASE_PROTOCOL) {
             return Ok(&self.usual);

@@ -1,7 +1,7 @@
 //! Accepts the connections of other members and of their fencers, and authenticates them.
 
 use super::{
-    arrivals::{Arrivals, Entrance},
+    arrivals::{ConnectionSender, ServerInboxes},
     server::RpcHandler,
     services::Services,
 };
@@ -44,7 +44,7 @@ pub(crate) async fn serve(
     handler: RpcHandler,
 ) -> io::Result<()> {
     let mut servers = JoinSet::new();
-    let arrivals = Arrivals::start(&handler, &mut servers);
+    let arrivals = ServerInboxes::start(&handler, &mut servers);
     let known = handler.known.clone();
     let handshakes = HandshakeLimiter::new(move || {
         let nodes = known.latest().nodes;
@@ -84,7 +84,7 @@ async fn accept_tls(
     services: Services,
     mut link: Link,
     permit: HandshakePermit,
-    arrivals: Arrivals,
+    arrivals: ServerInboxes,
 ) {
     let least = time::sleep(MIN_HOLD_TIME);
     let opened = async {
@@ -119,8 +119,8 @@ async fn handshake<'a>(
     tls: &Tls,
     link: Link,
     first: u8,
-    arrivals: &'a Arrivals,
-) -> io::Result<(MemberConnection, &'a Entrance)> {
+    arrivals: &'a ServerInboxes,
+) -> io::Result<(MemberConnection, &'a ConnectionSender)> {
     let acceptor = TlsAcceptor::from(Arc::clone(&tls.configs().server));
     let stream = acceptor.accept_with(link, |session| drop(session.read_tls(&mut &[first][..])));
     let mut stream = stream.await?;

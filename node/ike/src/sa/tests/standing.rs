@@ -266,8 +266,8 @@ fn a_key_must_still_be_trusted() {
         w.policy.authorities = vec![other.authority()];
     });
     // The name of a CA is not enough.
-    let namesake = root("root").authority();
-    assert!(!losses(&pair.b, |w| w.policy.authorities = vec![namesake]).is_empty());
+    let same_name = root("root").authority();
+    assert!(!losses(&pair.b, |w| w.policy.authorities = vec![same_name]).is_empty());
     stays(&pair.b, |w| {
         w.policy.authorities = vec![between.authority()]
     });

@@ -4,11 +4,10 @@
 
 use super::{KeeperMessage, holdover::Holdovers};
 use crate::cluster::{
-    CoordinationError, Coordinator, MemberContext,
-    follow::SupervisorMessage,
-    leader,
+    CoordinationError, Coordinator, MemberContext, leader,
     message::{LeaderRequest, decode, encode},
     now,
+    supervisor::SupervisorMessage,
 };
 use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
@@ -239,8 +238,8 @@ impl LeaseKeeper {
         request.unheard = request
             .unheard
             .saturating_sub(under_way.min(request.lease / 3));
-        let fitness = coordinator.uplinks.fitness();
-        let ask = encode(&LeaderRequest::Leases(request, fitness)).ok()?;
+        let uplink_health = coordinator.uplinks.uplink_health();
+        let ask = encode(&LeaderRequest::Leases(request, uplink_health)).ok()?;
         let (cluster, deadline) = (coordinator.cluster.clone(), coordinator.timing.grant);
         let leave = coordinator
             .is_leaving()

@@ -1,7 +1,7 @@
 //! Counts the SAs and leases of the replicated state. Every member reports those of the whole
 //! cluster, so the figures outlast any of them.
 
-use super::sheet::Sheet;
+use super::writer::MetricWriter;
 use evergate_cluster::Replica;
 use evergate_ike::{
     policy::{Policy, Pool, StartAction},
@@ -48,7 +48,7 @@ struct ConnectionCounts<'p> {
 }
 
 /// Counts for everything that is configured, and for nothing else: peers cannot add series.
-pub(super) struct Census<'p> {
+pub(super) struct StateCounts<'p> {
     connections: BTreeMap<&'p str, ConnectionCounts<'p>>,
     pools: Vec<(&'p Pool, u64)>,
     connecting: u64,
@@ -56,7 +56,7 @@ pub(super) struct Census<'p> {
     established: u64,
 }
 
-impl<'p> Census<'p> {
+impl<'p> StateCounts<'p> {
     pub(super) fn new(policy: &'p Policy) -> Self {
         let connections = policy.connections.iter().map(|connection| {
             let children = connection.children.iter();
@@ -107,36 +107,36 @@ impl<'p> Census<'p> {
         }
     }
 
-    pub(super) fn write(&self, sheet: &mut Sheet<'_>) -> fmt::Result {
+    pub(super) fn write(&self, writer: &mut MetricWriter<'_>) -> fmt::Result {
         let states = [
             ("connecting", self.connecting),
             ("half_open", self.half_open),
             ("established", self.established),
         ];
         let states = states.map(|(state, n)| ([("state", state)], n));
-        sheet.gauges("ike_sas", "IKE SAs of the cluster, by state.", states)?;
+        writer.gauges("ike_sas", "IKE SAs of the cluster, by state.", states)?;
         let connections = self.connections.iter();
-        sheet.gauges(
+        writer.gauges(
             "connection_ike_sas",
             "Established IKE SAs of a connection, in the cluster.",
             connections.map(|(name, counts)| ([("connection", *name)], counts.established)),
         )?;
-        sheet.gauges(
+        writer.gauges(
             "child_up",
             "Whether a configured child has a Child SA, in the cluster.",
             self.children().map(|(labels, n)| (labels, n.min(1))),
         )?;
         let help = "Child SAs of a configured child, in the cluster.";
-        sheet.gauges("child_sas", help, self.children())?;
+        writer.gauges("child_sas", help, self.children())?;
         let pools = || {
             self.pools
                 .iter()
                 .map(|(pool, leased)| ([("pool", &pool.name[..])], pool.size() as f64, *leased))
         };
         let sizes = pools().map(|(labels, size, _)| (labels, size));
-        sheet.gauges("pool_addresses", "Addresses of a pool.", sizes)?;
+        writer.gauges("pool_addresses", "Addresses of a pool.", sizes)?;
         let free = pools().map(|(labels, size, leased)| (labels, size - leased as f64));
-        sheet.gauges(
+        writer.gauges(
             "pool_free_addresses",
             "Addresses of a pool that are not leased.",
             free,
@@ -172,11 +172,11 @@ mod tests {
         let text =
             "[pools.a]\naddrs = '10.9.0.1-10.9.0.20'\n[pools.b]\naddrs = '::1-::ffff:ffff'\n";
         let policy = evergate_config::parse(text, Path::new(".")).unwrap().policy;
-        let mut census = Census::new(&policy);
+        let mut state_counts = StateCounts::new(&policy);
         for address in ["10.9.0.1", "10.9.0.20", "10.9.0.21", "::7"] {
-            census.count_lease(address.parse().unwrap());
+            state_counts.count_lease(address.parse().unwrap());
         }
-        let pools: Vec<_> = census
+        let pools: Vec<_> = state_counts
             .pools
             .iter()
             .map(|(p, n)| (p.size() as f64, *n))

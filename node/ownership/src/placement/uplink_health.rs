@@ -1,8 +1,9 @@
-//! The fitness of a member's links and workers for serving each gateway.
+//! The health of a member's links and workers for serving each gateway.
 //!
-//! Fitness is only ever compared between members. A fault that all of them have moves nothing, and
-//! leaves no gateway unserved. Two rules keep gateways from going back and forth: a fault counts
-//! against an owner only once it has lasted, and against a successor until it is long over.
+//! Uplink health is only ever compared between members. A fault that all of them have moves
+//! nothing, and leaves no gateway unserved. Two rules keep gateways from going back and forth: a
+//! fault counts against an owner only once it has lasted, and against a successor until it is long
+//! over.
 
 use evergate_model::GatewayId;
 use serde::{Deserialize, Serialize};
@@ -40,14 +41,14 @@ pub struct Condition {
 
 /// A member's condition for all gateways.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fitness {
+pub struct UplinkHealth {
     /// Whether it has looked long enough to have found a fault that is there.
     pub is_observed: bool,
     /// The gateways for which anything is or was wrong.
     pub gateways: BTreeMap<GatewayId, Condition>,
 }
 
-impl Fitness {
+impl UplinkHealth {
     /// The condition for a gateway.
     pub fn of(&self, gateway: GatewayId) -> Condition {
         self.gateways.get(&gateway).copied().unwrap_or_default()
@@ -59,16 +60,20 @@ impl Fitness {
     }
 }
 
-/// Derives a member's fitness from what it sees, several times a second.
+/// Derives a member's uplink health from what it sees, several times a second.
 #[derive(Debug, Default)]
-pub struct FitnessTracker {
+pub struct UplinkHealthTracker {
     /// Observations with their times, oldest first.
     samples: VecDeque<(Duration, BTreeMap<GatewayId, Impairment>)>,
 }
 
-impl FitnessTracker {
+impl UplinkHealthTracker {
     /// Adds an observation at a time since any origin. Sound gateways may be left out.
-    pub fn observe(&mut self, now: Duration, seen: BTreeMap<GatewayId, Impairment>) -> Fitness {
+    pub fn observe(
+        &mut self,
+        now: Duration,
+        seen: BTreeMap<GatewayId, Impairment>,
+    ) -> UplinkHealth {
         self.samples.push_back((now, seen));
         let age = |at: &Duration| now.saturating_sub(*at);
         while self
@@ -96,7 +101,7 @@ impl FitnessTracker {
             };
         }
         let first = self.samples.front();
-        Fitness {
+        UplinkHealth {
             is_observed: first.is_some_and(|(at, _)| age(at) >= REACH_GRACE),
             gateways,
         }
@@ -117,9 +122,10 @@ mod tests {
 
     const G: GatewayId = GatewayId(1);
 
-    /// The fitness after each quarter of a second, for a link that is down where there is an `x`.
-    fn watched(link: &str) -> Vec<Fitness> {
-        let mut tracker = FitnessTracker::default();
+    /// The uplink health after each quarter of a second, for a link that is down where there is an
+    /// `x`.
+    fn watched(link: &str) -> Vec<UplinkHealth> {
+        let mut tracker = UplinkHealthTracker::default();
         let each = (100..).zip(link.chars()).map(|(quarter, state)| {
             let links = u8::from(state == 'x');
             let seen = [(
@@ -150,7 +156,7 @@ mod tests {
     #[test]
     fn a_stalled_member_is_relieved_only_by_one_that_can_serve() {
         let with = |links, is_stalled| {
-            let mut tracker = FitnessTracker::default();
+            let mut tracker = UplinkHealthTracker::default();
             let seen = BTreeMap::from([(
                 G,
                 Impairment {

@@ -13,9 +13,9 @@ const BOUNDS: RangeInclusive<u32> = 8..=24;
 
 /// The output of one scrape. Names are given without the prefix, and those of counters without
 /// `_total`.
-pub(super) struct Sheet<'a>(pub(super) DescriptorEncoder<'a>);
+pub(super) struct MetricWriter<'a>(pub(super) DescriptorEncoder<'a>);
 
-impl Sheet<'_> {
+impl MetricWriter<'_> {
     pub(super) fn gauge(
         &mut self,
         name: &str,
