@@ -5,7 +5,7 @@ use evergate_cluster::Replica;
 use evergate_ike::record::Record;
 use evergate_member::running::RunningMember;
 use evergate_model::SaId;
-use evergate_state::{Lease, State};
+use evergate_state::{AddressLease, State};
 use futures::{Stream, StreamExt, stream};
 use std::{future::pending, net::IpAddr, panic::resume_unwind, pin::pin, sync::Arc};
 use tokio::task::JoinError;
@@ -75,7 +75,7 @@ pub(crate) async fn all_sas(node: &RunningMember) -> Vec<Arc<Record>> {
 pub(crate) fn leases(
     node: &RunningMember,
     after: Option<IpAddr>,
-) -> impl Stream<Item = Vec<(IpAddr, Lease)>> + Send + use<> {
+) -> impl Stream<Item = Vec<(IpAddr, AddressLease)>> + Send + use<> {
     let read = |state: &State, after| {
         let piece = state.leases_after(after).take(PIECE);
         piece

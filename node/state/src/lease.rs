@@ -40,7 +40,7 @@ evergate_catalog::limits! {
 
 /// A leased address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Lease {
+pub struct AddressLease {
     identity: Identity,
     /// The device of its latest holder.
     device: DeviceId,
@@ -74,7 +74,7 @@ struct PendingLease {
     until: UnixMillis,
 }
 
-impl Lease {
+impl AddressLease {
     /// The identity it is leased to.
     pub fn identity(&self) -> &Identity {
         &self.identity
@@ -128,8 +128,8 @@ pub(crate) struct LeaseRequest<'a> {
 
 /// All leases.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Leases {
-    by_address: BTreeMap<IpAddr, Lease>,
+pub(crate) struct AddressLeases {
+    by_address: BTreeMap<IpAddr, AddressLease>,
     vacancies: Vacancies,
     /// The SAs that must prove that they are alive, each with the time until which somebody waits.
     contested: BTreeMap<SaId, UnixMillis>,
@@ -148,7 +148,7 @@ struct LeaseIndex {
     by_identity: BTreeSet<(u64, IpAddr)>,
 }
 
-impl Leases {
+impl AddressLeases {
     /// The SAs of this identity that hold one of these addresses, or one that it could inherit.
     pub(crate) fn holders_of<'a>(
         &'a self,
@@ -159,7 +159,7 @@ impl Leases {
         let all = named.iter().copied().chain(held.into_iter().flatten());
         let leases = all.filter_map(|address| self.by_address.get(&address));
         let own = leases.filter(move |lease| lease.identity == *identity);
-        own.flat_map(Lease::holders)
+        own.flat_map(AddressLease::holders)
     }
 
     /// The first addresses of one family that are leased to an identity.
@@ -171,19 +171,22 @@ impl Leases {
     }
 
     /// All leased addresses, in order.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (IpAddr, &Lease)> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (IpAddr, &AddressLease)> {
         self.by_address.iter().map(|(a, l)| (*a, l))
     }
 
     /// The leased addresses after this one, or all, in order.
-    pub(crate) fn after(&self, address: Option<IpAddr>) -> impl Iterator<Item = (IpAddr, &Lease)> {
+    pub(crate) fn after(
+        &self,
+        address: Option<IpAddr>,
+    ) -> impl Iterator<Item = (IpAddr, &AddressLease)> {
         let start = address.map_or(Bound::Unbounded, Bound::Excluded);
         let rest = self.by_address.range((start, Bound::Unbounded));
         rest.map(|(a, l)| (*a, l))
     }
 
     /// The lease of an address.
-    pub(crate) fn of(&self, address: IpAddr) -> Option<&Lease> {
+    pub(crate) fn of(&self, address: IpAddr) -> Option<&AddressLease> {
         self.by_address.get(&address)
     }
 
@@ -287,11 +290,16 @@ impl Leases {
     }
 
     /// The lease of an address, which is made for this peer if there is none.
-    fn open(&mut self, address: IpAddr, identity: &Identity, device: DeviceId) -> &mut Lease {
+    fn open(
+        &mut self,
+        address: IpAddr,
+        identity: &Identity,
+        device: DeviceId,
+    ) -> &mut AddressLease {
         self.by_address.entry(address).or_insert_with(|| {
             self.vacancies.occupy(address);
             self.index.by_identity.insert((digest(identity), address));
-            Lease {
+            AddressLease {
                 identity: identity.clone(),
                 device,
                 holders: BTreeSet::new(),
@@ -358,7 +366,10 @@ impl Leases {
                 return;
             };
             self.index.expiries.remove(&(until, address));
-            let pending = self.by_address.get(&address).and_then(Lease::pending);
+            let pending = self
+                .by_address
+                .get(&address)
+                .and_then(AddressLease::pending);
             if let Some((sa, _)) = pending {
                 self.release(sa, address);
             }

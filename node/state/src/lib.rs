@@ -70,7 +70,7 @@ pub use enrolment::{Enrolment, EnrolmentStage, MemberPlacement};
 pub use events::{Alert, Event, EventKind, EventSa};
 pub use format_version::FormatVersion;
 pub use keys::{KeyId, MemberKeys};
-pub use lease::{CONTEST_WAIT, Lease, PENDING_LEASE};
+pub use lease::{AddressLease, CONTEST_WAIT, PENDING_LEASE};
 pub use lease_terms::LeaseTerms;
 pub use limits::*;
 pub use load::MemberLoad;

@@ -12,7 +12,7 @@ use crate::{
     format_version::FormatVersion,
     index::SaIndex,
     keys::ClusterKeyState,
-    lease::{Lease, Leases},
+    lease::{AddressLease, AddressLeases},
     lease_terms::LeaseTerms,
     load::MemberLoad,
     logins::LoginLimits,
@@ -122,7 +122,7 @@ pub(crate) struct Body {
     pub(crate) ike_usage: BTreeMap<SaId, IkeSaUsage>,
     /// The open SAs that must end, and when.
     pub(crate) endings: BTreeMap<SaKey, Deadline>,
-    pub(crate) leases: Leases,
+    pub(crate) leases: AddressLeases,
     pub(crate) tickets: SuspendedTickets,
     pub(crate) sessions: Sessions,
     pub(crate) revisions: Revisions,
@@ -252,17 +252,20 @@ impl State {
     }
 
     /// All leased addresses, in order, those that no record holds yet included.
-    pub fn leases(&self) -> impl ExactSizeIterator<Item = (IpAddr, &Lease)> {
+    pub fn leases(&self) -> impl ExactSizeIterator<Item = (IpAddr, &AddressLease)> {
         self.body.leases.iter()
     }
 
     /// The leased addresses after this one, or all, in order: IPv4 before IPv6.
-    pub fn leases_after(&self, address: Option<IpAddr>) -> impl Iterator<Item = (IpAddr, &Lease)> {
+    pub fn leases_after(
+        &self,
+        address: Option<IpAddr>,
+    ) -> impl Iterator<Item = (IpAddr, &AddressLease)> {
         self.body.leases.after(address)
     }
 
     /// The lease of an address, if it is leased.
-    pub fn lease_of(&self, address: IpAddr) -> Option<&Lease> {
+    pub fn lease_of(&self, address: IpAddr) -> Option<&AddressLease> {
         self.body.leases.of(address)
     }
 

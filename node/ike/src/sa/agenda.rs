@@ -3,7 +3,7 @@
 
 use super::{
     Failure, SaCommand, Timer, context::EstablishedContext, per_cpu,
-    reauthentication::ReauthAction, session::Session,
+    reauthentication::ReauthAction, runtime::SaRuntime,
 };
 use crate::{
     policy::{Connection, Policy},
@@ -69,8 +69,8 @@ impl AgendaItem {
     }
 
     /// Whether the SA would live on just as well without it.
-    fn is_optional(&self, session: &Session) -> bool {
-        let mut commands = session.commands.waiting.iter();
+    fn is_optional(&self, runtime: &SaRuntime) -> bool {
+        let mut commands = runtime.commands.waiting.iter();
         match self {
             Self::SyncReplayCounters | Self::AddCpu(..) => true,
             Self::Command => commands.all(|c| matches!(c, SaCommand::Redirect(_))),
@@ -83,7 +83,7 @@ impl AgendaItem {
         &self,
         e: &Established,
         record: &Record<P>,
-        session: &Session,
+        runtime: &SaRuntime,
     ) -> Option<RequestScope> {
         match self {
             Self::ContinueReauth(ReauthAction::Retire | ReauthAction::Poll) => None,
@@ -103,7 +103,7 @@ impl AgendaItem {
             Self::ContinueReauth(ReauthAction::Child(name))
             | Self::CompleteChild(name)
             | Self::AddCpu(name, _) => Some(RequestScope::child(name, None)),
-            Self::Command => match session.commands.waiting.front()? {
+            Self::Command => match runtime.commands.waiting.front()? {
                 SaCommand::CreateChild(name) => Some(RequestScope::child(name, None)),
                 SaCommand::RekeyChild(spi) => Some(RequestScope::children(vec![*spi])),
                 SaCommand::RekeyIke
@@ -121,14 +121,14 @@ impl AgendaItem {
 fn agenda<P>(
     e: &Established,
     record: &Record<P>,
-    session: &Session,
+    runtime: &SaRuntime,
     policy: &Policy,
 ) -> Vec<(UnixMillis, AgendaItem)> {
-    if session.message_ids.sync_retransmit.is_some() && e.sync_request.is_some() {
+    if runtime.message_ids.sync_retransmit.is_some() && e.sync_request.is_some() {
         return Vec::new();
     }
-    let mut wanted = requests(e, record, session, policy);
-    retain_startable(&mut wanted, e, record, session);
+    let mut wanted = requests(e, record, runtime, policy);
+    retain_startable(&mut wanted, e, record, runtime);
     wanted
 }
 
@@ -138,13 +138,13 @@ fn retain_startable<P>(
     wanted: &mut Vec<(UnixMillis, AgendaItem)>,
     e: &Established,
     record: &Record<P>,
-    session: &Session,
+    runtime: &SaRuntime,
 ) {
     let outbound = &record.outbound;
     if outbound.pending.is_empty() {
         return;
     }
-    if session.message_ids.uncertain {
+    if runtime.message_ids.uncertain {
         // Whatever is due, an empty request comes first.
         wanted.retain(|_| outbound.admits(&RequestScope::Empty));
         return;
@@ -153,7 +153,7 @@ fn retain_startable<P>(
     let scoped: Vec<Option<RequestScope>> = wanted
         .iter()
         .map(|(at, due)| {
-            let scope = due.scope(e, record, session);
+            let scope = due.scope(e, record, runtime);
             if scope == Some(RequestScope::IkeSa) {
                 alone = Some(alone.map_or(*at, |before| before.min(*at)));
             }
@@ -171,47 +171,47 @@ fn retain_startable<P>(
 fn requests<P>(
     e: &Established,
     record: &Record<P>,
-    session: &Session,
+    runtime: &SaRuntime,
     policy: &Policy,
 ) -> Vec<(UnixMillis, AgendaItem)> {
     let mut due = Vec::new();
-    if session.probe_due && e.replaced_by.is_none() {
+    if runtime.probe_due && e.replaced_by.is_none() {
         due.push((UnixMillis(0), AgendaItem::Liveness));
     }
     // Address updates come first, since other requests depend on a working path.
-    if let Some(purpose) = super::mobike::wanted(e, &record.path, session) {
+    if let Some(purpose) = super::mobike::wanted(e, &record.path, runtime) {
         due.push((UnixMillis(0), AgendaItem::Mobike(purpose)));
     }
     let decided = e.deadline.and_then(Deadline::delete_at);
     if let Some(at) = e.expires_at.into_iter().chain(decided).min() {
         due.push((at, AgendaItem::DeleteIke));
     }
-    child_deletions(&mut due, e, record, session);
+    child_deletions(&mut due, e, record, runtime);
     if e.replaced_by.is_none() {
         let connection = policy.connection(&record.connection);
-        if !session.commands.waiting.is_empty() {
+        if !runtime.commands.waiting.is_empty() {
             due.push((
-                session.commands.not_before.unwrap_or_default(),
+                runtime.commands.not_before.unwrap_or_default(),
                 AgendaItem::Command,
             ));
         }
-        let wait = session.pacing.not_before.unwrap_or_default();
-        ike_renewals(&mut due, e, record, session, connection);
-        child_renewals(&mut due, e, session, connection);
+        let wait = runtime.pacing.not_before.unwrap_or_default();
+        ike_renewals(&mut due, e, record, runtime, connection);
+        child_renewals(&mut due, e, runtime, connection);
         if e.qcd.is_token_due(record.path.local.ip()) {
             due.push((wait, AgendaItem::QcdToken));
         }
         let delay = connection.map_or(Duration::ZERO, |c| c.dpd_delay);
         if !delay.is_zero() {
-            due.push(((session.heard + delay).max(wait), AgendaItem::Liveness));
+            due.push(((runtime.heard + delay).max(wait), AgendaItem::Liveness));
         }
     }
-    if !session.stale_edges.is_empty() {
+    if !runtime.stale_edges.is_empty() {
         due.push((UnixMillis(0), AgendaItem::SyncReplayCounters));
     }
-    if let Some(blocked) = session.message_ids.blocked_until {
+    if let Some(blocked) = runtime.message_ids.blocked_until {
         let waits =
-            |due: &AgendaItem| session.message_ids.uncertain || *due == AgendaItem::Liveness;
+            |due: &AgendaItem| runtime.message_ids.uncertain || *due == AgendaItem::Liveness;
         let waiting = due.iter_mut().filter(|(_, due)| waits(due));
         waiting.for_each(|(at, _)| *at = (*at).max(blocked));
     }
@@ -223,7 +223,7 @@ fn child_deletions<P>(
     due: &mut Vec<(UnixMillis, AgendaItem)>,
     e: &Established,
     record: &Record<P>,
-    session: &Session,
+    runtime: &SaRuntime,
 ) {
     let deleting = record.outbound.deleting();
     let there = || (e.children.iter()).filter(|c| !deleting.contains(&c.spi_in));
@@ -233,7 +233,7 @@ fn child_deletions<P>(
         .collect();
     if !replaced.is_empty() {
         due.push((
-            session.pacing.overlaps_until,
+            runtime.pacing.overlaps_until,
             AgendaItem::DeleteChildren(replaced),
         ));
     }
@@ -252,18 +252,18 @@ fn ike_renewals<P>(
     due: &mut Vec<(UnixMillis, AgendaItem)>,
     e: &Established,
     record: &Record<P>,
-    session: &Session,
+    runtime: &SaRuntime,
     connection: Option<&Connection>,
 ) {
-    let wait = session.pacing.not_before.unwrap_or_default();
-    if let Some((at, step)) = super::reauthentication::wanted(e, record, session) {
+    let wait = runtime.pacing.not_before.unwrap_or_default();
+    if let Some((at, step)) = super::reauthentication::wanted(e, record, runtime) {
         due.push((at, AgendaItem::ContinueReauth(step)));
     }
-    if record.redirect.is_due(session) && e.successor.is_none() && record.succeeds.is_none() {
+    if record.redirect.is_due(runtime) && e.successor.is_none() && record.succeeds.is_none() {
         due.push((UnixMillis(0), AgendaItem::FollowRedirect));
     }
     if let (Some(at), None) = (e.rekey_at, e.successor) {
-        let at = at.max(session.rekey.ike_not_before);
+        let at = at.max(runtime.rekey.ike_not_before);
         due.push((at.max(wait), AgendaItem::RekeyIke));
     }
     if let (Some(at), None, true) = (e.reauth_at, e.successor, e.initiated) {
@@ -282,10 +282,10 @@ fn ike_renewals<P>(
 fn child_renewals(
     due: &mut Vec<(UnixMillis, AgendaItem)>,
     e: &Established,
-    session: &Session,
+    runtime: &SaRuntime,
     connection: Option<&Connection>,
 ) {
-    let wait = session.pacing.not_before.unwrap_or_default();
+    let wait = runtime.pacing.not_before.unwrap_or_default();
     for child in e.children.iter().filter(|c| c.state == ChildState::Live) {
         // Skip SAs that the peer is already rekeying.
         let taken = e.children.iter().any(|c| c.replaces == Some(child.spi_in));
@@ -293,10 +293,10 @@ fn child_renewals(
             due.push((at.max(wait), AgendaItem::RekeyChild(child.spi_in)));
         }
     }
-    for name in session.coverage.due().filter(|_| e.successor.is_none()) {
+    for name in runtime.coverage.due().filter(|_| e.successor.is_none()) {
         due.push((wait, AgendaItem::CompleteChild(name.clone())));
     }
-    for (at, c) in per_cpu::wanted(e, session, connection) {
+    for (at, c) in per_cpu::wanted(e, runtime, connection) {
         due.push((at.max(wait), AgendaItem::AddCpu(c.name.clone(), c.spi_in)));
     }
 }
@@ -304,41 +304,41 @@ fn child_renewals(
 /// The SA's next timeout and its reason.
 pub(super) fn next_timeout(
     record: &Record,
-    session: &Session,
+    runtime: &SaRuntime,
     policy: &Policy,
 ) -> Option<(UnixMillis, Timer)> {
-    let repeat = session.requests.retransmits.values().map(|r| r.at).min();
+    let repeat = runtime.requests.retransmits.values().map(|r| r.at).min();
     let mut timers = vec![
         (repeat, Timer::Retransmit),
         // Reassembly timeout.
-        (session.reassembly.expires_at(), Timer::Expire),
+        (runtime.reassembly.expires_at(), Timer::Expire),
     ];
     match &record.phase {
         Phase::HalfOpen(h) => timers.push((Some(h.expires_at), Timer::Expire)),
         Phase::Closed(c) => timers.push((Some(c.expires_at), Timer::Expire)),
         Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_) => {}
         Phase::Established(e) => {
-            let sync = session
+            let sync = runtime
                 .message_ids
                 .sync_retransmit
                 .filter(|_| e.sync_request.is_some());
-            let esp = session.roaming.as_ref().and_then(|r| r.follow_at());
-            let contest = session.retirement.contest.map(|contest| contest.next_at);
+            let esp = runtime.roaming.as_ref().and_then(|r| r.follow_at());
+            let contest = runtime.retirement.contest.map(|contest| contest.next_at);
             let childless = super::childless::deletion_time(e, record.outbound.tasks());
             timers.extend([
                 (sync.map(|repeat| repeat.at), Timer::Retransmit),
-                (session.pacing.keepalive_at, Timer::Keepalive),
+                (runtime.pacing.keepalive_at, Timer::Keepalive),
                 // A rate-limited address update from ESP is pending.
                 (esp, Timer::Retry),
                 (
-                    session.postponed.as_ref().map(|_| UnixMillis(0)),
+                    runtime.postponed.as_ref().map(|_| UnixMillis(0)),
                     Timer::Retry,
                 ),
                 (childless, Timer::Expire),
                 (contest, Timer::Liveness),
                 (e.deadlines().min(), Timer::Expire),
             ]);
-            let due = agenda(e, record, session, policy).into_iter();
+            let due = agenda(e, record, runtime, policy).into_iter();
             timers.extend(due.map(|(at, due)| (Some(at), due.timer())));
         }
     }
@@ -354,10 +354,10 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn probe_after_takeover(&mut self) {
         let outbound = &self.record.outbound;
         let may_ask = !outbound.pending.is_empty() && outbound.admits(&RequestScope::Empty);
-        if self.session.message_ids.uncertain && may_ask {
+        if self.runtime.message_ids.uncertain && may_ask {
             let is_sync = |task: &RequestKind| matches!(task, RequestKind::SyncReplayCounters(_));
-            let is_optional = !self.session.probe_due && outbound.tasks().all(is_sync);
-            self.session.message_ids.optional_probe = is_optional.then_some(outbound.next);
+            let is_optional = !self.runtime.probe_due && outbound.tasks().all(is_sync);
+            self.runtime.message_ids.optional_probe = is_optional.then_some(outbound.next);
             self.liveness_if_allowed();
         }
     }
@@ -365,22 +365,22 @@ impl EstablishedContext<'_, '_> {
     /// Starts due actions in priority order, as far as pending requests allow.
     pub(super) fn start_next_exchange(&mut self) {
         // Obsolete commands are dropped.
-        for _ in 0..=self.session.commands.waiting.len() + usize::from(MAX_IN_FLIGHT) {
+        for _ in 0..=self.runtime.commands.waiting.len() + usize::from(MAX_IN_FLIGHT) {
             if self.is_closed() {
                 return;
             }
             let before = (
                 self.record.outbound.next,
-                self.session.commands.waiting.len(),
+                self.runtime.commands.waiting.len(),
             );
             let (now, record) = (self.env.now, &self.record);
-            let agenda = agenda(&record.phase, record, self.session, self.env.policy);
+            let agenda = agenda(&record.phase, record, self.runtime, self.env.policy);
             let Some((_, due)) = agenda.into_iter().find(|(at, _)| *at <= now) else {
                 return;
             };
-            if self.session.message_ids.uncertain {
-                let is_optional = due.is_optional(self.session);
-                self.session.message_ids.optional_probe = is_optional.then_some(before.0);
+            if self.runtime.message_ids.uncertain {
+                let is_optional = due.is_optional(self.runtime);
+                self.runtime.message_ids.optional_probe = is_optional.then_some(before.0);
                 return self.liveness_if_allowed();
             }
             match due {
@@ -409,7 +409,7 @@ impl EstablishedContext<'_, '_> {
             if before
                 == (
                     self.record.outbound.next,
-                    self.session.commands.waiting.len(),
+                    self.runtime.commands.waiting.len(),
                 )
             {
                 return; // nothing came of it yet
@@ -427,23 +427,23 @@ impl EstablishedContext<'_, '_> {
             Some(RequestKind::CreateChild(offer)) => {
                 per_cpu::enlarged_by(&record.phase, offer).is_some()
             }
-            Some(RequestKind::Liveness) => self.session.message_ids.optional_probe == Some(id),
+            Some(RequestKind::Liveness) => self.runtime.message_ids.optional_probe == Some(id),
             _ => false,
         };
         serves_option
-            && requests(&record.phase, record, self.session, self.env.policy)
+            && requests(&record.phase, record, self.runtime, self.env.policy)
                 .iter()
-                .all(|(at, item)| *at > self.env.now || item.is_optional(self.session))
+                .all(|(at, item)| *at > self.env.now || item.is_optional(self.runtime))
     }
 
     /// Sends an empty request only if committed state accounts for all earlier ones, so that a
     /// successor is unsure of at most one Message ID.
     fn liveness_if_allowed(&mut self) {
-        if self.session.message_ids.committed >= self.record.outbound.next {
-            self.session.message_ids.blocked_until = None;
+        if self.runtime.message_ids.committed >= self.record.outbound.next {
+            self.runtime.message_ids.blocked_until = None;
             self.check_liveness();
         } else {
-            self.session.message_ids.blocked_until = Some(self.env.now + UNTIL_COMMITTED);
+            self.runtime.message_ids.blocked_until = Some(self.env.now + UNTIL_COMMITTED);
         }
     }
 
@@ -461,7 +461,7 @@ impl EstablishedContext<'_, '_> {
     }
 
     fn next_command(&mut self) {
-        match self.session.commands.waiting.pop_front() {
+        match self.runtime.commands.waiting.pop_front() {
             Some(SaCommand::CreateChild(name)) => self.create_child(&name),
             Some(SaCommand::RekeyChild(spi)) => self.rekey_child(spi),
             Some(SaCommand::RekeyIke) => self.start_ike_rekey(),

@@ -84,7 +84,7 @@ impl<P> StepContext<'_, '_, P> {
             Some(old) if old.mode.is_transport() => false,
             _ if settings.is_paced() => true,
             Some(old) => old.mode.is_iptfs(),
-            None => !self.session.rekey.without_aggfrag.contains(&config.name),
+            None => !self.runtime.rekey.without_aggfrag.contains(&config.name),
         }
     }
 
@@ -97,7 +97,7 @@ impl<P> StepContext<'_, '_, P> {
         let is_optional = config.is_some_and(|c| !c.mode.is_paced());
         let is_new = offer.aggfrag && offer.replaces.is_none();
         let gives_up = is_new && is_optional && error == NotifyType::NO_PROPOSAL_CHOSEN;
-        let rekey = &mut self.session.rekey;
+        let rekey = &mut self.runtime.rekey;
         if gives_up && !rekey.without_aggfrag.contains(&offer.name) {
             rekey.without_aggfrag.push(offer.name.clone());
             rekey.group_hint = None;

@@ -82,7 +82,7 @@ impl<'e> StepContext<'_, 'e> {
         local: SocketAddr,
         remote: SocketAddr,
     ) {
-        if self.session.setup.pending_auth.is_some() {
+        if self.runtime.setup.pending_auth.is_some() {
             // A retransmission of the request that is waiting for the caller.
             return;
         }
@@ -205,7 +205,7 @@ impl<'e> StepContext<'_, 'e> {
             return Err(Refused::new(NotifyType::INTERNAL_ADDRESS_FAILURE, failure));
         };
         self.heard_before_auth(request.local, request.remote);
-        self.session.setup.answering = Some(Box::new((request.local, request.remote)));
+        self.runtime.setup.answering = Some(Box::new((request.local, request.remote)));
         self.commit();
         if request.asks_for_eap() {
             return self.begin_login(&request, &peer, own);

@@ -12,9 +12,9 @@ use super::{
     context::{StepContext, at_most_one, find_error, find_notify, notify, only},
     diagnosis::presented,
     per_cpu,
+    request_window::window_size,
     resumption::{AuthForm, ticket_request},
     transport_mode, wesp,
-    window::window_size,
 };
 use crate::{
     certificate::{CertificateError, Verification, VerifiedIdentity},
@@ -63,7 +63,7 @@ impl<'e> StepContext<'_, 'e> {
         let (local_ts, remote_ts) = match transport || !config.vips.is_empty() {
             true => (local_ts, remote_ts),
             false => self
-                .session
+                .runtime
                 .with_trigger_first(&child, (local_ts, remote_ts)),
         };
         let aggfrag = (config.child(&child)).is_some_and(|c| self.asks_for_aggfrag(c, None));
@@ -94,7 +94,7 @@ impl<'e> StepContext<'_, 'e> {
 
     /// Builds our AUTH payload and sends IKE_AUTH, requesting a signature first if needed.
     pub(super) fn auth_start(&mut self, config: &Connection) {
-        if self.session.setup.pending_auth.is_some() {
+        if self.runtime.setup.pending_auth.is_some() {
             // A duplicate response, while the next request waits for its signature.
             return self.restart_retransmit_timer();
         }
@@ -274,7 +274,7 @@ impl<'e> StepContext<'_, 'e> {
             payloads.push(Payload::IdI(state.local_id.to_wire()));
             payloads.extend(certificates);
         }
-        if first && state.initial_contact && !self.session.setup.has_other_sa {
+        if first && state.initial_contact && !self.runtime.setup.has_other_sa {
             payloads.push(notify(NotifyType::INITIAL_CONTACT, Vec::new()));
         }
         if first && is_full {
@@ -308,7 +308,7 @@ impl<'e> StepContext<'_, 'e> {
             sent.rounds.ours_follow = ours_follow || logs_in;
         }
         let id = state.rounds.message_id(&state.negotiated);
-        self.session.requests.forget();
+        self.runtime.requests.forget();
         self.record.outbound.restart(id);
         self.request(ExchangeType::IKE_AUTH, &payloads, RequestKind::Connect);
         self.commit();

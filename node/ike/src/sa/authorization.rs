@@ -106,7 +106,7 @@ impl EstablishedContext<'_, '_> {
         };
         (was_checked
             || path.transport.is_tcp()
-            || self.session.setup.authenticated_at == Some(address))
+            || self.runtime.setup.authenticated_at == Some(address))
         .then_some(address)
     }
 

@@ -62,11 +62,11 @@ impl EstablishedContext<'_, '_> {
         let connection = policy.connection(&self.record.connection);
         let config = connection.and_then(|c| Some((c, c.child(name)?)));
         let Some((connection, config)) = config else {
-            self.session.pacing.not_before = Some(self.env.now + RETRY_REFUSED);
+            self.runtime.pacing.not_before = Some(self.env.now + RETRY_REFUSED);
             return self.fail(Failure::Command("the connection has no such child"));
         };
         if let Err(refused) = self.needs_address() {
-            self.session.pacing.not_before = Some(self.env.now + RETRY_REFUSED);
+            self.runtime.pacing.not_before = Some(self.env.now + RETRY_REFUSED);
             return self.fail(refused.failure);
         }
         let old = self
@@ -84,7 +84,7 @@ impl EstablishedContext<'_, '_> {
         let transport = self.asks_for_transport(config, old.as_ref(), (&local_ts, &remote_ts));
         let (local_ts, remote_ts) = match transport || old.is_some() || is_given {
             true => (local_ts, remote_ts),
-            false => self.session.with_trigger_first(name, (local_ts, remote_ts)),
+            false => self.runtime.with_trigger_first(name, (local_ts, remote_ts)),
         };
         let group = self.group_to_ask(connection, config, replaces);
         let key = group.map(|g| KeyPair::generate(g, self.env.rng));
@@ -152,7 +152,7 @@ impl EstablishedContext<'_, '_> {
         };
         if let Err(failure) = completed {
             if matches!(failure, Failure::NoSelectors(_)) {
-                self.session.setup.not_rekeyed = replaces;
+                self.runtime.setup.not_rekeyed = replaces;
             }
             self.fail(failure);
             self.expect_child();
@@ -170,7 +170,7 @@ impl EstablishedContext<'_, '_> {
     }
 
     fn child_refused(&mut self, offer: &ChildOffer, error: &Notify) {
-        let pair = self.session.coverage.pair_of(offer);
+        let pair = self.runtime.coverage.pair_of(offer);
         match error.kind {
             // The peer no longer has the SA, so remove it too (RFC 7296 §2.25.1).
             NotifyType::CHILD_SA_NOT_FOUND => {
@@ -185,7 +185,7 @@ impl EstablishedContext<'_, '_> {
             }
             _ => {
                 if let Some(group) = self.fallback_group(offer, error) {
-                    self.session.rekey.group_hint = Some(group);
+                    self.runtime.rekey.group_hint = Some(group);
                     return self.start_child_for(&offer.name, offer.replaces, pair);
                 }
                 if self.gives_up_aggfrag(offer, error.kind) {
@@ -195,13 +195,13 @@ impl EstablishedContext<'_, '_> {
         }
         // A final refusal ends the series, unless it is that of the limit itself.
         if self.may_retry() && error.kind != NotifyType::TEMPORARY_FAILURE {
-            self.session.rekey.refusals = 0;
+            self.runtime.rekey.refusals = 0;
         }
         if pair.is_some() {
             return self.pair_refused(&offer.name, error.kind);
         }
         if offer.replaces.is_none() {
-            self.session.forget_flow(&offer.name);
+            self.runtime.forget_flow(&offer.name);
         }
         self.fail(Failure::refusal(error));
         self.expect_child();
@@ -217,7 +217,7 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn ask_again(&mut self, name: &str, replaces: Option<u32>, wait: Duration) {
         let now = self.env.now;
         let at = now + wait;
-        self.session.pacing.not_before = Some(at);
+        self.runtime.pacing.not_before = Some(at);
         let due = |spi| {
             let mut children = self.record.children().iter();
             children.any(|c| c.spi_in == spi && c.rekey_at.is_some_and(|at| at <= now))
@@ -229,7 +229,7 @@ impl EstablishedContext<'_, '_> {
             None if self.record.succeeds.is_some() => return,
             None => SaCommand::CreateChild(name.to_owned()),
         };
-        self.session.commands.requeue(command, at);
+        self.runtime.commands.requeue(command, at);
     }
 
     /// Validates the peer's selection for our Child SA and adds the SA.
@@ -408,7 +408,7 @@ impl EstablishedContext<'_, '_> {
     /// it created.
     pub(super) fn supersede(&mut self, replaced: Option<u32>) {
         let Some(old) = replaced else { return };
-        self.session.pacing.overlaps_until = self.env.now + OVERLAP;
+        self.runtime.pacing.overlaps_until = self.env.now + OVERLAP;
         for child in &mut self.established().children {
             if child.spi_in == old {
                 child.state = ChildState::Replaced;

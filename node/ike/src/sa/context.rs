@@ -2,7 +2,7 @@
 
 use super::{
     Effect, Env, Failure, IkeEvent, IvCounter, Question, RecordChange, Step, auth::Authenticated,
-    ending::inbound_grace, session::Session,
+    ending::inbound_grace, runtime::SaRuntime,
 };
 use crate::{
     crypto::{self, IkeKeys, IkeSuite},
@@ -33,7 +33,7 @@ enum Durability {
 /// `P` is the SA's phase, known at run time ([`Phase`]) or at compile time
 /// ([`EstablishedContext`]).
 pub(super) struct StepContext<'t, 'e, P = Phase> {
-    pub(super) session: &'t mut Session,
+    pub(super) runtime: &'t mut SaRuntime,
     pub(super) env: &'t mut Env<'e>,
     pub(super) record: Record<P>,
     pub(super) effects: Vec<Effect>,
@@ -67,9 +67,9 @@ pub(super) struct Savepoint<P> {
 }
 
 impl<'t, 'e, P> StepContext<'t, 'e, P> {
-    pub(super) fn new(session: &'t mut Session, record: Record<P>, env: &'t mut Env<'e>) -> Self {
+    pub(super) fn new(runtime: &'t mut SaRuntime, record: Record<P>, env: &'t mut Env<'e>) -> Self {
         Self {
-            session,
+            runtime,
             env,
             effects: Vec::new(),
             created: Vec::new(),
@@ -87,7 +87,7 @@ impl<'t, 'e, P> StepContext<'t, 'e, P> {
     /// Continues the step in another phase.
     pub(super) fn into_phase<Q>(self, phase: Q) -> StepContext<'t, 'e, Q> {
         StepContext {
-            session: self.session,
+            runtime: self.runtime,
             env: self.env,
             record: self.record.replace_phase(phase).0,
             effects: self.effects,
@@ -271,9 +271,9 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             return;
         };
         self.send(&datagrams);
-        self.session.probe_due = false;
+        self.runtime.probe_due = false;
         if self.record.outbound.pending.is_empty() {
-            self.session.requests.since = self.env.now;
+            self.runtime.requests.since = self.env.now;
         }
         self.record.outbound.push(PendingRequest {
             id,
@@ -289,16 +289,16 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
     pub(super) fn restart_retransmit_timer(&mut self) {
         let id = self.record.outbound.last_id();
         let wait = self.env.policy.retransmit.wait(1).unwrap_or_default();
-        let repeat = super::session::RetransmitState {
+        let repeat = super::runtime::RetransmitState {
             sent: 1,
             at: self.env.now + wait,
         };
-        self.session.requests.retransmits.insert(id, repeat);
+        self.runtime.requests.retransmits.insert(id, repeat);
     }
 
     /// Removes and returns an answered request.
     pub(super) fn complete(&mut self, id: u32) -> Option<PendingRequest> {
-        self.session.requests.retransmits.remove(&id);
+        self.runtime.requests.retransmits.remove(&id);
         self.record.outbound.take(id)
     }
 
@@ -330,10 +330,10 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             }
         }
         self.record.outbound.pending.clear();
-        self.session.requests.forget();
-        self.session.setup.pending_auth = None;
-        self.session.setup.tls = None;
-        self.session.pacing.keepalive_at = None;
+        self.runtime.requests.forget();
+        self.runtime.setup.pending_auth = None;
+        self.runtime.setup.tls = None;
+        self.runtime.pacing.keepalive_at = None;
         self.closed = Some(Box::new(Tombstone {
             protection,
             reason,

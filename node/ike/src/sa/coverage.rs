@@ -195,7 +195,7 @@ impl EstablishedContext<'_, '_> {
     /// Handles the command to create a child. One that is up in part is completed instead, since
     /// the same offer would only be narrowed to the same pair again.
     pub(super) fn create_child(&mut self, name: &str) {
-        if self.session.has_flow(name) || self.missing_pairs(name).is_none() {
+        if self.runtime.has_flow(name) || self.missing_pairs(name).is_none() {
             return self.start_child(name, None);
         }
         self.ask_for_all_pairs(name);
@@ -204,7 +204,7 @@ impl EstablishedContext<'_, '_> {
     /// Starts to ask for the missing pairs of a child, also for those that were refused before.
     pub(super) fn ask_for_all_pairs(&mut self, name: &str) {
         if self.missing_pairs(name).is_some() {
-            let child = self.session.coverage.of(name);
+            let child = self.runtime.coverage.of(name);
             if !std::mem::replace(&mut child.is_due, true) {
                 child.asked.clear();
             }
@@ -214,7 +214,7 @@ impl EstablishedContext<'_, '_> {
     /// Starts to ask for the missing pairs of a child that were not asked for yet.
     pub(super) fn ask_for_new_pairs(&mut self, name: &str) {
         if let Some(missing) = self.missing_pairs(name) {
-            let child = self.session.coverage.of(name);
+            let child = self.runtime.coverage.of(name);
             child.is_due |= child.next(&missing).is_some();
         }
     }
@@ -223,7 +223,7 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn ask_for_next_pair(&mut self, name: &str) {
         let missing = self.missing_pairs(name);
         let has_room = self.record.children().len() < FULL;
-        let child = self.session.coverage.of(name);
+        let child = self.runtime.coverage.of(name);
         let next = missing.as_ref().and_then(|missing| child.next(missing));
         if let Some(pair) = next.filter(|_| has_room) {
             child.asked.push(pair);
@@ -239,13 +239,13 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn pair_refused(&mut self, name: &str, why: NotifyType) {
         match why {
             NotifyType::TEMPORARY_FAILURE if self.may_retry() => {
-                self.session.coverage.of(name).asked.pop();
-                self.session.pacing.not_before = Some(self.env.now + self.child_backoff());
+                self.runtime.coverage.of(name).asked.pop();
+                self.runtime.pacing.not_before = Some(self.env.now + self.child_backoff());
             }
             // Any other pair would get the same answer.
             NotifyType::NO_ADDITIONAL_SAS => {
                 let rest = self.missing_pairs(name).map(|missing| missing.pairs);
-                self.session.coverage.of(name).asked = rest.unwrap_or_default();
+                self.runtime.coverage.of(name).asked = rest.unwrap_or_default();
                 self.fail(Failure::PeerRefused(why));
             }
             _ => {}

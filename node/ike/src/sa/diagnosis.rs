@@ -296,7 +296,7 @@ impl Failure {
     /// one.
     pub fn diagnose(&self, policy: &Policy, ends: Endpoints, record: Option<&Record>) -> Diagnosis {
         let sa = record.and_then(|record| Some((record, policy.connection(&record.connection)?)));
-        let advice = super::windows::advice(self).or_else(|| self.advice());
+        let advice = super::windows_clients::advice(self).or_else(|| self.advice());
         let (theirs, ours) = match self {
             Self::NoIkeProposal(m) | Self::NoChildProposal(m) | Self::NoSelectors(m) => {
                 return Diagnosis {

@@ -11,7 +11,7 @@ use super::{
     child::MAX_CHILDREN,
     context::{EstablishedContext, StepContext},
     per_cpu,
-    session::RetransmitState,
+    runtime::RetransmitState,
 };
 use crate::{
     record::{
@@ -174,7 +174,7 @@ impl EstablishedContext<'_, '_> {
     fn close_at(&mut self, end: Deadline) {
         let reason = self.delete_reason();
         let farewell = (!end.is_silent).then(|| self.farewell());
-        let repeats = std::mem::take(&mut self.session.requests.retransmits);
+        let repeats = std::mem::take(&mut self.runtime.requests.retransmits);
         self.close(reason);
         self.record.outbound.pending = farewell.unwrap_or_default();
         let oldest = self.record.outbound.pending.first();
@@ -185,7 +185,7 @@ impl EstablishedContext<'_, '_> {
     /// window (RFC 7296 §2.3), and then the Delete. No response creates anything any more.
     fn farewell(&mut self) -> Vec<PendingRequest> {
         // A predecessor may have used the next Message ID for an empty request.
-        if self.session.message_ids.uncertain && self.record.outbound.admits(&RequestScope::Empty) {
+        if self.runtime.message_ids.uncertain && self.record.outbound.admits(&RequestScope::Empty) {
             self.check_liveness();
         }
         let outbound = &self.record.outbound;
@@ -215,7 +215,7 @@ impl<P> StepContext<'_, '_, P> {
         let at = self.env.now;
         if let Some(oldest) = self.record.outbound.pending.first() {
             let repeat = before.unwrap_or(RetransmitState { sent: 0, at });
-            self.session.requests.retransmits.insert(oldest.id, repeat);
+            self.runtime.requests.retransmits.insert(oldest.id, repeat);
         }
     }
 }
@@ -231,13 +231,13 @@ impl StepContext<'_, '_> {
     /// Retransmits a tombstone's oldest request, until the schedule is over.
     pub(super) fn retransmit_farewell(&mut self) {
         for (id, repeat) in self.due_retransmits() {
-            self.session.requests.retransmits.remove(&id);
+            self.runtime.requests.retransmits.remove(&id);
             let oldest = self.record.outbound.pending.first().filter(|p| p.id == id);
             let (sent, times) = (repeat.sent + 1, self.env.policy.retransmit);
             if let Some((request, wait)) = oldest.cloned().zip(times.wait(sent)) {
                 let at = self.env.now + wait;
                 let next = RetransmitState { sent, at };
-                self.session.requests.retransmits.insert(id, next);
+                self.runtime.requests.retransmits.insert(id, next);
                 self.send(&request.datagrams);
             }
         }

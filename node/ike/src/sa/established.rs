@@ -66,7 +66,7 @@ impl EstablishedContext<'_, '_> {
     /// Handles expired timers.
     fn timeout(&mut self) {
         let now = self.env.now;
-        self.session.reassembly.expire(now);
+        self.runtime.reassembly.expire(now);
         self.retransmit();
         if self.is_closed() {
             return;
@@ -104,7 +104,7 @@ impl EstablishedContext<'_, '_> {
             SaCommand::CheckUniqueness(by) => self.start_contest(Some(by)),
             SaCommand::ProveAlive => self.start_contest(None),
             SaCommand::ConfirmChild => {
-                (self.session.probe_due, self.session.confirms_child) = (true, true)
+                (self.runtime.probe_due, self.runtime.confirms_child) = (true, true)
             }
             SaCommand::NotUnique => {}
             // After a rekey, a command follows those that were queued before it.
@@ -122,11 +122,11 @@ impl EstablishedContext<'_, '_> {
             SaCommand::EndChild(spi, deadline) => self.end_child(spi, deadline),
             SaCommand::CreateChildFor(name, flow) => {
                 if self.note_flow(&name, flow) {
-                    self.session.commands.enqueue(SaCommand::CreateChild(name));
+                    self.runtime.commands.enqueue(SaCommand::CreateChild(name));
                 }
             }
             command => {
-                if !self.session.commands.enqueue(command) {
+                if !self.runtime.commands.enqueue(command) {
                     self.fail(Failure::Command("too many commands are queued for this SA"));
                 }
             }
@@ -137,11 +137,11 @@ impl EstablishedContext<'_, '_> {
 impl<P> StepContext<'_, '_, P> {
     /// Passes the queued commands, in their order, to the IKE SA that takes the place of this one.
     pub(super) fn forward_commands(&mut self, to: SaId) {
-        for command in std::mem::take(&mut self.session.commands.waiting) {
-            let command = self.session.with_flow(command);
+        for command in std::mem::take(&mut self.runtime.commands.waiting) {
+            let command = self.runtime.with_flow(command);
             self.forward_command(to, command);
         }
-        for command in self.session.coverage.hand_over() {
+        for command in self.runtime.coverage.hand_over() {
             self.forward_command(to, command);
         }
     }
@@ -155,11 +155,11 @@ impl<P> StepContext<'_, '_, P> {
     /// Whether a keepalive is due. If so, schedules the next.
     pub(super) fn is_keepalive_due(&mut self) -> bool {
         let now = self.env.now;
-        if self.session.pacing.keepalive_at.is_none_or(|at| at > now) {
+        if self.runtime.pacing.keepalive_at.is_none_or(|at| at > now) {
             return false;
         }
         let is_wanted = self.record.path.wants_keepalives();
-        self.session.pacing.keepalive_at = is_wanted.then(|| now + KEEPALIVE);
+        self.runtime.pacing.keepalive_at = is_wanted.then(|| now + KEEPALIVE);
         is_wanted
     }
 }

@@ -3,7 +3,7 @@
 use super::{
     Failure, IkeEvent,
     context::{EstablishedContext, Refused, StepContext, header},
-    session::RetransmitState,
+    runtime::RetransmitState,
 };
 use crate::{
     record::{AnyPhase, CloseReason, RequestKind, Role},
@@ -44,7 +44,7 @@ impl EstablishedContext<'_, '_> {
         };
         self.use_answer(id, message.header, payloads);
         while let Some(id) = self.next_waiting() {
-            if let Some((header, payloads)) = self.session.requests.answers.remove(&id) {
+            if let Some((header, payloads)) = self.runtime.requests.answers.remove(&id) {
                 self.use_answer(id, header, payloads);
             }
         }
@@ -61,13 +61,13 @@ impl EstablishedContext<'_, '_> {
         self.answered(id, &header, &payloads);
         if std::mem::take(&mut self.window_full) {
             self.undo(before);
-            self.session.requests.answers.insert(id, (header, payloads));
+            self.runtime.requests.answers.insert(id, (header, payloads));
         }
     }
 
     /// The Message ID of a deferred response that can now be processed.
     fn next_waiting(&self) -> Option<u32> {
-        let mut waiting = self.session.requests.answers.keys().copied();
+        let mut waiting = self.runtime.requests.answers.keys().copied();
         waiting.find(|id| self.record.outbound.has_room_without(Some(*id)))
     }
 
@@ -76,7 +76,7 @@ impl EstablishedContext<'_, '_> {
         let Some(pending) = self.complete(id) else {
             return;
         };
-        if let Some(roaming) = &mut self.session.roaming {
+        if let Some(roaming) = &mut self.runtime.roaming {
             roaming.answered();
             if !matches!(pending.task, RequestKind::Mobike(_)) {
                 roaming.settled();
@@ -94,9 +94,9 @@ impl EstablishedContext<'_, '_> {
         match pending.task {
             RequestKind::Connect => {} // it was, or there would be no established SA
             RequestKind::Liveness => {
-                self.session.message_ids.uncertain = false;
+                self.runtime.message_ids.uncertain = false;
                 self.commit_lazily();
-                if std::mem::take(&mut self.session.confirms_child)
+                if std::mem::take(&mut self.runtime.confirms_child)
                     && let [only] = self.record.children()
                 {
                     self.update_plane(only.spi_in);
@@ -205,8 +205,8 @@ impl EstablishedContext<'_, '_> {
             if self.is_optional(id) || self.waits_for_peer() {
                 let at = self.env.now + self.env.policy.retransmit.timeout * OPTIONAL_TIMEOUTS;
                 let uncounted = RetransmitState { sent: 0, at };
-                self.session.requests.retransmits.insert(id, uncounted);
-                (self.session.roaming.iter_mut()).for_each(|roaming| roaming.answered());
+                self.runtime.requests.retransmits.insert(id, uncounted);
+                (self.runtime.roaming.iter_mut()).for_each(|roaming| roaming.answered());
             }
         }
     }
@@ -246,7 +246,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         self.record.outbound.get(message.header.message_id)?;
         match self.open(message)? {
             Ok(payloads) => {
-                self.session.heard = self.now();
+                self.runtime.heard = self.now();
                 Some(payloads)
             }
             // Only a tombstone has pending Deletes outside an established SA.
@@ -268,7 +268,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
     /// it.
     pub(super) fn steps_ahead(&mut self, id: u32) -> Option<u32> {
         let ahead = self.record.inbound.ahead(id);
-        let ahead = ahead.filter(|ahead| *ahead <= self.session.message_ids.ahead);
+        let ahead = ahead.filter(|ahead| *ahead <= self.runtime.message_ids.ahead);
         if ahead.is_none() {
             self.ignore(Failure::MessageId {
                 given: id,
@@ -285,8 +285,8 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         ahead: u32,
     ) -> Option<Result<Vec<Payload>, ParseError>> {
         let payloads = self.open(message)?;
-        self.session.heard = self.now();
-        self.session.message_ids.ahead -= ahead;
+        self.runtime.heard = self.now();
+        self.runtime.message_ids.ahead -= ahead;
         Some(payloads)
     }
 
@@ -318,7 +318,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             _ => None,
         };
         if let Some(answer) = harmless {
-            self.session.heard = self.now();
+            self.runtime.heard = self.now();
             self.respond(ExchangeType::INFORMATIONAL, id, &answer);
             self.commit_lazily();
         }
@@ -375,9 +375,9 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
     /// regardless of the cause, as strongSwan does; an unanswered one retransmits and is served
     /// once the problem clears.
     pub(super) fn stay_silent(&mut self, failure: Failure) {
-        let said = self.session.setup.unanswered.as_deref() == Some(&failure);
+        let said = self.runtime.setup.unanswered.as_deref() == Some(&failure);
         if !said {
-            self.session.setup.unanswered = Some(Box::new(failure.clone()));
+            self.runtime.setup.unanswered = Some(Box::new(failure.clone()));
             self.fail(failure);
         }
     }
@@ -386,7 +386,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
     pub(super) fn due_retransmits(&self) -> Vec<(u32, RetransmitState)> {
         let now = self.env.now;
         let due = self
-            .session
+            .runtime
             .requests
             .retransmits
             .iter()
@@ -397,7 +397,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
     /// Retransmits a request. Returns `false` if we gave up on the peer instead.
     pub(super) fn retransmit_request(&mut self, id: u32, repeat: RetransmitState) -> bool {
         let Some(pending) = self.record.outbound.get(id) else {
-            self.session.requests.retransmits.remove(&id);
+            self.runtime.requests.retransmits.remove(&id);
             return true;
         };
         let datagrams = pending.datagrams.clone();
@@ -406,7 +406,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             self.close(CloseReason::PeerSilent);
             return false;
         };
-        self.session.requests.retransmits.insert(id, next);
+        self.runtime.requests.retransmits.insert(id, next);
         self.send(&datagrams);
         true
     }
@@ -418,7 +418,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         let times = self.env.policy.retransmit;
         let last = times.tries + 2;
         // Each path of a search begins the schedule anew, so the search has a limit of its own.
-        let limit = (self.session.roaming.as_ref()).and_then(|r| r.search_ends_at());
+        let limit = (self.runtime.roaming.as_ref()).and_then(|r| r.search_ends_at());
         let sent = match limit {
             Some(limit) if limit <= now => last + 1,
             _ => sent,
@@ -440,7 +440,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         // close a working SA (RFC 7296 §2.4). This never extends key lifetimes, though.
         let longest = times.wait(times.tries + 1)?;
         let is_optional = task.is_probe() || *task == RequestKind::Redirect;
-        let lives = is_optional && self.session.heard + longest > now;
+        let lives = is_optional && self.runtime.heard + longest > now;
         if lives && !e.has_expired(now) {
             return after(last - 1, longest);
         }

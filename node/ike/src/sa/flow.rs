@@ -5,7 +5,7 @@
 //! widest selector covering the packet first.
 
 use super::{
-    Failure, SaCommand, agenda::OVERLAP, context::EstablishedContext, session::Session,
+    Failure, SaCommand, agenda::OVERLAP, context::EstablishedContext, runtime::SaRuntime,
     transport_mode::SelectorSets,
 };
 use crate::record::{ChildRecord, ChildState};
@@ -38,7 +38,7 @@ impl TriggerFlow {
     }
 }
 
-/// Session state for packet-triggered Child SAs.
+/// Local state for packet-triggered Child SAs.
 #[derive(Debug, Default)]
 pub(super) struct TriggerState {
     /// The latest triggering flow, with its child's configured name.
@@ -49,7 +49,7 @@ pub(super) struct TriggerState {
     is_reported: bool,
 }
 
-impl Session {
+impl SaRuntime {
     /// Records the flow that triggered the named child.
     pub(super) fn want_flow(&mut self, name: String, flow: TriggerFlow) {
         self.flows.get_or_insert_default().wanted = Some((name, flow));
@@ -127,7 +127,7 @@ impl EstablishedContext<'_, '_> {
             return false;
         }
         let has_room = alike < MAX_TRIGGERED_CHILDREN;
-        let flows = self.session.flows.get_or_insert_default();
+        let flows = self.runtime.flows.get_or_insert_default();
         if has_room {
             flows.wanted = Some((name.to_owned(), flow));
         } else if !std::mem::replace(&mut flows.is_reported, true) {
@@ -155,7 +155,7 @@ impl EstablishedContext<'_, '_> {
         if self.settle_queued_flow(spi_in) {
             return;
         }
-        let Some(mut flows) = self.session.flows.take() else {
+        let Some(mut flows) = self.runtime.flows.take() else {
             return;
         };
         let until = self.env.now + OVERLAP;
@@ -176,30 +176,30 @@ impl EstablishedContext<'_, '_> {
             if is_useless {
                 children[at].state = ChildState::Replaced;
                 children[at].expires_at = Some(until);
-                self.session.pacing.overlaps_until = until;
+                self.runtime.pacing.overlaps_until = until;
                 self.update_plane(spi_in);
                 if !std::mem::replace(&mut flows.is_reported, true) {
                     self.fail(Failure::Narrowed);
                 }
             }
         }
-        self.session.flows = Some(flows);
+        self.runtime.flows = Some(flows);
     }
 
     /// Whether the waiting packet is still to be asked for, so that this Child SA was made for
     /// something else. If it carries the packet all the same, the request is dropped.
     fn settle_queued_flow(&mut self, spi_in: u32) -> bool {
-        let flows = self.session.flows.as_deref();
+        let flows = self.runtime.flows.as_deref();
         let Some((name, flow)) = flows.and_then(|f| f.wanted.clone()) else {
             return false;
         };
-        let Some(at) = self.session.queued(&name) else {
+        let Some(at) = self.runtime.queued(&name) else {
             return false;
         };
         let mut children = self.record.children().iter();
         if children.any(|c| c.spi_in == spi_in && c.name == name && flow.is_carried_by(c)) {
-            self.session.commands.waiting.remove(at);
-            self.session.forget_flow(&name);
+            self.runtime.commands.waiting.remove(at);
+            self.runtime.forget_flow(&name);
         }
         true
     }

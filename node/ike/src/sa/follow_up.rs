@@ -225,7 +225,7 @@ impl EstablishedContext<'_, '_> {
                     return;
                 }
             }
-            self.session.pacing.not_before = Some(self.env.now + wait);
+            self.runtime.pacing.not_before = Some(self.env.now + wait);
             self.fail(Failure::PeerRefused(error.kind));
             if !temporary {
                 self.not_replaced(&follow_up.goal);
@@ -253,7 +253,7 @@ impl EstablishedContext<'_, '_> {
     /// Cleans up after a failure; the peer may have created an SA that we cannot accept.
     pub(super) fn follow_up_failed(&mut self, goal: &AgreedSa, failure: Failure) {
         self.fail(failure);
-        self.session.pacing.not_before = Some(self.env.now + RETRY);
+        self.runtime.pacing.not_before = Some(self.env.now + RETRY);
         match goal {
             AgreedSa::Ike(_) if self.adopt_colliding_rekey() => return,
             AgreedSa::Child(goal) => self.delete_children(vec![goal.spi_in]),

@@ -34,13 +34,13 @@ impl EstablishedContext<'_, '_> {
     /// something. An idle peer would have answered them but for the takeover, so they must not end
     /// the SA (invariant 10), unless it has expired or is to be deleted anyway.
     pub(super) fn waits_for_peer(&self) -> bool {
-        let (session, now) = (&*self.session, self.env.now);
+        let (runtime, now) = (&*self.runtime, self.env.now);
         let is_delete = |task: &RequestKind| *task == RequestKind::DeleteIke;
         let is_ending = self.record.phase.has_expired(now)
             || self.record.phase.replaced_by.is_some()
             || self.record.outbound.tasks().any(is_delete)
-            || session.commands.waiting.contains(&SaCommand::Delete)
+            || runtime.commands.waiting.contains(&SaCommand::Delete)
             || self.record.phase.deadline.is_some();
-        session.unreachable && !is_ending && now < session.heard + MAX_UNREACHABLE
+        runtime.unreachable && !is_ending && now < runtime.heard + MAX_UNREACHABLE
     }
 }

@@ -178,14 +178,14 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             return None;
         }
         let name = MessageKey::of(message);
-        if !self.session.reassembly.misses(name, number, total) {
+        if !self.runtime.reassembly.misses(name, number, total) {
             self.ignore(Failure::Invalid("an unusable fragment"));
             return None;
         }
         let content = self.open_content(protected)?;
         // A peer silent for this long has abandoned the exchange (RFC 7383 §2.6).
         let patience = self.env.policy.retransmit.total();
-        let added = self.session.reassembly.add(
+        let added = self.runtime.reassembly.add(
             name,
             (number, total),
             protected.first,

@@ -154,7 +154,7 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn start_ike_rekey(&mut self) {
         let policy = self.env.policy;
         let Some(connection) = policy.connection(&self.record.connection) else {
-            self.session.pacing.not_before = Some(self.env.now + RETRY_REFUSED);
+            self.runtime.pacing.not_before = Some(self.env.now + RETRY_REFUSED);
             return self.fail(Failure::Unconfigured(self.record.connection.clone()));
         };
         let suite = self.established().suite;
@@ -167,7 +167,7 @@ impl EstablishedContext<'_, '_> {
         }
         let groups = || others.iter().flat_map(|p| p.groups.iter().copied());
         let hinted = self
-            .session
+            .runtime
             .rekey
             .group_hint
             .take()
@@ -178,7 +178,7 @@ impl EstablishedContext<'_, '_> {
         else {
             return;
         };
-        let same = hinted.is_none() && !self.session.rekey.other_suite && allows(connection, suite);
+        let same = hinted.is_none() && !self.runtime.rekey.other_suite && allows(connection, suite);
         let offered = if same { vec![suite.into()] } else { others };
         let key = KeyPair::generate(group, self.env.rng);
         let id = self.env.spis.ike(self.env.rng);
@@ -233,12 +233,12 @@ impl EstablishedContext<'_, '_> {
             let ours = connection.map_or(&[][..], |c| &c.proposals);
             let wanted = named_group(&error.data, ours.iter().flat_map(|p| p.groups.clone()));
             if let Some(wanted) = wanted.filter(|w| *w != offer.key.group()) {
-                self.session.rekey.group_hint = Some(wanted.id());
+                self.runtime.rekey.group_hint = Some(wanted.id());
                 return self.start_ike_rekey();
             }
         }
-        if error.kind == NotifyType::NO_PROPOSAL_CHOSEN && !self.session.rekey.other_suite {
-            self.session.rekey.other_suite = true;
+        if error.kind == NotifyType::NO_PROPOSAL_CHOSEN && !self.runtime.rekey.other_suite {
+            self.runtime.rekey.other_suite = true;
             return self.start_ike_rekey();
         }
         if error.kind != NotifyType::TEMPORARY_FAILURE || !self.may_retry() {
@@ -247,10 +247,10 @@ impl EstablishedContext<'_, '_> {
         }
         let now = self.env.now;
         let at = now + self.ike_backoff();
-        self.session.rekey.ike_not_before = at;
+        self.runtime.rekey.ike_not_before = at;
         // A due rekey is retried automatically; a commanded one is requeued.
         if self.established().rekey_at.is_none_or(|due| due > now) {
-            self.session.commands.requeue(SaCommand::RekeyIke, at);
+            self.runtime.commands.requeue(SaCommand::RekeyIke, at);
         }
     }
 
@@ -422,7 +422,7 @@ impl EstablishedContext<'_, '_> {
         self.report(IkeEvent::IkeRekeyed { by });
         if let Some(edges) = self.take_replay_sync() {
             let again = SaCommand::SyncReplayCounters(edges);
-            self.session.commands.enqueue(again);
+            self.runtime.commands.enqueue(again);
         }
         self.forward_commands(by);
     }

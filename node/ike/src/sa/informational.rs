@@ -39,7 +39,7 @@ impl EstablishedContext<'_, '_> {
             return self.respond(ExchangeType::INFORMATIONAL, id, &answer);
         }
         self.commit();
-        if let Some(failure) = super::windows::reported(payloads) {
+        if let Some(failure) = super::windows_clients::reported(payloads) {
             self.fail(failure);
         }
         let fatal = payloads.iter().find_map(|p| match p {
@@ -167,7 +167,7 @@ impl EstablishedContext<'_, '_> {
         self.end_resumption();
         let e = &self.record.phase;
         if e.replaced_by.is_none() && !e.is_ending(self.env.now) {
-            let reason = match self.session.retirement.retired {
+            let reason = match self.runtime.retirement.retired {
                 true if self.record.redirect.is_following() => CloseReason::Redirected,
                 true => CloseReason::Reauthenticated,
                 false => CloseReason::DeletedByUs,

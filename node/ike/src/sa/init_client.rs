@@ -313,7 +313,7 @@ impl StepContext<'_, '_> {
         if let Some(redirect) = find_notify(&message.payloads, NotifyType::REDIRECT) {
             return self.redirected_in_init(&redirect.data);
         }
-        if let Some(PendingAuth::Locating(_)) = self.session.setup.pending_auth.as_deref() {
+        if let Some(PendingAuth::Locating(_)) = self.runtime.setup.pending_auth.as_deref() {
             return self.ignore(Failure::Invalid("a second response after a redirect"));
         }
         if let Some(cookie) = find_notify(&message.payloads, NotifyType::COOKIE) {

@@ -209,14 +209,14 @@ impl StepContext<'_, '_> {
         local: SocketAddr,
         remote: SocketAddr,
     ) {
-        if self.session.setup.pending_auth.is_some() {
+        if self.runtime.setup.pending_auth.is_some() {
             return; // the same request again, while the answer to it is being computed
         }
         let id = message.header.message_id;
         let Some((octets, payloads)) = self.open_intermediate(message) else {
             return;
         };
-        self.session.heard = self.now();
+        self.runtime.heard = self.now();
         let payloads = match payloads {
             Ok(payloads) => payloads,
             Err(error) => {
@@ -351,7 +351,7 @@ impl StepContext<'_, '_> {
             true => self.ppk_offer(config, &negotiated),
             false => None,
         };
-        self.session.requests.forget();
+        self.runtime.requests.forget();
         self.record.outbound.restart(negotiated.auth_id());
         let state = Intermediate {
             negotiated,
@@ -378,7 +378,7 @@ impl StepContext<'_, '_> {
         let Some((octets, payloads)) = self.open_intermediate(message) else {
             return;
         };
-        self.session.heard = self.now();
+        self.runtime.heard = self.now();
         let Some(pending) = self.complete(message.header.message_id) else {
             return;
         };

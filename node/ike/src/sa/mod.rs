@@ -49,15 +49,15 @@ mod postponed;
 mod qcd;
 mod readdress;
 mod reauthentication;
+mod reauthorization;
 mod redirect;
 mod refused;
 mod replay_sync;
+mod request_window;
 mod resumption;
 mod retry;
-mod session;
+mod runtime;
 mod setup;
-mod standing;
-mod stray;
 mod sync;
 mod tcp;
 #[cfg(test)]
@@ -65,9 +65,9 @@ mod tests;
 mod transport_mode;
 mod undo_rekey;
 mod uniqueness;
+mod unknown_spi;
 mod wesp;
-mod window;
-mod windows;
+mod windows_clients;
 
 #[cfg(test)]
 pub(crate) use tests::testing_policy;
@@ -80,13 +80,13 @@ pub use flow::TriggerFlow;
 pub use init::{CookieSecrets, InitAnswer, answer_init, screen_init};
 pub use init_client::initiate;
 pub use mobike::{PathCandidates, knows_our_addresses};
+pub use reauthorization::{Judge, Loss, Users, Withdrawal};
 pub use redirect::{BadRedirect, NotRedirectable, RedirectPlace, gateway::redirect_init};
 pub(crate) use resumption::digest_of;
 pub use resumption::{MemoryTickets, TicketError, TicketStore};
-pub use session::{IkeSa, IvCounter, SILENCE};
-pub use standing::{Judge, Loss, Users, Withdrawal};
-pub use stray::{StrayRequest, answer_other_version, invalid_spi, reported_spi};
+pub use runtime::{IkeSa, IvCounter, SILENCE};
 pub use uniqueness::PROOF_OF_LIFE;
+pub use unknown_spi::{StrayRequest, answer_other_version, invalid_spi, reported_spi};
 
 use crate::{
     certificate::{CertificateError, Revalidation, Verification, VerifiedIdentity},

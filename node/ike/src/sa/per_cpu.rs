@@ -12,7 +12,7 @@ use super::{
     Failure,
     child::{ChildParams, ChildRequest, MAX_CHILDREN},
     context::{EstablishedContext, Refused, find_notify, notify},
-    session::Session,
+    runtime::SaRuntime,
 };
 use crate::{
     policy::{ChildConfig, Connection},
@@ -94,11 +94,11 @@ pub(super) fn joined_by(e: &Established, goal: &AgreedChild) -> Option<u64> {
 /// The fallback SAs of groups that lack an SA for one of our CPUs, and when to ask for it.
 pub(super) fn wanted<'e>(
     e: &'e Established,
-    session: &Session,
+    runtime: &SaRuntime,
     connection: Option<&Connection>,
 ) -> Vec<(UnixMillis, &'e ChildRecord)> {
-    let state = &session.per_cpu;
-    let is_settled = e.successor.is_none() && session.coverage.due().next().is_none();
+    let state = &runtime.per_cpu;
+    let is_settled = e.successor.is_none() && runtime.coverage.due().next().is_none();
     if state.cpus < 2 || e.children.len() >= CROWDED || !is_settled {
         return Vec::new();
     }
@@ -175,9 +175,9 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn cpu_refused(&mut self, group: u64, offer: &ChildOffer, error: &Notify) {
         let may_retry = self.may_retry();
         if may_retry && error.kind == NotifyType::TEMPORARY_FAILURE {
-            self.session.pacing.not_before = Some(self.env.now + self.child_backoff());
+            self.runtime.pacing.not_before = Some(self.env.now + self.child_backoff());
         } else if let Some(other) = self.fallback_group(offer, error).filter(|_| may_retry) {
-            self.session.rekey.group_hint = Some(other);
+            self.runtime.rekey.group_hint = Some(other);
             let sides = (offer.local_ts.clone(), offer.remote_ts.clone());
             self.offer_child(&offer.name, None, Some(sides));
         } else {
@@ -205,7 +205,7 @@ impl EstablishedContext<'_, '_> {
 
     /// Stops asking for SAs of a group, until a takeover or the next rekey of the IKE SA.
     pub(super) fn decline(&mut self, group: u64) {
-        let (e, declined) = (&self.record.phase, &mut self.session.per_cpu.declined);
+        let (e, declined) = (&self.record.phase, &mut self.runtime.per_cpu.declined);
         declined.retain(|other| *other != group && members(e, *other).next().is_some());
         declined.push(group);
     }

@@ -60,7 +60,7 @@ impl EstablishedContext<'_, '_> {
         config: &ChildConfig,
         replaces: Option<u32>,
     ) -> Option<Group> {
-        match self.session.rekey.group_hint.take() {
+        match self.runtime.rekey.group_hint.take() {
             Some(NONE) => None,
             Some(hint) => named_group(&hint.to_be_bytes(), all_groups(connection, config)),
             None => self.group_in_use(connection, config, replaces),
@@ -90,7 +90,7 @@ impl EstablishedContext<'_, '_> {
         in_use.or_else(|| ours.first().copied().filter(|_| names_any(config)))
     }
 
-    /// The next [`group_hint`](super::session::RekeyState::group_hint) to try after a refusal, if
+    /// The next [`group_hint`](super::runtime::RekeyState::group_hint) to try after a refusal, if
     /// any: the group that the peer suggests, or else toggling PFS. If the policy lists groups, an
     /// unlisted one is tried before dropping PFS.
     pub(super) fn fallback_group(&mut self, offer: &ChildOffer, error: &Notify) -> Option<u16> {

@@ -10,7 +10,7 @@ use super::{
     context::{EstablishedContext, notify},
     ike_rekey::REPLACED_TIMEOUT,
     mobike,
-    session::Session,
+    runtime::SaRuntime,
 };
 use crate::{
     record::{AnyPhase, Record},
@@ -59,7 +59,7 @@ fn may_be_refused(payload: &Payload) -> bool {
 
 /// See [`IkeSa::reconcile`](super::IkeSa::reconcile).
 pub(super) fn reconcile(
-    session: &mut Session,
+    runtime: &mut SaRuntime,
     (before, current): (&Record, &Record),
     committed: &mut Record,
     effects: &mut Vec<Effect>,
@@ -79,7 +79,7 @@ pub(super) fn reconcile(
         effects.retain(
             |e| !matches!(e, Effect::Send { datagram, .. } if answer.response.contains(datagram)),
         );
-        if let Some(postponed) = &mut session.postponed {
+        if let Some(postponed) = &mut runtime.postponed {
             let spis = committed.children().iter().map(|child| child.spi_out);
             let is_new = |spi: &u32| before.children().iter().all(|old| old.spi_out != *spi);
             postponed.deleted.extend(spis.filter(is_new));
@@ -88,7 +88,7 @@ pub(super) fn reconcile(
             && let Some(by) = e.replaced_by.filter(|_| before.replaced_by().is_none())
         {
             // The time for the Delete of this SA was set before the outage.
-            e.expires_at = Some(session.heard + REPLACED_TIMEOUT);
+            e.expires_at = Some(runtime.heard + REPLACED_TIMEOUT);
             effects.push(Effect::Ask(Question::Replacement(by)));
         }
     }
@@ -120,8 +120,8 @@ impl EstablishedContext<'_, '_> {
         let ahead = self.steps_ahead(id)?;
         let request = self.open(&message)?.ok()?;
         let response = self.uncommitted_response(exchange, id, &request)?;
-        self.session.heard = self.now();
-        self.session.message_ids.ahead -= ahead;
+        self.runtime.heard = self.now();
+        self.runtime.message_ids.ahead -= ahead;
         self.respond(exchange, id, &response);
         self.commit_lazily();
         Some(())
@@ -164,13 +164,13 @@ impl EstablishedContext<'_, '_> {
 
     fn postponed(&mut self) -> &mut Postponed {
         let (since, deleted) = (self.env.now, BTreeSet::new());
-        (self.session.postponed).get_or_insert_with(|| Box::new(Postponed { since, deleted }))
+        (self.runtime.postponed).get_or_insert_with(|| Box::new(Postponed { since, deleted }))
     }
 
     /// Commits the responses that were sent without a commit, so that a successor repeats them,
     /// and removes the Child SAs that the peer has deleted meanwhile.
     pub(super) fn commit_postponed(&mut self) {
-        if let Some(postponed) = self.session.postponed.take() {
+        if let Some(postponed) = self.runtime.postponed.take() {
             self.deleted_meanwhile(&Vec::from_iter(postponed.deleted));
             self.commit();
         }

@@ -172,13 +172,13 @@ impl EstablishedContext<'_, '_> {
     /// Anyone may have sent the hint, so it does not use up retransmissions.
     pub(super) fn invalid_spi_hint(&mut self) {
         let now = self.now();
-        if now < self.session.pacing.next_hint {
+        if now < self.runtime.pacing.next_hint {
             return self.ignore(Failure::Invalid("INVALID_SPI is repeated too often"));
         }
-        self.session.pacing.next_hint = now + HINT_INTERVAL;
+        self.runtime.pacing.next_hint = now + HINT_INTERVAL;
         match self.record.outbound.pending.first() {
             Some(pending) => self.send(&pending.datagrams.clone()),
-            None => self.session.probe_due = true,
+            None => self.runtime.probe_due = true,
         }
     }
 }

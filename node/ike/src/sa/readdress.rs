@@ -70,7 +70,7 @@ impl EstablishedContext<'_, '_> {
         is_readdressed: bool,
         (local, remote): (&[TrafficSelector], &[TrafficSelector]),
     ) {
-        let setup = &mut self.session.setup;
+        let setup = &mut self.runtime.setup;
         if is_readdressed {
             setup.readdressed = Some(spi_in);
         }
@@ -89,12 +89,12 @@ impl EstablishedContext<'_, '_> {
 
     /// Asks for a Child SA like one that the peer has just deleted, if that had such selectors.
     pub(super) fn offer_if_rejected(&mut self, deleted: &ChildRecord) {
-        let marked = &mut self.session.setup.readdressed;
+        let marked = &mut self.runtime.setup.readdressed;
         if marked.take_if(|spi| *spi == deleted.spi_in).is_some()
             && self.env.now < deleted.created + REJECTED_WITHIN
         {
             let command = SaCommand::CreateChild(deleted.name.clone());
-            self.session.commands.enqueue(command);
+            self.runtime.commands.enqueue(command);
             self.expect_child();
         }
     }

@@ -10,7 +10,7 @@ use super::{
     auth::{randomised, subtract_jitter},
     context::{EstablishedContext, StepContext, find_notify, notify},
     init_client::first_record,
-    session::Session,
+    runtime::SaRuntime,
 };
 use crate::{
     policy::Connection,
@@ -47,25 +47,25 @@ pub(super) enum ReauthAction {
 pub(super) fn wanted<P>(
     e: &Established,
     record: &Record<P>,
-    session: &Session,
+    runtime: &SaRuntime,
 ) -> Option<(UnixMillis, ReauthAction)> {
     let Some(succession) = &record.succeeds else {
         return e
             .successor
-            .map(|_| (session.pacing.poll_at, ReauthAction::Poll));
+            .map(|_| (runtime.pacing.poll_at, ReauthAction::Poll));
     };
     let is_missing = |name: &&String| !e.children.iter().any(|c| c.name == **name);
     let mut missing = succession.children.iter().filter(is_missing).peekable();
     if missing.peek().is_none() {
-        let is_complete = session.coverage.due().next().is_none();
-        return is_complete.then_some((session.pacing.poll_at, ReauthAction::Retire));
+        let is_complete = runtime.coverage.due().next().is_none();
+        return is_complete.then_some((runtime.pacing.poll_at, ReauthAction::Retire));
     }
     let next = missing.find(|name| {
         record
             .outbound
             .has_no_conflict(&RequestScope::child(name, None))
     })?;
-    let wait = session.pacing.not_before.unwrap_or_default();
+    let wait = runtime.pacing.not_before.unwrap_or_default();
     Some((wait, ReauthAction::Child(next.clone())))
 }
 
@@ -170,7 +170,7 @@ impl EstablishedContext<'_, '_> {
         let first = children.first().cloned();
         let first = first.ok_or(Failure::Command("the connection has no child"))?;
         let by = self.new_ike_sa(config, &first, Some(self.record.id), children)?;
-        self.session.pacing.poll_at = self.env.now + POLL_INTERVAL;
+        self.runtime.pacing.poll_at = self.env.now + POLL_INTERVAL;
         self.established().successor = Some(by);
         self.commit();
         Ok(by)
@@ -216,19 +216,19 @@ impl EstablishedContext<'_, '_> {
             return;
         }
         // The command is repeated until this SA is gone.
-        if !self.session.retirement.retired {
-            self.session.retirement.retired = true;
-            self.session.commands.waiting.clear();
-            self.session.commands.not_before = Some(self.env.now + OVERLAP);
+        if !self.runtime.retirement.retired {
+            self.runtime.retirement.retired = true;
+            self.runtime.commands.waiting.clear();
+            self.runtime.commands.not_before = Some(self.env.now + OVERLAP);
         }
-        self.session.commands.enqueue(SaCommand::Delete);
+        self.runtime.commands.enqueue(SaCommand::Delete);
     }
 
     // ---- both ----
 
     /// Advances a reauthentication in progress.
     pub(super) fn continue_reauth(&mut self, step: ReauthAction) {
-        self.session.pacing.poll_at = self.env.now + POLL_INTERVAL;
+        self.runtime.pacing.poll_at = self.env.now + POLL_INTERVAL;
         let old = self.record.succeeds.as_ref().map(|s| s.old);
         match (step, old) {
             (ReauthAction::Child(name), _) => {
@@ -272,7 +272,7 @@ impl EstablishedContext<'_, '_> {
             return self.commit();
         }
         let est = &mut self.record.phase;
-        if est.successor == Some(other) && !self.session.retirement.retired {
+        if est.successor == Some(other) && !self.runtime.retirement.retired {
             est.successor = None;
             if self.record.redirect.is_following() {
                 return self.stay();
@@ -301,7 +301,7 @@ impl EstablishedContext<'_, '_> {
         succession.children.retain(|child| child != name);
         if succession.children.is_empty() {
             self.record.succeeds = None;
-            self.session.commands.enqueue(SaCommand::Delete);
+            self.runtime.commands.enqueue(SaCommand::Delete);
         }
     }
 

@@ -44,7 +44,7 @@ impl EstablishedContext<'_, '_> {
     /// Handles a Child SA (by inbound SPI) or the IKE SA (`None`) reaching its volume limit.
     /// Idempotent.
     pub(super) fn volume_limit_reached(&mut self, what: Option<u32>) {
-        if self.session.rekey.spent.contains(&what) {
+        if self.runtime.rekey.spent.contains(&what) {
             return;
         }
         let now = self.env.now;
@@ -63,7 +63,7 @@ impl EstablishedContext<'_, '_> {
         };
         let Some(due) = due else { return };
         *due = Some(due.map_or(now, |at| at.min(now)));
-        let known = &mut self.session.rekey.spent;
+        let known = &mut self.runtime.rekey.spent;
         known.retain(|spi| spi.is_none_or(|spi| there.contains(&spi)));
         known.push(what);
         self.commit();
@@ -74,7 +74,7 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn child_not_replaced(&mut self, spi_in: u32) {
         let (now, policy) = (self.env.now, self.env.policy);
         let connection = policy.connection(&self.record.connection);
-        let is_spent = self.session.rekey.spent.contains(&Some(spi_in));
+        let is_spent = self.runtime.rekey.spent.contains(&Some(spi_in));
         let est = self.established();
         let initiated = est.initiated;
         let is_due =
@@ -118,7 +118,7 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn ike_not_replaced(&mut self) {
         let (now, policy) = (self.env.now, self.env.policy);
         let connection = policy.connection(&self.record.connection);
-        let is_spent = self.session.rekey.spent.contains(&None);
+        let is_spent = self.runtime.rekey.spent.contains(&None);
         let est = self.established();
         let is_due = est.rekey_at.is_some_and(|at| at <= now);
         let (Some(connection), true) = (connection, is_due) else {
@@ -148,7 +148,7 @@ impl EstablishedContext<'_, '_> {
     fn want_authentication(&mut self, must_go: bool) {
         let now = self.env.now;
         if must_go && !self.established().reauthenticates(now) {
-            self.session.commands.enqueue(SaCommand::Reauthenticate);
+            self.runtime.commands.enqueue(SaCommand::Reauthenticate);
         }
     }
 
@@ -170,12 +170,12 @@ impl EstablishedContext<'_, '_> {
         let ours = est.initiated && !est.reauthenticates(now);
         let mut children = est.children.iter();
         let has_one = children.any(|c| c.name == name && c.state == ChildState::Live);
-        if has_one || anywhere.contains(&why) || !ours || now < self.session.rekey.anew_after {
+        if has_one || anywhere.contains(&why) || !ours || now < self.runtime.rekey.anew_after {
             return;
         }
         let is_alone = !self.has_others(name);
         if is_alone {
-            self.session.rekey.anew_after = now + NEW_IKE_SA_BACKOFF;
+            self.runtime.rekey.anew_after = now + NEW_IKE_SA_BACKOFF;
             self.authenticate_anew(Some(name));
         } else if self.allows_parallel_ike_sa(connection, name) {
             self.start_parallel_ike_sa(connection, name);
@@ -185,7 +185,7 @@ impl EstablishedContext<'_, '_> {
     /// Starts a separate IKE SA for one Child SA. The others stay, since the peer might refuse them
     /// on the new IKE SA.
     fn start_parallel_ike_sa(&mut self, connection: &Connection, name: &str) {
-        self.session.rekey.anew_after = self.env.now + NEW_IKE_SA_BACKOFF;
+        self.runtime.rekey.anew_after = self.env.now + NEW_IKE_SA_BACKOFF;
         match self.new_ike_sa(connection, name, None, vec![name.to_owned()]) {
             Ok(by) => {
                 self.commit();

@@ -35,7 +35,7 @@ impl EstablishedContext<'_, '_> {
         if !task.makes_child() && !task.is_ike_rekey() {
             return;
         }
-        let refusals = &mut self.session.rekey.refusals;
+        let refusals = &mut self.runtime.rekey.refusals;
         *refusals = match find_error(payloads) {
             // The refusal after the last retry has ended that series.
             Some(_) => *refusals % (MAX_RETRIES + 1) + 1,
@@ -49,21 +49,21 @@ impl EstablishedContext<'_, '_> {
 
     /// Whether the request that was just refused may be repeated.
     pub(super) fn may_retry(&self) -> bool {
-        self.session.rekey.refusals <= MAX_RETRIES
+        self.runtime.rekey.refusals <= MAX_RETRIES
     }
 
     /// The wait before a request for a Child SA is repeated. It is random, so that two ends that
     /// both ask for Child SAs do not collide again.
     pub(super) fn child_backoff(&mut self) -> Duration {
         let jitter = Duration::from_millis((self.env.rng.next_u32() % JITTER_MS).into());
-        (SHORTEST_WAIT + jitter) * (1 + self.session.rekey.refusals / 4)
+        (SHORTEST_WAIT + jitter) * (1 + self.runtime.rekey.refusals / 4)
     }
 
     /// The wait before an IKE rekey is repeated. It leaves most of the SA's remaining life for the
     /// attempts after it.
     pub(super) fn ike_backoff(&mut self) -> Duration {
         let longest_of_child = SHORTEST_WAIT + Duration::from_millis(JITTER_MS.into());
-        let doublings = self.session.rekey.refusals.saturating_sub(1);
+        let doublings = self.runtime.rekey.refusals.saturating_sub(1);
         let yielded = longest_of_child * (1 << doublings.min(MAX_DOUBLINGS));
         let left = (self.record.phase.expires_at).map(|at| at.since(self.env.now));
         self.child_backoff() + left.map_or(yielded, |left| yielded.min(left / 4))

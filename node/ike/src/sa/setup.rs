@@ -80,7 +80,7 @@ impl StepContext<'_, '_> {
             return self.farewell_answered(id);
         }
         // A duplicate may arrive while the response is still being verified.
-        if self.session.setup.pending_auth.is_none() && self.complete(id).is_some() {
+        if self.runtime.setup.pending_auth.is_none() && self.complete(id).is_some() {
             self.auth_response(payloads);
         }
     }
@@ -180,7 +180,7 @@ impl StepContext<'_, '_> {
 
     fn timeout(&mut self) {
         let now = self.env.now;
-        self.session.reassembly.expire(now);
+        self.runtime.reassembly.expire(now);
         self.retransmit();
         // Setup messages keep the NAT mapping open, so only reschedule the keepalive.
         self.is_keepalive_due();
@@ -219,7 +219,7 @@ impl StepContext<'_, '_> {
     fn command(&mut self, command: SaCommand) {
         match (command, &self.record.phase) {
             (SaCommand::NotUnique, _) => self.reject_duplicate(Failure::NotUnique),
-            (SaCommand::CreateChildFor(name, flow), _) => self.session.want_flow(name, flow),
+            (SaCommand::CreateChildFor(name, flow), _) => self.runtime.want_flow(name, flow),
             (
                 SaCommand::EndChild(..)
                 | SaCommand::Retire
@@ -252,11 +252,11 @@ impl StepContext<'_, '_> {
     fn join_attempt(&mut self, name: String) {
         if matches!(self.record.phase, Phase::InitSent(_)) {
             self.make_retransmits_due();
-            let repeats = self.session.requests.retransmits.values_mut();
+            let repeats = self.runtime.requests.retransmits.values_mut();
             repeats.for_each(|repeat| repeat.sent = 0);
         }
         if self.record.phase.first_child() != Some(name.as_str()) {
-            self.session.commands.enqueue(SaCommand::CreateChild(name));
+            self.runtime.commands.enqueue(SaCommand::CreateChild(name));
         }
     }
 }

@@ -10,7 +10,7 @@
 use super::{
     Failure, SaCommand,
     context::{EstablishedContext, find_notify, notify},
-    session::RetransmitState,
+    runtime::RetransmitState,
 };
 use crate::{
     record::{
@@ -117,7 +117,7 @@ impl EstablishedContext<'_, '_> {
     /// After answering request `id`, retransmits a successor's unanswered first request, or
     /// concludes that Message IDs are out of sync.
     pub(super) fn probe_beside_answer(&mut self, id: u32) {
-        if !self.session.message_ids.uncertain || self.session.message_ids.synced {
+        if !self.runtime.message_ids.uncertain || self.runtime.message_ids.synced {
             return;
         }
         let mut pending = self.record.outbound.pending.iter();
@@ -125,7 +125,7 @@ impl EstablishedContext<'_, '_> {
             return;
         };
         let datagrams = probe.datagrams.clone();
-        let delivery = &mut self.session.message_ids.probe_delivery;
+        let delivery = &mut self.runtime.message_ids.probe_delivery;
         if let Some(before) = delivery.beside {
             // With a window the peer may have sent this before it got that answer.
             if id < before.saturating_add(self.record.inbound.size.into()) {
@@ -164,7 +164,7 @@ impl EstablishedContext<'_, '_> {
     /// Deletions and address updates are safe to repeat.
     pub(super) fn is_synchronising(&self) -> bool {
         self.record.phase.sync_request.is_some()
-            && self.session.message_ids.sync_retransmit.is_some()
+            && self.runtime.message_ids.sync_retransmit.is_some()
     }
 
     /// Requests Message ID synchronisation, if the peer supports it and nothing else is pending.
@@ -177,7 +177,7 @@ impl EstablishedContext<'_, '_> {
         if !may_be_asked(&self.record.phase) || unfinished {
             return;
         }
-        self.session.message_ids.synced = true;
+        self.runtime.message_ids.synced = true;
         let mut nonce = [0; 4];
         self.env.rng.fill(&mut nonce);
         // Larger than any ID that may have been used.
@@ -197,7 +197,7 @@ impl EstablishedContext<'_, '_> {
             send,
             datagram: datagram.clone(),
         }));
-        self.session.message_ids.sync_retransmit = Some(RetransmitState {
+        self.runtime.message_ids.sync_retransmit = Some(RetransmitState {
             sent: 1,
             at: self.env.now + self.env.policy.retransmit.timeout,
         });
@@ -218,7 +218,7 @@ impl EstablishedContext<'_, '_> {
     /// answers nothing else either.
     pub(super) fn retransmit_sync(&mut self) {
         let Some(repeat) = self
-            .session
+            .runtime
             .message_ids
             .sync_retransmit
             .filter(|r| r.at <= self.env.now)
@@ -227,11 +227,11 @@ impl EstablishedContext<'_, '_> {
         };
         let wait = self.env.policy.retransmit.wait(repeat.sent + 1);
         let (Some(wait), Some(request)) = (wait, &self.record.phase.sync_request) else {
-            self.session.message_ids.sync_retransmit = None;
+            self.runtime.message_ids.sync_retransmit = None;
             return;
         };
         let datagram = request.datagram.clone();
-        self.session.message_ids.sync_retransmit = Some(RetransmitState {
+        self.runtime.message_ids.sync_retransmit = Some(RetransmitState {
             sent: repeat.sent + 1,
             at: self.env.now + wait,
         });
@@ -251,9 +251,9 @@ impl EstablishedContext<'_, '_> {
             return self.ignore(Failure::Invalid("an unsolicited synchronisation"));
         }
         self.established().sync_request = None;
-        self.session.message_ids.sync_retransmit = None;
-        self.session.heard = self.now();
-        self.session.message_ids.uncertain = false;
+        self.runtime.message_ids.sync_retransmit = None;
+        self.runtime.heard = self.now();
+        self.runtime.message_ids.uncertain = false;
         self.forget_requests();
         self.record.outbound.restart(data.receive);
         self.record.inbound.restart(data.send);
@@ -304,7 +304,7 @@ impl EstablishedContext<'_, '_> {
         };
         self.abandon_pending();
         self.replay_sync_request(&payloads);
-        self.session.heard = self.now();
+        self.runtime.heard = self.now();
         self.record.inbound.restart(answer.receive);
         self.record.outbound.restart(answer.send);
         self.established().sync_answer = Some(Box::new(SyncAnswer {
@@ -319,8 +319,8 @@ impl EstablishedContext<'_, '_> {
 
     /// Stops the timers of the pending requests, now that the peer has answered otherwise.
     fn forget_requests(&mut self) {
-        self.session.requests.forget();
-        if let Some(roaming) = &mut self.session.roaming {
+        self.runtime.requests.forget();
+        if let Some(roaming) = &mut self.runtime.roaming {
             roaming.answered();
         }
     }
@@ -371,7 +371,7 @@ impl EstablishedContext<'_, '_> {
             }
         };
         for command in again {
-            self.session.commands.enqueue(command);
+            self.runtime.commands.enqueue(command);
         }
     }
 }

@@ -88,7 +88,7 @@ impl<P> StepContext<'_, '_, P> {
     /// Makes all pending requests due for retransmission.
     pub(super) fn make_retransmits_due(&mut self) {
         let now = self.env.now;
-        let repeats = self.session.requests.retransmits.values_mut();
+        let repeats = self.runtime.requests.retransmits.values_mut();
         repeats.for_each(|repeat| repeat.at = now);
     }
 }
@@ -109,7 +109,7 @@ impl EstablishedContext<'_, '_> {
                 mobike.pending_update = true;
                 self.commit();
             }
-            _ => self.session.probe_due = true,
+            _ => self.runtime.probe_due = true,
         }
     }
 

@@ -64,7 +64,7 @@ impl StepContext<'_, '_> {
     pub(super) fn reject_duplicate(&mut self, why: Failure) {
         if matches!(self.record.phase, Phase::HalfOpen(_)) {
             // The record predates the request, which may have arrived on other addresses.
-            self.arrived = self.session.setup.answering.take().map(|ends| *ends);
+            self.arrived = self.runtime.setup.answering.take().map(|ends| *ends);
             let refused = Refused::new(NotifyType::AUTHENTICATION_FAILED, why);
             self.refuse(ExchangeType::IKE_AUTH, self.record.inbound.next, refused);
         }
@@ -77,13 +77,13 @@ impl EstablishedContext<'_, '_> {
     /// Starts the liveness check, unless one is under way.
     pub(super) fn start_contest(&mut self, by: Option<SaId>) {
         let now = self.env.now;
-        if let Some(contest) = &mut self.session.retirement.contest {
+        if let Some(contest) = &mut self.runtime.retirement.contest {
             contest.by = by.or(contest.by);
             return;
         }
-        self.session.heard = self.session.heard.min(UnixMillis(now.0.saturating_sub(1)));
-        self.session.probe_due = true;
-        self.session.retirement.contest = Some(Contest {
+        self.runtime.heard = self.runtime.heard.min(UnixMillis(now.0.saturating_sub(1)));
+        self.runtime.probe_due = true;
+        self.runtime.retirement.contest = Some(Contest {
             by,
             since: now,
             limit: by.map_or(PROOF_OF_LIFE, |_| LIVENESS_TIMEOUT),
@@ -95,11 +95,11 @@ impl EstablishedContext<'_, '_> {
     /// Asks the peer again, or acts on the outcome of the check. Pending requests are retransmitted
     /// out of turn, since their next timeout may be far off.
     pub(super) fn continue_contest(&mut self) {
-        let contest = self.session.retirement.contest.take();
+        let contest = self.runtime.retirement.contest.take();
         let Some(mut contest) = contest.filter(|_| !self.is_closed()) else {
             return;
         };
-        if self.session.heard >= contest.since {
+        if self.runtime.heard >= contest.since {
             let command = SaCommand::NotUnique;
             let reject = contest.by.map(|sa| Effect::SendCommand { sa, command });
             return self.effects.extend(reject);
@@ -132,6 +132,6 @@ impl EstablishedContext<'_, '_> {
                 self.send(&request.datagrams);
             }
         }
-        self.session.retirement.contest = Some(contest);
+        self.runtime.retirement.contest = Some(contest);
     }
 }

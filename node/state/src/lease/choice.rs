@@ -1,6 +1,6 @@
 //! Selection of a peer's address.
 
-use super::{DeviceId, Lease, LeaseRequest, Leases};
+use super::{AddressLease, AddressLeases, DeviceId, LeaseRequest};
 use std::net::IpAddr;
 
 impl LeaseRequest<'_> {
@@ -11,7 +11,7 @@ impl LeaseRequest<'_> {
     /// Whether the SA may have an address beside its present holders. One that displaces them may,
     /// since to the peer it is the same tunnel. So may one that names the address: it
     /// reauthenticates, and will delete the old SA. Another device of the user is another tunnel.
-    fn may_share(&self, lease: &Lease, is_named: bool) -> bool {
+    fn may_share(&self, lease: &AddressLease, is_named: bool) -> bool {
         let displaces_all = self.takes_over && self.terms.across_devices;
         let succeeds = self.takes_over || (is_named && self.resumes.is_none());
         let is_own = match lease.holders.is_empty() {
@@ -23,12 +23,12 @@ impl LeaseRequest<'_> {
     }
 
     /// Whether the SA that this one resumes holds a lease.
-    fn resumes_holder_of(&self, lease: &Lease) -> bool {
+    fn resumes_holder_of(&self, lease: &AddressLease) -> bool {
         self.resumes.is_some_and(|s| lease.holders.contains(&s.sa))
     }
 }
 
-impl Leases {
+impl AddressLeases {
     /// The address of `wanted`'s family for an SA: the one that it has, its peer's own, or one of
     /// its pools.
     pub(super) fn choose(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Option<IpAddr> {

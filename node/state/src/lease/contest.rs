@@ -4,7 +4,7 @@
 //! device. The state lists it as contested; the owner of its gateway has it prove that it is alive,
 //! and the new SA asks again when the older one is gone or [`CONTEST_WAIT`] is over.
 
-use super::{Lease, LeaseRequest, Leases};
+use super::{AddressLease, AddressLeases, LeaseRequest};
 use crate::{limits::MAX_CONTESTED, state::State};
 use evergate_ike::sa::PROOF_OF_LIFE;
 use evergate_model::{GatewayId, SaId, UnixMillis};
@@ -20,7 +20,7 @@ evergate_catalog::limits! {
     const MAX_DEVICES: usize = 8;
 }
 
-impl Leases {
+impl AddressLeases {
     /// Lists as contested the SAs that stand between a request and its addresses, and returns them.
     pub(crate) fn contest(&mut self, request: &LeaseRequest<'_>, now: UnixMillis) -> Vec<SaId> {
         if !request.terms.may_contest || self.contested.len() >= MAX_CONTESTED {
@@ -29,7 +29,7 @@ impl Leases {
         let families = [request.v4, request.v6].into_iter().flatten();
         let missed = families.flat_map(|wanted| self.missed(request, wanted));
         let leases = missed.filter_map(|address| self.of(address));
-        let mut rivals: Vec<SaId> = leases.flat_map(Lease::holders).collect();
+        let mut rivals: Vec<SaId> = leases.flat_map(AddressLease::holders).collect();
         rivals.sort_unstable();
         rivals.dedup();
         let until = now + CONTEST_WAIT;
@@ -44,7 +44,7 @@ impl Leases {
         let (chosen, terms) = (self.choose(request, wanted), request.terms);
         let own = terms.granted.iter().chain(&terms.fixed).copied();
         let mut better: Vec<_> = own.filter(|a| a.is_ipv4() == wanted.is_ipv4()).collect();
-        let is_its = |lease: &Lease| lease.identity == *request.identity;
+        let is_its = |lease: &AddressLease| lease.identity == *request.identity;
         let had_wanted = self.is_in_pools(request, wanted) && self.of(wanted).is_some_and(is_its);
         if better.is_empty() && had_wanted {
             better.push(wanted);

@@ -1,7 +1,7 @@
 //! Addresses from DHCP servers. The owner of a gateway asks the servers, but the state still
 //! decides who gets an address (invariant 6), and keeps what a successor needs to extend the lease.
 
-use super::{LeaseRequest, Leases};
+use super::{AddressLeases, LeaseRequest};
 use crate::{command::Outcome, state::State};
 use evergate_ike::{
     identity::Identity,
@@ -9,7 +9,7 @@ use evergate_ike::{
 };
 use std::net::IpAddr;
 
-impl Leases {
+impl AddressLeases {
     /// The first pool with DHCP servers and the identity's first unused slot, if the request can
     /// get an IPv4 address in no other way.
     pub(crate) fn needs_dhcp(&self, request: &LeaseRequest<'_>) -> Option<Outcome> {

@@ -1,7 +1,7 @@
 //! The addresses that no pool gives away: those of virtual gateways, and those that the policy or a
 //! user's entry keeps for one peer.
 
-use super::Leases;
+use super::AddressLeases;
 use crate::{command::Refusal, state::State};
 use evergate_ike::policy::{Policy, Pool, User};
 use std::{collections::BTreeSet, net::IpAddr};
@@ -13,7 +13,7 @@ fn fixed_by(policy: &Policy) -> impl Iterator<Item = IpAddr> {
     of_peers.chain(policy.gateway_addresses())
 }
 
-impl Leases {
+impl AddressLeases {
     /// Follows a change of the policy.
     pub(crate) fn change_policy(&mut self, before: &Policy, after: &Policy) {
         self.vacancies.set_pools(&after.pools);

@@ -24,7 +24,7 @@ enum CommandIntent {
     Close(u64, Stale),
     Remove(u64),
     Extend(u8, u32),
-    Lease(u64, bool, bool),
+    AddressLease(u64, bool, bool),
     Count(u64, u32, u32),
     Pools(u8),
 }
@@ -52,7 +52,7 @@ fn wish() -> impl Strategy<Value = CommandIntent> {
         1 => (sa.clone(), stale()).prop_map(|(a, b)| CommandIntent::Close(a, b)),
         1 => sa.clone().prop_map(CommandIntent::Remove),
         2 => (any::<u8>(), any::<u32>()).prop_map(|(a, b)| CommandIntent::Extend(a, b)),
-        4 => (sa.clone(), any::<bool>(), any::<bool>()).prop_map(|(a, b, c)| CommandIntent::Lease(a, b, c)),
+        4 => (sa.clone(), any::<bool>(), any::<bool>()).prop_map(|(a, b, c)| CommandIntent::AddressLease(a, b, c)),
         1 => (sa, 0..9u32, 0..9u32).prop_map(|(a, b, c)| CommandIntent::Count(a, b, c)),
         1 => (1..6u8).prop_map(CommandIntent::Pools),
     ]
@@ -161,7 +161,7 @@ fn quiet_command(state: &State, intent: &CommandIntent) -> Command {
                 children,
             }
         }
-        CommandIntent::Lease(sa, v4, v6) => Command::LeaseAddresses {
+        CommandIntent::AddressLease(sa, v4, v6) => Command::LeaseAddresses {
             epoch: epoch_of(state, gateway_of(sa)),
             sa: SaId(sa),
             gateway: gateway_of(sa),

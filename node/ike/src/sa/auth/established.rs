@@ -13,8 +13,8 @@ use crate::{
         context::{
             EstablishedContext, Refused, StepContext, at_most_one, find_error, find_notify, notify,
         },
+        request_window::window_size,
         sync,
-        window::window_size,
     },
     wire::{self, ExchangeType, NotifyType, Payload},
 };
@@ -129,7 +129,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
         let resumes = negotiated.resumes.as_ref();
         let resumed = resumes.map(|_| self.env.now);
         let authenticated = resumes.map_or(self.env.now, |session| session.authenticated);
-        self.session.setup.authenticated_at = Some(self.record.path.remote.ip());
+        self.runtime.setup.authenticated_at = Some(self.record.path.remote.ip());
         let (rekey_at, expires_at) = self.ike_times(connection, authenticated);
         let initiated = self.record.role == Role::Initiator;
         let reauth_at = initiated
@@ -213,7 +213,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             answer.push(notify(NotifyType::PPK_IDENTITY, Vec::new()));
         }
         if let Some(AuthRedirect::Afterwards(to)) = &request.redirect {
-            self.session
+            self.runtime
                 .commands
                 .enqueue(SaCommand::Redirect(to.clone()));
         }
@@ -277,7 +277,7 @@ impl<'e> EstablishedContext<'_, 'e> {
                 return; // all Child SAs that it takes over are asked for
             }
             // Request it in this step, so that it is committed with the IKE SA.
-            self.session
+            self.runtime
                 .commands
                 .enqueue(SaCommand::CreateChild(child.name));
             return;

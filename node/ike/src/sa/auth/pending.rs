@@ -158,12 +158,12 @@ impl StepContext<'_, '_> {
     /// Suspends an exchange. The step's changes to the record are not kept, since the exchange has
     /// not completed.
     pub(in crate::sa) fn suspend(&mut self, pending: PendingAuth) {
-        self.session.setup.pending_auth = Some(Box::new(pending));
+        self.runtime.setup.pending_auth = Some(Box::new(pending));
     }
 
     /// Resumes the suspended exchange. An unexpected answer is stale and ignored.
     pub(in crate::sa) fn resume_exchange(&mut self, answer: AuthInput) {
-        let Some(pending) = self.session.setup.pending_auth.take() else {
+        let Some(pending) = self.runtime.setup.pending_auth.take() else {
             return;
         };
         match (*pending, answer) {

@@ -21,7 +21,7 @@ use super::{
     Effect,
     context::{EstablishedContext, StepContext, find_notify, header, notify},
     nat,
-    session::Session,
+    runtime::SaRuntime,
 };
 use crate::{
     policy::{Connection, Policy},
@@ -49,7 +49,7 @@ const NOWHERE: (SocketAddr, SocketAddr) = {
 const COOKIE_LEN: usize = 16;
 
 /// The next MOBIKE request to send once nothing is pending.
-pub(super) fn wanted(e: &Established, path: &Path, session: &Session) -> Option<MobikePurpose> {
+pub(super) fn wanted(e: &Established, path: &Path, runtime: &SaRuntime) -> Option<MobikePurpose> {
     let mobike = e.mobike.as_ref().filter(|_| e.replaced_by.is_none())?;
     if mobike.pending_update {
         return Some(MobikePurpose::Update);
@@ -57,7 +57,7 @@ pub(super) fn wanted(e: &Established, path: &Path, session: &Session) -> Option<
     if mobike.children_path.is_some() {
         return Some(MobikePurpose::Check);
     }
-    let others = session.roaming.as_ref()?.others(path)?;
+    let others = runtime.roaming.as_ref()?.others(path)?;
     (mobike.announced.as_ref() != Some(&others)).then_some(MobikePurpose::Announce)
 }
 
@@ -146,7 +146,7 @@ impl EstablishedContext<'_, '_> {
         let path = self.record.path;
         let encap = self.forces_encapsulation();
         let waits = self.record.children_path() != path;
-        let others = self.session.roaming.as_ref().and_then(|r| r.others(&path));
+        let others = self.runtime.roaming.as_ref().and_then(|r| r.others(&path));
         let mut payloads = Vec::new();
         if purpose == MobikePurpose::Update {
             payloads.push(notify(NotifyType::UPDATE_SA_ADDRESSES, Vec::new()));
@@ -220,8 +220,8 @@ impl EstablishedContext<'_, '_> {
     /// Retransmits pending requests immediately after a path change.
     pub(super) fn retransmit_now(&mut self) {
         let at = self.env.now;
-        for repeat in self.session.requests.retransmits.values_mut() {
-            *repeat = super::session::RetransmitState { sent: 0, at };
+        for repeat in self.runtime.requests.retransmits.values_mut() {
+            *repeat = super::runtime::RetransmitState { sent: 0, at };
         }
     }
 }

@@ -119,7 +119,7 @@ impl EstablishedContext<'_, '_> {
             return Ok(());
         }
         let children = self.record.children_path();
-        if let Some(roaming) = &mut self.session.roaming {
+        if let Some(roaming) = &mut self.runtime.roaming {
             roaming.forget_esp();
         }
         self.record.path = path;
@@ -198,7 +198,7 @@ impl EstablishedContext<'_, '_> {
     /// 7296 §2.23, RFC 4555 §3.8).
     pub(in crate::sa) fn esp_from(&mut self, remote: SocketAddr, transport: Transport) {
         if transport == self.record.path.transport {
-            self.session.roaming().esp_came_from(remote);
+            self.runtime.roaming().esp_came_from(remote);
             self.follow_esp();
         }
     }
@@ -207,7 +207,7 @@ impl EstablishedContext<'_, '_> {
     /// force a commit to the log for every packet.
     pub(in crate::sa) fn follow_esp(&mut self) {
         let now = self.env.now;
-        let Some(remote) = self.session.roaming.as_mut().and_then(|r| r.follow(now)) else {
+        let Some(remote) = self.runtime.roaming.as_mut().and_then(|r| r.follow(now)) else {
             return;
         };
         let path = self.record.path;

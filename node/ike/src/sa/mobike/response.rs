@@ -43,7 +43,7 @@ impl EstablishedContext<'_, '_> {
             // will be reissued if still needed.
             return;
         }
-        if let (Some(roaming), None) = (&mut self.session.roaming, refused) {
+        if let (Some(roaming), None) = (&mut self.runtime.roaming, refused) {
             roaming.settled();
         }
         match (asked.purpose, refused) {
@@ -86,7 +86,7 @@ impl EstablishedContext<'_, '_> {
             mobike.pending_update = false;
         }
         self.find_paths();
-        self.session.roaming().was_refused(&self.record.path);
+        self.runtime.roaming().was_refused(&self.record.path);
     }
 
     /// Schedules an update if our NAT mapping has changed.

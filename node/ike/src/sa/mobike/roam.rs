@@ -210,11 +210,11 @@ impl EstablishedContext<'_, '_> {
                 IpAddr::from([0; 16])
             };
             let all = notifies::others(&candidates.own, nobody, connection);
-            self.session.roaming().others = Some(all);
+            self.runtime.roaming().others = Some(all);
         }
         (candidates.pairs).retain(|(_, remote)| self.may_move_to(*remote));
         let now = self.env.now;
-        let roaming = self.session.roaming();
+        let roaming = self.runtime.roaming();
         // The first pair has the source that the host's routes prefer.
         let preferred = |pairs: &[(IpAddr, IpAddr)]| {
             let to_peer = pairs.first().filter(|(_, to)| *to == current.remote);
@@ -278,7 +278,7 @@ impl EstablishedContext<'_, '_> {
     /// announces its addresses.
     pub(super) fn move_to(&mut self, local: SocketAddr, remote: SocketAddr, transport: Transport) {
         let before = self.record.children_path();
-        if let Some(roaming) = &mut self.session.roaming {
+        if let Some(roaming) = &mut self.runtime.roaming {
             roaming.forget_esp();
         }
         self.record.path.transport = transport;
@@ -315,7 +315,7 @@ impl EstablishedContext<'_, '_> {
         }
         let candidate = CandidatePath::of(&self.record.path);
         let (now, limit) = (self.env.now, self.env.policy.retransmit.total());
-        let roaming = self.session.roaming();
+        let roaming = self.runtime.roaming();
         roaming.search.get_or_insert(Search {
             origin: candidate.remote,
             returns_at: now + limit / 2,

@@ -18,7 +18,7 @@ use crate::{
         init::nonce,
         init_client::{MAX_OTHERS, make_request},
         next_address::readdress,
-        session::Session,
+        runtime::SaRuntime,
     },
     wire::{Delete, ExchangeType, GatewayIdentity, NotifyType, Payload},
 };
@@ -63,8 +63,8 @@ impl RedirectState {
     }
 
     /// Whether an acknowledged redirect is waiting to be followed.
-    pub(in crate::sa) fn is_due(&self, session: &Session) -> bool {
-        self.received().is_some() && !session.retirement.locating
+    pub(in crate::sa) fn is_due(&self, runtime: &SaRuntime) -> bool {
+        self.received().is_some() && !runtime.retirement.locating
     }
 
     fn received(&self) -> Option<&GatewayIdentity> {
@@ -183,7 +183,7 @@ impl StepContext<'_, '_> {
             return;
         };
         match self.check_redirect(data, &init.nonce) {
-            Ok(_) if self.session.setup.pending_auth.is_some() => {} // we have a response already
+            Ok(_) if self.runtime.setup.pending_auth.is_some() => {} // we have a response already
             Ok(to) => self.follow_in_setup(to),
             Err(why @ BadRedirect::Loop) => self.give_up(why.into()),
             Err(why) => self.ignore(why.into()),
@@ -259,7 +259,7 @@ impl StepContext<'_, '_> {
         self.complete(self.record.outbound.last_id());
         let delete = [Payload::Delete(Delete::Ike)];
         self.request(ExchangeType::INFORMATIONAL, &delete, RequestKind::DeleteIke);
-        self.session.requests.forget();
+        self.runtime.requests.forget();
         self.record.remote_spi = 0;
         self.record.phase = Phase::InitSent(Box::new(init));
     }
@@ -286,13 +286,13 @@ impl EstablishedContext<'_, '_> {
         let to = self.record.redirect.received().cloned();
         match to.and_then(|to| self.locate(&to)) {
             Some(pairs) => self.located(pairs),
-            None => self.session.retirement.locating = true,
+            None => self.runtime.retirement.locating = true,
         }
     }
 
     /// Starts the IKE SA at the other gateway, now that its addresses are known.
     pub(in crate::sa) fn located(&mut self, pairs: AddressPairs) {
-        self.session.retirement.locating = false;
+        self.runtime.retirement.locating = false;
         let Some(to) = self.record.redirect.received().cloned() else {
             return;
         };

@@ -194,7 +194,7 @@ impl<'e> StepContext<'_, 'e> {
     fn note_own_login(&mut self, mut state: AuthSent, login: OwnLogin) {
         state.rounds.eap_exchanges += 1;
         state.rounds.own_login = Some(Box::new(login));
-        self.session.requests.forget();
+        self.runtime.requests.forget();
         self.record
             .outbound
             .restart(state.rounds.message_id(&state.negotiated));
@@ -219,7 +219,7 @@ impl<'e> StepContext<'_, 'e> {
         let without_ppk =
             is_optional.then(|| msk_auth(plain, msk, &octets_of_initiator(plain, &id)));
         let token = self.own_token().filter(|_| state.rounds.done == 0);
-        self.session.setup.tls = None;
+        self.runtime.setup.tls = None;
         self.note_own_login(state, OwnLogin::Succeeded(msk.clone()));
         let mut payloads = vec![Payload::Auth(auth)];
         payloads.extend(self.ppk_notifies(config, without_ppk.map(|auth| auth.data)));

@@ -125,7 +125,7 @@ impl StepContext<'_, '_> {
             Some((chain, self.env.policy.private_key(&credential.private_key)?))
         });
         let (chain, key) = usable.next().ok_or(LoginFailure::NoCertificate)?;
-        self.session.setup.tls = Some(SharedTls::new(TlsSettings {
+        self.runtime.setup.tls = Some(SharedTls::new(TlsSettings {
             role,
             chain: chain.clone(),
             key: key.pkcs8.clone(),
@@ -135,7 +135,7 @@ impl StepContext<'_, '_> {
 
     /// The question for the TLS session, unless a predecessor has taken that with it.
     fn tls_step(&self, exchange: u32, data: &[u8]) -> Result<Question, LoginFailure> {
-        let tls = self.session.setup.tls.clone();
+        let tls = self.runtime.setup.tls.clone();
         Ok(question(EapQuestion::Tls(TlsStep {
             tls: tls.ok_or(LoginFailure::Interrupted)?,
             exchange,

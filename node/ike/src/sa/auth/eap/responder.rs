@@ -157,7 +157,7 @@ impl<'e> StepContext<'_, 'e> {
     fn respond_in_login(&mut self, id: u32, progress: LoginProgress, payloads: &[Payload]) {
         let until = (self.env.now + EXCHANGE_TIMEOUT).min(self.record.created + LOGIN_TIMEOUT);
         if matches!(progress.stage, LoginStage::Succeeded { .. }) {
-            self.session.setup.tls = None;
+            self.runtime.setup.tls = None;
         }
         if let Phase::HalfOpen(half) = &mut self.record.phase {
             half.expires_at = half.expires_at.max(until);

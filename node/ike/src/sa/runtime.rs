@@ -80,9 +80,9 @@ impl IvCounter {
     }
 }
 
-/// State local to the member that serves an SA. A successor starts with a fresh session.
+/// State local to the member that serves an SA. A successor starts with a fresh one.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct SaRuntime {
     /// Time of the last authentic packet from the peer.
     pub(super) heard: UnixMillis,
     /// Whether to send a request soon, to announce a new TCP connection or check liveness after a
@@ -240,16 +240,16 @@ pub(super) struct RetransmitState {
 #[derive(Debug)]
 pub struct IkeSa {
     record: Arc<Record>,
-    session: Session,
+    runtime: SaRuntime,
 }
 
 impl IkeSa {
     /// Wraps an SA that this process just created. Its first request, if any, is about to be sent.
     pub fn created(record: impl Into<Arc<Record>>, now: UnixMillis) -> Self {
         let mut sa = Self::resume(record, now);
-        sa.session.message_ids.uncertain = false;
-        sa.session.message_ids.ahead = 0;
-        sa.session.message_ids.synced = true; // it has no predecessor that could know more
+        sa.runtime.message_ids.uncertain = false;
+        sa.runtime.message_ids.ahead = 0;
+        sa.runtime.message_ids.synced = true; // it has no predecessor that could know more
         sa
     }
 
@@ -260,7 +260,7 @@ impl IkeSa {
         // A request that was committed may or may not have been sent: send it (again) at once.
         let repeats =
             (record.outbound.pending.iter()).map(|p| (p.id, RetransmitState { sent: 0, at: now }));
-        let session = Session {
+        let runtime = SaRuntime {
             heard: now,
             probe_due: false,
             confirms_child: false,
@@ -309,7 +309,7 @@ impl IkeSa {
             postponed: None,
             roaming: None,
         };
-        Self { record, session }
+        Self { record, runtime }
     }
 
     /// The record as of the last adopted change.
@@ -329,11 +329,11 @@ impl IkeSa {
         match phase {
             Phase::Established(e) => {
                 let record = record.replace_phase(e).0;
-                StepContext::new(&mut self.session, record, env).step(input)
+                StepContext::new(&mut self.runtime, record, env).step(input)
             }
             other => {
                 let record = record.replace_phase(other).0;
-                let mut step = StepContext::new(&mut self.session, record, env).step(input);
+                let mut step = StepContext::new(&mut self.runtime, record, env).step(input);
                 if let super::RecordChange::Barrier(records) = &mut step.change
                     && let Some(own) = records.first_mut()
                 {
@@ -352,7 +352,7 @@ impl IkeSa {
             return None;
         };
         let record = record.replace_phase(e).0;
-        StepContext::new(&mut self.session, record, env).step_without_commit(input)
+        StepContext::new(&mut self.runtime, record, env).step_without_commit(input)
     }
 
     /// Whether [`Self::step_without_commit`] may be called while this change is undecided. Neither
@@ -388,7 +388,7 @@ impl IkeSa {
         if has_answered {
             let records = (before, &*self.record);
             super::postponed::reconcile(
-                &mut self.session,
+                &mut self.runtime,
                 records,
                 Arc::make_mut(committed),
                 effects,
@@ -400,12 +400,12 @@ impl IkeSa {
     /// Whether [`Self::step_without_commit`] has left something for the next step to commit. The
     /// Message IDs must not be replicated before that: a successor would lack their responses.
     pub fn has_postponed(&self) -> bool {
-        self.session.postponed.is_some()
+        self.runtime.postponed.is_some()
     }
 
     /// The time of the next NAT keepalive.
     pub fn keepalive_at(&self) -> Option<UnixMillis> {
-        self.session.pacing.keepalive_at
+        self.runtime.pacing.keepalive_at
     }
 
     /// Applies a committed (or lazily replicated) change.
@@ -417,12 +417,12 @@ impl IkeSa {
         // A response without a commit must leave the timer of a request that awaits its commit.
         if record.revision > self.record.revision || record.outbound != self.record.outbound {
             let is_pending = |id: &u32| record.outbound.get(*id).is_some();
-            let requests = &mut self.session.requests;
+            let requests = &mut self.runtime.requests;
             requests.retransmits.retain(|id, _| is_pending(id));
             requests.answers.retain(|id, _| is_pending(id));
         }
-        if record.path.wants_keepalives() && self.session.pacing.keepalive_at.is_none() {
-            self.session.pacing.keepalive_at = Some(self.session.heard);
+        if record.path.wants_keepalives() && self.runtime.pacing.keepalive_at.is_none() {
+            self.runtime.pacing.keepalive_at = Some(self.runtime.heard);
         }
         self.record = record;
     }
@@ -459,49 +459,49 @@ impl IkeSa {
     /// Records that committed state accounts for our Message IDs below `next`. An empty request may
     /// be sent only once all earlier ones are accounted for.
     pub fn outbound_committed(&mut self, next: u32) {
-        self.session.message_ids.committed = self.session.message_ids.committed.max(next);
+        self.runtime.message_ids.committed = self.runtime.message_ids.committed.max(next);
     }
 
     /// Sets the number of CPUs for which to ask for Child SAs of their own (RFC 9611), where the
     /// policy wants those. It is zero at first.
     pub fn set_cpus(&mut self, cpus: u16) {
-        self.session.per_cpu.cpus = cpus;
+        self.runtime.per_cpu.cpus = cpus;
     }
 
     /// Sends no NAT keepalive before this time.
     pub fn postpone_keepalive(&mut self, until: UnixMillis) {
-        let at = &mut self.session.pacing.keepalive_at;
+        let at = &mut self.runtime.pacing.keepalive_at;
         *at = at.map(|at| at.max(until));
     }
 
     /// Requests a liveness check.
     pub fn request_liveness_check(&mut self) {
-        self.session.probe_due = matches!(self.record.phase, Phase::Established(_));
+        self.runtime.probe_due = matches!(self.record.phase, Phase::Established(_));
     }
 
     /// Reports outbound traffic with no inbound traffic. Triggers a liveness check if IKE has been
     /// silent too (RFC 7296 §2.4).
     pub fn check_liveness_if_silent(&mut self, now: UnixMillis) {
-        self.session.probe_due |= self.session.heard + SILENCE <= now;
+        self.runtime.probe_due |= self.runtime.heard + SILENCE <= now;
     }
 
     /// If the established peer is unresponsive: the time since which it has owed us a response and
     /// sent nothing.
     pub fn unresponsive_since(&self, now: UnixMillis) -> Option<UnixMillis> {
-        let since = self.session.requests.since.max(self.session.heard);
+        let since = self.runtime.requests.since.max(self.runtime.heard);
         let waits = self.record.identities().is_some() && !self.record.outbound.pending.is_empty();
         (waits && since + UNRESPONSIVE <= now).then_some(since)
     }
 
     /// Records that the data plane received authentic packets from the peer at time `at`.
     pub fn heard(&mut self, at: UnixMillis) {
-        self.session.heard = self.session.heard.max(at);
+        self.runtime.heard = self.runtime.heard.max(at);
     }
 
     /// Records whether a message could leave a forwarded gateway. While none can, requests are
     /// repeated without counting.
     pub fn set_reachable(&mut self, reachable: bool) {
-        self.session.unreachable = !reachable;
+        self.runtime.unreachable = !reachable;
     }
 
     /// Whether the SA may be about to send INITIAL_CONTACT.
@@ -510,25 +510,25 @@ impl IkeSa {
             Phase::InitSent(sent) => sent.initial_contact,
             Phase::Intermediate(sent) => sent.intent.initial_contact,
             Phase::AuthSent(sent) => {
-                sent.initial_contact && self.session.setup.pending_auth.is_some()
+                sent.initial_contact && self.runtime.setup.pending_auth.is_some()
             }
             Phase::HalfOpen(_) | Phase::Established(_) | Phase::Closed(_) => false,
         };
-        claims && !self.session.setup.has_other_sa
+        claims && !self.runtime.setup.has_other_sa
     }
 
     /// Suppresses INITIAL_CONTACT because another IKE SA with the peer exists or soon will.
     pub fn suppress_initial_contact(&mut self) {
-        self.session.setup.has_other_sa = true;
+        self.runtime.setup.has_other_sa = true;
     }
 
     /// Returns the time to call [`IkeSa::step`] with [`Input::Timeout`], and the timer due then.
     pub fn next_timeout(&self, policy: &crate::policy::Policy) -> Option<(UnixMillis, Timer)> {
-        super::agenda::next_timeout(&self.record, &self.session, policy)
+        super::agenda::next_timeout(&self.record, &self.runtime, policy)
     }
 }
 
-impl Session {
+impl SaRuntime {
     /// The roaming state, created on first use.
     pub(super) fn roaming(&mut self) -> &mut super::mobike::Roaming {
         self.roaming.get_or_insert_default()
