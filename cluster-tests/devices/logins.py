@@ -1,4 +1,4 @@
-"""Logins by EAP that no device makes: of strangers, of guessers, and of a user with two names.
+"""Logins by EAP that no device makes: of unauthenticated peers, of guessers, and of a user with two names.
 
 Usage: logins.py padded WAY
        logins.py guesses COUNT USER PASSWORD

@@ -38,7 +38,7 @@ struct Side {
     sent: Arc<Mutex<Vec<Duration>>>,
     arrived: Arc<Mutex<Vec<(u64, Duration)>>>,
     refused: Arc<Mutex<Vec<String>>>,
-    strangers: Arc<AtomicU64>,
+    foreign: Arc<AtomicU64>,
 }
 
 /// One direction of a flow.
@@ -60,7 +60,7 @@ pub struct Direction {
     /// Arrivals with a lower number than one before.
     pub reordered: u64,
     /// Arrivals from another address than the sender's, or with wrong contents.
-    pub strangers: u64,
+    pub foreign: u64,
     /// The longest time without an arrival, up to the end.
     pub longest_gap: Duration,
     /// The longest gap, excluding time in which a machine stall kept the sender from sending.
@@ -278,9 +278,9 @@ impl Report {
                 way.duplicated
             );
             ensure!(
-                way.strangers == 0,
+                way.foreign == 0,
                 "{name}: {} changed on the way",
-                way.strangers
+                way.foreign
             );
         }
         Ok(())
@@ -362,7 +362,7 @@ fn receive(
             && datagram.starts_with(MARKER)
             && datagram[HEADER..].iter().all(|&byte| byte == 0x5a);
         if source != from || !intact {
-            side.strangers.fetch_add(1, Ordering::Relaxed);
+            side.foreign.fetch_add(1, Ordering::Relaxed);
             continue;
         }
         let mut number = [0; 8];
@@ -428,7 +428,7 @@ impl Side {
             dropped_at_ends: 0,
             duplicated,
             reordered,
-            strangers: self.strangers.load(Ordering::Relaxed),
+            foreign: self.foreign.load(Ordering::Relaxed),
             longest_gap: longest_gap.max(end.saturating_sub(last)),
             longest_outage: longest_outage.max(outage(last, end)),
             lost_at,

@@ -197,8 +197,8 @@ impl<'s> Load<'s> {
         loop {
             let mut started = 0;
             while self.busy < self.concurrency && started < STARTS_PER_TURN {
-                let newcomer = || Some((self.shared.take_number()?, None));
-                let Some((number, ticket)) = self.returning.pop().or_else(newcomer) else {
+                let new_peer = || Some((self.shared.take_number()?, None));
+                let Some((number, ticket)) = self.returning.pop().or_else(new_peer) else {
                     break;
                 };
                 self.start(number, ticket)?;

@@ -33,7 +33,7 @@ pub fn message(input: &[u8]) {
         assert_eq!(StrayRequest::parse(&answer), None, "an answer is answered");
     }
     redirect(input);
-    let mut pair = Pair::stranger();
+    let mut pair = Pair::unknown_peer();
     for demand_cookie in [true, false] {
         pair.first_message(input, demand_cookie);
     }

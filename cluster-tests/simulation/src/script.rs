@@ -488,9 +488,9 @@ impl Script {
                 acts.push((at, Act::Remove(host)));
             }
         } else {
-            let newcomer = self.layout.first;
+            let new_member = self.layout.first;
             let joins = Act::Join {
-                host: newcomer,
+                host: new_member,
                 replaces,
             };
             acts.push((at, joins));

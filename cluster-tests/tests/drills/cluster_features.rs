@@ -159,12 +159,12 @@ fn a_cookie_of_a_dead_member() -> Result<()> {
     trio.up(G)?;
     trio.peer.terminate(C1)?;
     // One SA that stays half-open.
-    let stranger = trio.lab.add_peer(9)?;
+    let unknown_peer = trio.lab.add_peer(9)?;
     let mut message = first_message(&trio.capture)?;
     message[..8].copy_from_slice(&Random(5).bytes(8));
     let own = V4.outer(9);
     let (member, begun) = (V4.outer(2), now());
-    socket(&trio.lab, &stranger, &format!("{own}:0"))?.send_to(&message, (&*member, 500))?;
+    socket(&trio.lab, &unknown_peer, &format!("{own}:0"))?.send_to(&message, (&*member, 500))?;
     trio.capture
         .wait_since(begun, &member, Exchange::SaInit, Kind::Response)?;
     std::thread::scope(|scope| -> Result<()> {

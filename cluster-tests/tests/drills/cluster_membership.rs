@@ -173,7 +173,7 @@ fn a_learner_serves_and_votes_once_it_is_promoted() -> Result<()> {
     ensure!(trio.member(1, "m2")?["voter"] == false, "it votes already");
 
     let refused = trio.members[1].ctl(&["member", "promote", "m9"]);
-    let refused = refused.err().context("a stranger votes")?;
+    let refused = refused.err().context("an unauthenticated peer votes")?;
     ensure!(refused.to_string().contains("m9"), "{refused:#}");
     trio.members[1].ctl(&["member", "promote", "m2"])?;
     trio.has_voters(0, &["m1", "m2"])?;

@@ -122,7 +122,7 @@ fn recorded(duo: &Duo) -> Result<(Vec<Vec<u8>>, Vec<u8>)> {
 fn of_every_length_change_nothing() -> Result<()> {
     let setup = Setup::new(V4);
     let mut duo = Duo::start(&setup)?;
-    let stranger = duo.lab.add_peer(9)?;
+    let unknown_peer = duo.lab.add_peer(9)?;
     duo.peer.initiate(C1, C1)?;
     let first = duo.agree(1)?;
     duo.peer.rekey_child(C1)?;
@@ -135,7 +135,7 @@ fn of_every_length_change_nothing() -> Result<()> {
     let mut random = Random(7);
     let bind = format!("{}:0", V4.outer(1));
     let sockets = [
-        socket(&duo.lab, &stranger, "0.0.0.0:0")?,
+        socket(&duo.lab, &unknown_peer, "0.0.0.0:0")?,
         socket(&duo.lab, "peer1", &bind)?,
     ];
     for socket in sockets {
@@ -161,9 +161,15 @@ fn of_every_length_change_nothing() -> Result<()> {
         .process()?
         .resident_kib()?
         .saturating_sub(resident);
-    assert!(grown < 64 * 1024, "{grown} KiB more for strangers");
+    assert!(
+        grown < 64 * 1024,
+        "{grown} KiB more for unauthenticated peers"
+    );
     let logged = duo.member.log()?.len() - logged;
-    assert!(logged < 256 * 1024, "{logged} bytes logged for strangers");
+    assert!(
+        logged < 256 * 1024,
+        "{logged} bytes logged for unauthenticated peers"
+    );
     // Others are still served, and the attacked SA still works.
     duo.member.rekey_child(C1)?;
     duo.agree(1)?;

@@ -36,12 +36,12 @@ fn recorded() -> Result<(Duo, String, Vec<u8>)> {
     let mut setup = Setup::new(V4);
     setup.gateway.remote = "192.0.2.0/24".into();
     let mut duo = Duo::start(&setup)?;
-    let stranger = duo.lab.add_peer(9)?;
+    let unknown_peer = duo.lab.add_peer(9)?;
     duo.peer.initiate(C1, C1)?;
     duo.agree(1)?;
     duo.peer.terminate(C1)?;
     let message = first_message(&duo.capture)?;
-    Ok((duo, stranger, message))
+    Ok((duo, unknown_peer, message))
 }
 
 /// Whether a response is nothing but a notify: a cookie.
@@ -54,11 +54,11 @@ fn is_cookie(response: &[u8]) -> bool {
 /// Only the address that keeps initiating IKE SAs has to return cookies.
 #[test]
 fn a_flood_from_one_address_costs_nobody_else_a_round_trip() -> Result<()> {
-    let (duo, stranger, mut message) = recorded()?;
+    let (duo, unknown_peer, mut message) = recorded()?;
     let address = "192.0.2.100";
     duo.lab
-        .ip(&stranger, &format!("addr add {address}/24 dev up0"))?;
-    let socket = socket(&duo.lab, &stranger, &format!("{address}:0"))?;
+        .ip(&unknown_peer, &format!("addr add {address}/24 dev up0"))?;
+    let socket = socket(&duo.lab, &unknown_peer, &format!("{address}:0"))?;
     socket.set_read_timeout(Some(secs(20)))?;
     let (mut random, mut buffer) = (Random(9), [0; 2048]);
     let mut cookies = Vec::new();
@@ -88,16 +88,16 @@ fn a_flood_from_one_address_costs_nobody_else_a_round_trip() -> Result<()> {
 
 #[test]
 fn a_flood_of_first_messages_costs_the_peer_one_round_trip() -> Result<()> {
-    let (duo, stranger, mut message) = recorded()?;
+    let (duo, unknown_peer, mut message) = recorded()?;
     let mut random = Random(8);
     // Each address stays below the per-address limit.
     let mut hostile = Vec::new();
     for n in 100..110_u8 {
         let address = format!("192.0.2.{n}");
         duo.lab
-            .ip(&stranger, &format!("addr add {address}/24 dev up0"))?;
+            .ip(&unknown_peer, &format!("addr add {address}/24 dev up0"))?;
         hostile.push(address.parse()?);
-        let socket = socket(&duo.lab, &stranger, &format!("{address}:0"))?;
+        let socket = socket(&duo.lab, &unknown_peer, &format!("{address}:0"))?;
         for _ in 0..8 {
             message[..8].copy_from_slice(&random.bytes(8));
             socket.send_to(&message, (V4.outer(2).as_str(), 500))?;

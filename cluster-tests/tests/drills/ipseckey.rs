@@ -182,7 +182,7 @@ fn only_keys_that_dnssec_proves_let_a_peer_in() -> Result<()> {
         };
         let line = format!("the key of {id} is not accepted: {why}");
         let mut is_accepted = false;
-        // Lines about strangers are rate-limited, so one attempt may leave none.
+        // Lines about unauthenticated peers are rate-limited, so one attempt may leave none.
         until(secs(60), &line, || {
             is_accepted = peer.initiate(C1, C1).is_ok();
             Ok(is_accepted || member.log()?.contains(&line))

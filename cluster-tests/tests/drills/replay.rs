@@ -13,12 +13,12 @@ use evergate_cluster_tests::{Result, millis, secs, until};
 #[test]
 fn recorded_packets_are_not_delivered_again() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
-    let stranger = duo.lab.add_peer(9)?;
+    let unknown_peer = duo.lab.add_peer(9)?;
     duo.peer.initiate(C1, C1)?;
     duo.agree(1)?;
     let flow = duo.traffic(V4, 5)?;
     flow.runs(200, secs(10))?;
-    attack(&duo, &stranger)?;
+    attack(&duo, &unknown_peer)?;
     flow.runs(100, secs(20))?;
     // Packets received shortly before a kill may be accepted again. The reporting interval bounds
     // that window, so wait longer.
@@ -28,7 +28,7 @@ fn recorded_packets_are_not_delivered_again() -> Result<()> {
     std::thread::sleep(secs(3));
     duo.member.kill9()?;
     duo.member.start_again(&[])?;
-    attack(&duo, &stranger)?;
+    attack(&duo, &unknown_peer)?;
     duo.peer
         .process()
         .signal(nix::sys::signal::Signal::SIGCONT)?;
@@ -49,9 +49,9 @@ fn recorded_packets_are_not_delivered_again() -> Result<()> {
 }
 
 /// Sends every ESP packet of the peer again, from two addresses.
-fn attack(duo: &Duo, stranger: &str) -> Result<()> {
+fn attack(duo: &Duo, unknown_peer: &str) -> Result<()> {
     let from = [
-        socket(&duo.lab, stranger, "0.0.0.0:0")?,
+        socket(&duo.lab, unknown_peer, "0.0.0.0:0")?,
         socket(&duo.lab, "peer1", &format!("{}:0", V4.outer(1)))?,
     ];
     let peer: std::net::IpAddr = V4.outer(1).parse()?;

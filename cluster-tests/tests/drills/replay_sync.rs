@@ -53,7 +53,7 @@ fn restart_and_synchronise(member: &mut Member) -> Result<()> {
 fn windows_close(plane: Plane) -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;
-    let stranger = lab.add_peer(9)?;
+    let unknown_peer = lab.add_peer(9)?;
     let capture = Capture::start(&lab)?;
     let connection = Connection {
         plane,
@@ -86,7 +86,7 @@ fn windows_close(plane: Plane) -> Result<()> {
     drop(flow);
     restart_and_synchronise(&mut member)?;
     Spis::of(&member.sas()?).are_still(&spis)?;
-    let attacker = socket(&lab, &stranger, "0.0.0.0:0")?;
+    let attacker = socket(&lab, &unknown_peer, "0.0.0.0:0")?;
     for packet in recorded(&capture)?.iter().rev().take(10) {
         attacker.send_to(packet, (V4.outer(2).as_str(), 4500))?;
     }

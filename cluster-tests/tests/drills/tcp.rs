@@ -265,12 +265,12 @@ fn malformed_streams_end_and_hurt_nobody() -> Result<()> {
     ensure!(ends(with(b"IKETCP\0\0")?, soon)?, "length 0");
     ensure!(ends(with(b"IKETCP\0\x03\xff\0\x01")?, soon)?, "length 1");
     // A long run of ESP for unknown SAs.
-    let stranger = [
+    let unknown_peer = [
         &b"IKETCP"[..],
         &b"\0\x1e\0\0\x12\x34aaaaaaaaaaaaaaaaaaaaaaaa".repeat(40),
     ]
     .concat();
-    ensure!(ends(with(&stranger)?, soon)?, "nothing but strange ESP");
+    ensure!(ends(with(&unknown_peer)?, soon)?, "nothing but strange ESP");
     // A keepalive, an empty message, IKE that cannot be parsed, half a message: no reason to end at
     // once.
     let odd = b"IKETCP\0\x03\xff\0\x02\0\x26\0\0\0\0aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa\xff\xffhalf";

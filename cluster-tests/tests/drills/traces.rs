@@ -92,9 +92,9 @@ fn a_handshake_is_one_trace_in_either_role_whatever_is_logged() -> Result<()> {
     })?;
 
     duo.member.terminate(C1)?;
-    let mut stranger = setup.peer.clone();
-    stranger.remote_id = "other.test".into();
-    duo.peer.load(&[stranger])?;
+    let mut unknown_peer = setup.peer.clone();
+    unknown_peer.remote_id = "other.test".into();
+    duo.peer.load(&[unknown_peer])?;
     refused(duo.peer.initiate_within(C1, 10))?;
     let failed = collector.awaits("handshake", |t| has(t, "outcome", "failed"))?;
     assert!(

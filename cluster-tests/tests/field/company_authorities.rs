@@ -54,7 +54,8 @@ fn judge(files: &Files, cases: &[Case<'_>], tables: &str) -> Result<(String, Str
             continue;
         };
         let said = format!("the certificate of {name}.test is not accepted: {cause}");
-        // Lines about strangers are limited to a few in a second, so it may take another call.
+        // Lines about unauthenticated peers are limited to a few in a second, so it may take
+        // another call.
         until(secs(90), &said, || {
             call();
             Ok(gateway.log()?.contains(&said))

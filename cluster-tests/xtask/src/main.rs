@@ -44,7 +44,7 @@ enum Task {
     RunInGuest(runner::InGuest),
     /// Simulate whole clusters under faults, in virtual time; needs neither root nor network
     Simulate(simulate::Args),
-    /// Fuzz the input that strangers, peers, operators and disks can give to a gateway
+    /// Fuzz the input that unauthenticated peers, peers, operators and disks can give to a gateway
     Fuzz(fuzz::Args),
     /// Print the line coverage of each crate by the tests that need no root
     Coverage(coverage::Args),

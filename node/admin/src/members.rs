@@ -227,7 +227,7 @@ impl MembershipEditor<'_> {
         } = request;
         let members = self.members();
         let replaces = Some(replaces).filter(|old| !old.is_empty());
-        check_newcomer(&members, &name, &address, replaces.as_deref())?;
+        check_new_member(&members, &name, &address, replaces.as_deref())?;
         let old = members.iter().find(|m| Some(&m.name) == replaces.as_ref());
         let has_stopped = |m: &MemberStatus| self.node.replica.read(|s| s.has_stopped(&m.name));
         // A learner's replacement is a learner too.
@@ -456,7 +456,7 @@ impl MembershipEditor<'_> {
 }
 
 /// Validates a new member.
-fn check_newcomer(
+fn check_new_member(
     members: &[MemberStatus],
     name: &str,
     address: &str,
@@ -568,10 +568,10 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_has_a_name_and_an_address_of_its_own() {
+    fn a_new_member_has_a_name_and_an_address_of_its_own() {
         let members = [member("a", true, true), member("b", true, true)];
         let check = |name, address, old| {
-            let checked = check_newcomer(&members, name, address, old);
+            let checked = check_new_member(&members, name, address, old);
             checked.map_err(|e| e.to_string())
         };
         assert_eq!(check("c", "c:4510", None), Ok(()));

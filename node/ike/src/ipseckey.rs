@@ -74,7 +74,8 @@ pub struct KeyQuery {
     pub owner: String,
     /// The resolvers to ask, and the trust settings.
     pub source: DnsKeySource,
-    /// Whether the policy spells out this identity. Otherwise a stranger may have made it up.
+    /// Whether the policy spells out this identity. Otherwise an unauthenticated peer may have made
+    /// it up.
     pub is_configured: bool,
 }
 

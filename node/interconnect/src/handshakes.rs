@@ -159,22 +159,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_have_few_places_and_take_none_from_members() {
+    fn unknown_peers_have_few_places_and_take_none_from_members() {
         let places = HandshakeLimiter::new(|| vec!["192.0.2.1:4600".to_owned()]);
         let begin = |from: &str| places.try_acquire(Some(from.parse().unwrap()));
-        let mut strangers: Vec<HandshakePermit> =
+        let mut unauthenticated: Vec<HandshakePermit> =
             (0..10).filter_map(|_| begin("203.0.113.1")).collect();
-        assert_eq!(strangers.len(), MAX_PER_SOURCE);
-        strangers.extend((0..99).filter_map(|n| begin(&format!("2001:db8::{n}"))));
-        assert_eq!(strangers.len(), 2 * MAX_PER_SOURCE);
-        strangers.extend((0..99).filter_map(|n| begin(&format!("198.51.100.{n}"))));
-        assert_eq!(strangers.len(), MAX_UNKNOWN);
+        assert_eq!(unauthenticated.len(), MAX_PER_SOURCE);
+        unauthenticated.extend((0..99).filter_map(|n| begin(&format!("2001:db8::{n}"))));
+        assert_eq!(unauthenticated.len(), 2 * MAX_PER_SOURCE);
+        unauthenticated.extend((0..99).filter_map(|n| begin(&format!("198.51.100.{n}"))));
+        assert_eq!(unauthenticated.len(), MAX_UNKNOWN);
         let members = (0..99).filter_map(|_| begin("192.0.2.1"));
         assert_eq!(members.collect::<Vec<_>>().len(), HANDSHAKES);
         // A member whose address is a name.
-        strangers[0].proven();
+        unauthenticated[0].proven();
         assert!(begin("203.0.113.1").is_some() && begin("203.0.113.2").is_none());
-        strangers.clear();
+        unauthenticated.clear();
         let proven = (0..99).filter_map(|_| begin("203.0.113.1"));
         assert_eq!(proven.collect::<Vec<_>>().len(), MAX_PER_PROVEN);
         assert!(begin("203.0.113.2").is_some());

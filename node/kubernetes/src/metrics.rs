@@ -13,7 +13,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// The most connections at a time. With `hostNetwork`, strangers may reach the port.
+/// The most connections at a time. With `hostNetwork`, unauthenticated clients may reach the port.
 const MAX_CONNECTIONS: usize = 16;
 
 /// The longest life of a connection.

@@ -66,7 +66,7 @@ impl Pair {
     }
 
     /// Creates two ends without any SAs.
-    pub(crate) fn stranger() -> Self {
+    pub(crate) fn unknown_peer() -> Self {
         Self::new(&super::policies()[0])
     }
 

@@ -42,7 +42,7 @@ enum Proof {
 
 #[derive(Default)]
 struct Standing {
-    /// Its place among strangers, until it has authenticated.
+    /// Its place among unauthenticated clients, until it has authenticated.
     probation: Option<HandshakePermit>,
     /// Its place among the connections of its role, from then on.
     place: Option<OwnedSemaphorePermit>,

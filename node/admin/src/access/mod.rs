@@ -98,7 +98,7 @@ pub(crate) struct Access {
     connections: Places,
     calls: Places,
     /// Limits the log lines about those who have not authenticated.
-    strangers: PerSecondLimit,
+    unauthenticated: PerSecondLimit,
     /// Limits the audit entries about roles that are too low, for each caller.
     denials: Mutex<HashMap<String, PerSecondLimit>>,
 }
@@ -110,7 +110,7 @@ impl Access {
             tls,
             connections: Places::new(MAX_CONNECTIONS),
             calls: Places::new(MAX_CALLS),
-            strangers: PerSecondLimit::new(REFUSALS_PER_SECOND),
+            unauthenticated: PerSecondLimit::new(REFUSALS_PER_SECOND),
             denials: Mutex::default(),
         })
     }
@@ -122,7 +122,7 @@ impl Access {
 
     /// Logs that a connection or a call was turned away.
     fn log_refusal(&self, from: std::net::SocketAddr, why: &dyn std::fmt::Display) {
-        if let Some(suppressed) = self.strangers.pass(Instant::now()) {
+        if let Some(suppressed) = self.unauthenticated.pass(Instant::now()) {
             log!(ApiRefused, %from, suppressed, "refused a caller of the API: {why}");
         }
     }

@@ -53,14 +53,14 @@ pub(crate) async fn accept(
     access: Arc<Access>,
     server: mpsc::Sender<ApiStream>,
 ) {
-    let strangers = HandshakeLimiter::new(Vec::new);
+    let unauthenticated = HandshakeLimiter::new(Vec::new);
     loop {
         for _ in 0..ACCEPTED_AT_ONCE {
             // An error is a connection that is gone again, or a passing lack of descriptors.
             let Ok((tcp, from)) = listener.accept().await else {
                 break;
             };
-            let Some(probation) = strangers.try_acquire(Some(from.ip())) else {
+            let Some(probation) = unauthenticated.try_acquire(Some(from.ip())) else {
                 access.log_refusal(from, &"too many connections have yet to authenticate");
                 continue;
             };

@@ -17,7 +17,7 @@ use tokio::{net::TcpSocket, sync::mpsc};
 use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused() {
+async fn unknown_peers_are_refused() {
     let mut lab = Lab::new(3);
     let replicas = lab.start_all().await;
     let all: Vec<&Replica> = replicas.iter().collect();
@@ -62,7 +62,7 @@ async fn strangers_are_refused() {
 
 /// Anyone can repeatedly connect and send nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn silent_strangers_keep_no_member_waiting() {
+async fn silent_unknown_peers_keep_no_member_waiting() {
     let mut lab = Lab::new(3);
     let replicas = lab.start_all().await;
     let all: Vec<&Replica> = replicas.iter().collect();

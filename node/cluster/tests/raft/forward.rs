@@ -42,7 +42,7 @@ async fn answer(from: String, request: CallRequest) -> CallReply {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_has_another_do_something_and_strangers_cannot() {
+async fn a_member_has_another_do_something_and_unknown_peers_cannot() {
     let mut lab = Lab::new(3);
     let mut replicas = lab.start_all().await;
     leader(&replicas.iter().collect::<Vec<_>>()).await;

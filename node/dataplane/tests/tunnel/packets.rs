@@ -221,8 +221,10 @@ fn what_is_not_within_the_selectors_is_dropped() {
         pair.b.plane.install(narrow).unwrap();
         pair.a.host.address("10.1.0.9/32", "lo");
         let to = pair.b.host.udp("10.2.0.1:0");
-        let stranger = pair.a.host.udp("10.1.0.9:0");
-        stranger.send_to(b"in", to.local_addr().unwrap()).unwrap();
+        let unknown_peer = pair.a.host.udp("10.1.0.9:0");
+        unknown_peer
+            .send_to(b"in", to.local_addr().unwrap())
+            .unwrap();
         let drops = || pair.b.stats(0x1001).drops;
         eventually("a drop", || drops().get(DropReason::SelectorMismatch) == 1);
         exchange(&pair.a.host.udp("10.1.0.1:0"), &to, 5);

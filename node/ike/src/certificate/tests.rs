@@ -301,9 +301,9 @@ fn the_search_for_a_path_finds_the_right_issuer_of_a_name_and_ends() {
     let root = root("root");
     let all = [(); MAX_CERTIFICATES - 1].map(|()| root.intermediate("root", |_| {}));
     let others: Vec<&Issued> = all.iter().collect();
-    let stranger = testing::root("root").issue(KeyKind::P256, &["peer.test"]);
+    let untrusted = testing::root("root").issue(KeyKind::P256, &["peer.test"]);
     assert!(
-        Case::new(stranger, "peer.test", &others, &[&root])
+        Case::new(untrusted, "peer.test", &others, &[&root])
             .run()
             .is_err()
     );
@@ -435,8 +435,8 @@ fn another_public_key_than_those_that_are_named_is_refused() {
     // A pinned key, but not the signer's.
     case.raw_key = Some(other.certificate().spki);
     assert_eq!(run(&case), Some(CertificateError::Auth));
-    let stranger = root("root").issue(KeyKind::P256, &["peer.test"]);
-    case.raw_key = Some(stranger.certificate().spki);
+    let untrusted = root("root").issue(KeyKind::P256, &["peer.test"]);
+    case.raw_key = Some(untrusted.certificate().spki);
     assert_eq!(run(&case), Some(CertificateError::NotNamedKey));
     // The policy's CAs are ignored when keys are pinned.
     case.raw_key = None;

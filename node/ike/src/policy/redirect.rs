@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// Maximum number of connections whose copies are looked for on behalf of a stranger.
+/// Maximum number of connections whose copies are looked for on behalf of an unauthenticated peer.
 const MAX_COMPARED: usize = 8;
 
 /// The policy that assigns a connection's new peers to a gateway.

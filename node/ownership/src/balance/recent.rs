@@ -1,5 +1,5 @@
-//! A balancer's memory of its own choices. Strangers cause these, so the memory has a fixed size
-//! and fades.
+//! A balancer's memory of its own choices. Unauthenticated peers cause these, so the memory has a
+//! fixed size and fades.
 
 use evergate_model::GatewayId;
 use std::{collections::BTreeMap, time::Duration};

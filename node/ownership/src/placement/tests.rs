@@ -323,9 +323,9 @@ mod properties {
             let all = live(&NAMES[..=count_before]);
             let placements = settled(gateways, &before);
             let actions = planned(&placements, &all);
-            let newcomer = owner(NAMES[count_before]);
-            let to_newcomer = |a: &PlacementAction| matches!(a, PlacementAction::Move { to, .. } if *to == newcomer);
-            prop_assert!(actions.iter().all(to_newcomer));
+            let new_member = owner(NAMES[count_before]);
+            let to_new_member = |a: &PlacementAction| matches!(a, PlacementAction::Move { to, .. } if *to == new_member);
+            prop_assert!(actions.iter().all(to_new_member));
             prop_assert_eq!(actions.len(), gateways as usize / (count_before + 1));
         }
     }

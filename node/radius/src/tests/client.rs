@@ -98,13 +98,13 @@ async fn a_request_is_repeated_as_it_was_and_then_given_up() {
 
 #[tokio::test]
 async fn forged_late_and_foreign_answers_are_dropped_and_counted() {
-    let (server, stranger) = Server::pair().await;
+    let (server, unknown_peer) = Server::pair().await;
     let client = client(&["127.0.0.1"], server.port(), LONG);
     let none = Attributes::default();
     let script = async {
         let received = server.receive().await;
         let (request, from) = &received;
-        stranger.accept(&received).await;
+        unknown_peer.accept(&received).await;
         let accept = |request: &Packet, secret| {
             let response = request.respond(Code::AccessAccept, &none, &secret);
             response.unwrap().to_bytes()

@@ -157,9 +157,9 @@ fn a_rekey_hands_the_address_on() {
         &mut state,
         put(1, vec![established(1, 1, "a", vec![], vip.clone())]),
     );
-    let stranger = put(1, vec![established(2, 1, "a", vec![], vip.clone())]);
+    let unknown_peer = put(1, vec![established(2, 1, "a", vec![], vip.clone())]);
     assert_eq!(
-        apply(&mut state, stranger),
+        apply(&mut state, unknown_peer),
         Outcome::Refused(Refusal::AddressInUse(vip[0]))
     );
     let other_peer = put(

@@ -1,7 +1,7 @@
 //! Measures latency for established and new peers while an attacker initiates IKE SAs.
 
 use super::gateway::Alone;
-use super::stranger::{Manner, Stranger, first_message, settle};
+use super::unknown_peer::{Attacker, Manner, first_message, settle};
 use evergate_cluster_tests::{Result, secs};
 use serde_json::{Value, json};
 
@@ -31,12 +31,12 @@ pub(crate) fn measure() -> Result<Value> {
     new.line(secs(90))?;
     let mut line = json!({ "idle": { "checks": peers.ask(CHECKS)? } });
     for (what, manner) in [("blind", Manner::Blind), ("present", Manner::Present)] {
-        let stranger = Stranger::start(&alone.lab, "peer9", &message, manner)?;
+        let unknown_peer = Attacker::start(&alone.lab, "peer9", &message, manner)?;
         std::thread::sleep(secs(1));
         new.say(NEW)?;
         let checks = peers.ask(CHECKS)?;
         let came = new.line(secs(120))?;
-        line[what] = json!({ "checks": checks, "new": came, "stranger": stranger.stop()? });
+        line[what] = json!({ "checks": checks, "new": came, "stranger": unknown_peer.stop()? });
     }
     line["drops"] = alone.member.status()?["ike_drops"].clone();
     alone.lab.passed();

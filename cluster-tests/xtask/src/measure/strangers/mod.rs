@@ -7,7 +7,7 @@ mod padded;
 mod redirects;
 mod report;
 mod selectors;
-mod stranger;
+mod unknown_peer;
 
 use super::{append_line, read_lines, say};
 use crate::{

@@ -11,9 +11,11 @@ const LIVENESS: &[Row] = &[
     ("idle: answer to a liveness check, 99 %, ms", "", |l| {
         p99(l, "idle")
     }),
-    ("a stranger reads no answers: first messages/s", "", |l| {
-        rate(l, "blind")
-    }),
+    (
+        "an unauthenticated peer reads no answers: first messages/s",
+        "",
+        |l| rate(l, "blind"),
+    ),
     ("  answer to a liveness check, 99 %, ms", "", |l| {
         p99(l, "blind")
     }),
@@ -22,9 +24,11 @@ const LIVENESS: &[Row] = &[
     ("  the slowest of them, ms", "5000 at most", |l| {
         slowest(l, "blind")
     }),
-    ("a stranger returns cookies: first messages/s", "", |l| {
-        rate(l, "present")
-    }),
+    (
+        "an unauthenticated peer returns cookies: first messages/s",
+        "",
+        |l| rate(l, "present"),
+    ),
     ("  answer to a liveness check, 99 %, ms", "", |l| {
         p99(l, "present")
     }),

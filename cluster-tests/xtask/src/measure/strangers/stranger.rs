@@ -49,7 +49,7 @@ struct Counts {
 
 /// An attacker that runs until stopped.
 #[derive(Debug)]
-pub(crate) struct Stranger {
+pub(crate) struct Attacker {
     began: Instant,
     over: Arc<AtomicBool>,
     thread: JoinHandle<Result<Counts>>,
@@ -79,7 +79,7 @@ pub(crate) fn first_message(lab: &Lab, host: &str, proposal: &str) -> Result<Vec
     Ok(buffer[..length].to_vec())
 }
 
-impl Stranger {
+impl Attacker {
     /// Starts sending copies of `message`, each with its own SPI.
     pub(crate) fn start(lab: &Lab, host: &str, message: &[u8], manner: Manner) -> Result<Self> {
         let socket = lab.on(host, || Ok(UdpSocket::bind("0.0.0.0:0")?))?;
@@ -99,8 +99,11 @@ impl Stranger {
         self.over.store(true, Ordering::Relaxed);
         let took = self.began.elapsed().as_secs_f64();
         let counts = self.thread.join();
-        let counts = counts.map_err(|_| anyhow::anyhow!("the stranger panicked"))??;
-        ensure!(counts.first_messages > 0, "the stranger has sent nothing");
+        let counts = counts.map_err(|_| anyhow::anyhow!("the unauthenticated peer panicked"))??;
+        ensure!(
+            counts.first_messages > 0,
+            "the unauthenticated peer has sent nothing"
+        );
         Ok(json!({
             "first_messages": counts.first_messages, "cookies": counts.cookies,
             "half_open": counts.half_open, "seconds": took,

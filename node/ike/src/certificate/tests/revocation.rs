@@ -65,13 +65,13 @@ fn what_is_not_known_counts_as_the_policy_says() {
     ] {
         let (root, between, mut case) = revocable(policy, with_uri);
         let want = (!good).then_some(CertificateError::RevocationUnknown);
-        let stranger = testing::root("between");
+        let untrusted = testing::root("between");
         for crls in [
             vec![],
             // An expired CRL; only the root's; one from another CA with the same name.
             vec![root.crl(&[], 2027), between.crl(&[], 2025)],
             vec![root.crl(&[], 2027)],
-            vec![root.crl(&[], 2027), stranger.crl(&[&[1, 2, 3]], 2027)],
+            vec![root.crl(&[], 2027), untrusted.crl(&[&[1, 2, 3]], 2027)],
         ] {
             case.crls = Some(crls);
             assert_eq!(case.run().err(), want, "{policy:?} {with_uri}");

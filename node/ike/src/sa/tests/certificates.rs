@@ -186,9 +186,9 @@ fn who_has_both_shows_what_is_asked_for() {
 fn another_raw_public_key_is_refused_by_either_end() {
     for at_b in [false, true] {
         let mut pair = raw_pair();
-        let stranger = root("stranger").issue(KeyKind::P256, &["x.test"]);
-        pair.end(at_b).policy.connections[0].auth.local = signing(stranger.raw_key("key")).local;
-        pair.end(at_b).keys.insert("key".to_owned(), stranger.key);
+        let untrusted = root("stranger").issue(KeyKind::P256, &["x.test"]);
+        pair.end(at_b).policy.connections[0].auth.local = signing(untrusted.raw_key("key")).local;
+        pair.end(at_b).keys.insert("key".to_owned(), untrusted.key);
         let name = if at_b { "b.test" } else { "a.test" };
         let (a, b) = refused(pair);
         let judge = if at_b { &a } else { &b };
@@ -235,9 +235,14 @@ fn certificates_are_sent_when_they_are_asked_for() {
 fn a_certificate_of_another_authority_is_refused_by_either_end() {
     for at_b in [false, true] {
         let mut pair = pair(KeyKind::P256, KeyKind::P256);
-        let stranger = root("stranger");
+        let untrusted = root("stranger");
         let name = if at_b { "b.test" } else { "a.test" };
-        equip(&mut pair, at_b, stranger.issue(KeyKind::P256, &[name]), &[]);
+        equip(
+            &mut pair,
+            at_b,
+            untrusted.issue(KeyKind::P256, &[name]),
+            &[],
+        );
         let (a, b) = refused(pair);
         let judge = if at_b { &a } else { &b };
         let error = Box::new(CertificateError::UnknownIssuer);

@@ -257,7 +257,7 @@ fn the_limit_spans_established_sas_and_ends_with_its_period() {
 }
 
 #[test]
-fn a_newcomer_returns_from_a_dead_gateway() {
+fn a_new_peer_returns_from_a_dead_gateway() {
     let mut pair = pair();
     in_init(&mut pair, DEAD);
     pass(&mut pair, 15);
@@ -432,12 +432,12 @@ fn a_peer_redirected_in_ike_auth_gets_nothing_here() {
 
 #[test]
 fn a_redirect_in_ike_auth_needs_both_ends_verified() {
-    let mut stranger = pair();
-    stranger.a.policy.secrets[0].secret = Secret::new(b"wrong".to_vec());
-    in_auth(&mut stranger, OTHER);
-    stranger.settle();
+    let mut untrusted = pair();
+    untrusted.a.policy.secrets[0].secret = Secret::new(b"wrong".to_vec());
+    in_auth(&mut untrusted, OTHER);
+    untrusted.settle();
     let is_sent = |e: &IkeEvent| matches!(e, IkeEvent::RedirectSent { .. });
-    assert!(!stranger.b.events.iter().any(is_sent));
+    assert!(!untrusted.b.events.iter().any(is_sent));
 
     let mut impostor = pair();
     impostor.a.policy.connections[0].remote_id = "*.example".parse().unwrap();

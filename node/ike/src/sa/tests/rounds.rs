@@ -140,8 +140,8 @@ fn a_wrong_answer_in_any_round_ends_it() {
                 match way {
                     // The key of somebody else.
                     Key => {
-                        let stranger = root("x").issue(KeyKind::P256, &["x.test"]);
-                        end.keys.insert("key".to_owned(), stranger.key);
+                        let untrusted = root("x").issue(KeyKind::P256, &["x.test"]);
+                        end.keys.insert("key".to_owned(), untrusted.key);
                     }
                     Psk => {
                         for secret in &mut end.policy.secrets {
