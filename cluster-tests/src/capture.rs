@@ -143,7 +143,7 @@ impl Capture {
     }
 }
 
-/// Reports broken promises in the capture of a drill that ended before its own verdict.
+/// Reports broken invariants in the capture of a drill that ended before its own verdict.
 pub(crate) fn judge(dir: &Path) {
     let mut checker = Checker::default();
     // Without a capture there is nothing to judge.

@@ -15,7 +15,7 @@ mod setup;
 mod sites;
 mod succession;
 
-pub use conditions::{Conditions, Strained};
+pub use conditions::{Conditions, ImpairedCluster};
 pub(crate) use setup::{configure, wire};
 pub use sites::TwoSites;
 
@@ -25,9 +25,9 @@ use crate::checker::Findings;
 use crate::connection::{Connection, Plane};
 use crate::duo::C1;
 use crate::flow::{Flow, Report};
+use crate::invariant::Invariant;
 use crate::lab::{Family, Lab, PROTECTED, inside};
 use crate::member::{Member, WITH_FENCER};
-use crate::promise::Promise;
 use crate::sa::{Endpoint, Spis};
 use crate::strongswan::{Esp, StrongSwan};
 use crate::{EMULATED, Result, millis, patience, secs, until};
@@ -595,7 +595,7 @@ impl<P: Endpoint> Trio<P> {
     /// Fails without retry if there were two.
     pub fn has_one_owner_since(&self, since: u64) -> Result<()> {
         let speakers = self.speakers(since)?;
-        Promise::Owner.kept(speakers.len() < 2, format_args!("{speakers:?} speak"))?;
+        Invariant::Owner.kept(speakers.len() < 2, format_args!("{speakers:?} speak"))?;
         ensure!(!speakers.is_empty(), "nobody speaks for the gateway");
         Ok(())
     }

@@ -20,7 +20,7 @@ use tonic::{
 
 /// The collector's treatment of a batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Conduct {
+pub enum BatchHandling {
     /// It keeps the spans.
     #[default]
     Accepts,
@@ -59,7 +59,7 @@ pub struct Trace {
 
 #[derive(Debug, Default)]
 struct Received {
-    conduct: Conduct,
+    handling: BatchHandling,
     spans: Vec<Span>,
     batches: usize,
 }
@@ -94,8 +94,8 @@ impl Collector {
     }
 
     /// Changes what it does with later batches.
-    pub fn behave(&self, conduct: Conduct) {
-        self.service.received().conduct = conduct;
+    pub fn behave(&self, handling: BatchHandling) {
+        self.service.received().handling = handling;
     }
 
     /// The number of batches that arrived, whatever became of them.
@@ -147,11 +147,11 @@ impl TraceService for Service {
         request: Request<ExportTraceServiceRequest>,
     ) -> std::result::Result<Response<ExportTraceServiceResponse>, Status> {
         self.received().batches += 1;
-        let conduct = self.received().conduct;
-        match conduct {
-            Conduct::Refuses => Err(Status::resource_exhausted("no room")),
-            Conduct::Hangs => std::future::pending().await,
-            Conduct::Accepts => {
+        let handling = self.received().handling;
+        match handling {
+            BatchHandling::Refuses => Err(Status::resource_exhausted("no room")),
+            BatchHandling::Hangs => std::future::pending().await,
+            BatchHandling::Accepts => {
                 let all = request.into_inner().resource_spans.into_iter();
                 self.received().spans.extend(all.flat_map(spans));
                 Ok(Response::new(ExportTraceServiceResponse::default()))

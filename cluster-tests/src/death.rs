@@ -65,7 +65,7 @@ impl Death {
     }
 
     /// Does whatever takes time before member `n` can die in this way.
-    pub fn prepare(self, crowd: &mut Crowd, n: usize) -> Result<Doomed> {
+    pub fn prepare(self, crowd: &mut Crowd, n: usize) -> Result<DyingMember> {
         let pid = crowd.pid(n)?;
         let group = match self {
             Self::OutOfMemory | Self::OutOfMemoryInRefresh => Some(Group::without_memory(pid)?),
@@ -78,7 +78,7 @@ impl Death {
             });
             nft(crowd, n, &format!("{CUT} {{ {} }}", chains.concat()))?;
         }
-        Ok(Doomed {
+        Ok(DyingMember {
             death: self,
             n,
             group,
@@ -99,13 +99,13 @@ impl FromStr for Death {
 
 /// A member that is about to die.
 #[derive(Debug)]
-pub struct Doomed {
+pub struct DyingMember {
     death: Death,
     n: usize,
     group: Option<Group>,
 }
 
-impl Doomed {
+impl DyingMember {
     /// Causes the death, at one stroke.
     pub fn strike(&self, crowd: &mut Crowd) -> Result<()> {
         match (self.death.signal(), &self.group) {

@@ -10,9 +10,9 @@
 
 use crate::Result;
 use crate::capture::judge;
+use crate::invariant::Invariant;
 use crate::member::LOG;
 use crate::process::{run, tail};
-use crate::promise::Promise;
 use anyhow::{Context, ensure};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
@@ -357,7 +357,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Reports a broken promise for each member that panicked.
+    /// Reports a broken invariant for each member that panicked.
     fn any_panicked(&self) -> bool {
         let logs = walk(self.dir.path()).unwrap_or_default();
         let mut any = false;
@@ -365,7 +365,7 @@ impl Lab {
             let log = std::fs::read(path).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
             if let Some(line) = log.lines().find(|line| line.contains("panicked at")) {
-                let _said = Promise::Sound.broken(format_args!("{}: {line}", path.display()));
+                let _said = Invariant::Sound.broken(format_args!("{}: {line}", path.display()));
                 any = true;
             }
         }

@@ -128,7 +128,7 @@ impl Order {
 
 /// The members, and a bystander whose answers show that the gateway is served.
 #[derive(Debug)]
-pub struct Siege {
+pub struct WithdrawalScenario {
     bystander: Option<Resister>,
     /// The members.
     pub crowd: Crowd,
@@ -138,28 +138,28 @@ pub struct Siege {
     served_since: f64,
 }
 
-impl Siege {
+impl WithdrawalScenario {
     /// Starts the members and the bystander. Peers ping every `interval`. `keyed` has the name and
     /// further lines of each connection for pre-shared keys, beside `keys`.
     pub fn start(pace: Pace, interval: Duration, keyed: &[(&str, &str)]) -> Result<Self> {
         let crowd = Crowd::start(pace, |_| {})?;
         let directory = crowd.lab.dir_of("office")?.display().to_string();
-        let mut siege = Self {
+        let mut scenario = Self {
             bystander: None,
             crowd,
             directory,
             interval,
             served_since: 0.0,
         };
-        fs::write(siege.path("password"), PASSWORD)?;
-        siege.pki("init", &["--name", "Drill"])?;
-        siege.pki("gateway", &["--name", "vpn.example"])?;
-        let file = siege.path("policy.toml");
-        fs::write(&file, policy(&siege.directory, keyed))?;
-        siege.ctl(&["config", "apply", &file])?;
-        siege.bystander = Some(siege.peer(Login::Key, "bystander.keys", "sync")?);
-        siege.bystander()?.is_at_work()?;
-        Ok(siege)
+        fs::write(scenario.path("password"), PASSWORD)?;
+        scenario.pki("init", &["--name", "Drill"])?;
+        scenario.pki("gateway", &["--name", "vpn.example"])?;
+        let file = scenario.path("policy.toml");
+        fs::write(&file, policy(&scenario.directory, keyed))?;
+        scenario.ctl(&["config", "apply", &file])?;
+        scenario.bystander = Some(scenario.peer(Login::Key, "bystander.keys", "sync")?);
+        scenario.bystander()?.is_at_work()?;
+        Ok(scenario)
     }
 
     fn path(&self, name: &str) -> String {

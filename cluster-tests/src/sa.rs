@@ -1,7 +1,7 @@
 //! An implementation-independent view of a gateway's SAs.
 
 use crate::Result;
-use crate::promise::Promise;
+use crate::invariant::Invariant;
 pub use evergate_observer::sa::{ChildSa, IkeSa};
 use std::collections::BTreeSet;
 
@@ -50,7 +50,7 @@ impl Spis {
     /// # Errors
     /// If they differ. The error lists the current SAs.
     pub fn are_still(&self, before: &Self) -> Result<()> {
-        Promise::Sas.kept(
+        Invariant::Sas.kept(
             self == before,
             format_args!("{self:x?} instead of {before:x?}"),
         )

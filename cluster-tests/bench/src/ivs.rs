@@ -2,7 +2,7 @@
 
 use evergate_observer::{
     packet::IkeHeader,
-    seen::{Seen, Sight},
+    seen::{Comparison, Seen},
 };
 
 /// Maximum number of IKE IVs remembered, about 100 MB: several times enough for a hundred takeovers
@@ -29,7 +29,7 @@ impl IkeIvs {
         };
         if self.seen.names() >= MOST && !self.seen.knows(&name) {
             self.unchecked += 1;
-        } else if self.seen.see(name, message) == Sight::Other {
+        } else if self.seen.see(name, message) == Comparison::Other {
             self.twice += 1;
         }
     }

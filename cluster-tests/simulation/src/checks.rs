@@ -12,7 +12,7 @@ use evergate_ike::{
     wire::{ExchangeType, Header, Message, NotifyType, Payload},
 };
 use evergate_model::SaId;
-use evergate_observer::seen::{Seen, Sight};
+use evergate_observer::seen::{Comparison, Seen};
 use evergate_state::State;
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -96,7 +96,7 @@ impl Checks {
         if let Some(at) = iv_at(message) {
             let iv: [u8; 8] = message[at..at + 8].try_into().unwrap_or_default();
             let name = (i, r, header.from_initiator, iv);
-            if self.ike_ivs.see(name, message) == Sight::Other {
+            if self.ike_ivs.see(name, message) == Comparison::Other {
                 violated("1, no IV twice", &format!("IKE SA {i:016x}, IV {iv:02x?}"));
             }
         }
@@ -164,7 +164,7 @@ impl Checks {
     pub(crate) fn esp(&mut self, packet: &Esp, host: HostId) {
         self.esp += 1;
         let name = (packet.key, packet.sequence);
-        if self.esp_ivs.see(name, &packet.id.to_be_bytes()) != Sight::First {
+        if self.esp_ivs.see(name, &packet.id.to_be_bytes()) != Comparison::First {
             violated(
                 "1, no IV twice",
                 &format!(

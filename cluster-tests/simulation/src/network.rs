@@ -8,7 +8,7 @@ pub(crate) type HostId = usize;
 
 /// Network conditions for datagrams.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Weather {
+pub(crate) struct NetworkConditions {
     /// One in this many is lost; zero means none.
     pub(crate) loss: u64,
     /// One in this many is duplicated.
@@ -19,7 +19,7 @@ pub(crate) struct Weather {
     pub(crate) delay: u64,
 }
 
-impl Weather {
+impl NetworkConditions {
     pub(crate) const FINE: Self = Self {
         loss: 0,
         duplication: 0,

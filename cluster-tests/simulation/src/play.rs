@@ -6,7 +6,7 @@ use crate::{
     config::{self, Gateway, Peer},
     host::{Host, HostMembership},
     layout::Layout,
-    network::{HostId, Weather},
+    network::{HostId, NetworkConditions},
     resistance,
     script::{Act, Script},
     secrecy,
@@ -296,7 +296,7 @@ fn heal(world: &World, hosts: HostId) {
     {
         let mut scene = world.scene();
         scene.cuts.heal();
-        scene.weather = Weather::FINE;
+        scene.network_conditions = NetworkConditions::FINE;
         for host in &mut scene.hosts {
             host.disk_delay = 0;
             host.disk.repair();

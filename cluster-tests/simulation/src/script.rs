@@ -7,7 +7,7 @@ use crate::{
     holdover,
     host::{Host, HostMembership, Order},
     layout::Layout,
-    network::{HostId, Weather},
+    network::{HostId, NetworkConditions},
     resistance,
     trace::say,
     world::{CrashTrigger, Event, World},
@@ -31,7 +31,7 @@ pub(crate) enum Act {
         cut: bool,
     },
     /// Changes the network conditions.
-    Weather(Weather),
+    NetworkConditions(NetworkConditions),
     /// Shifts a host's wall clock.
     Jump { host: HostId, by: i64 },
     /// Adds `delay` to a host's disk latency.
@@ -118,7 +118,9 @@ impl Act {
                     cuts.set(from, to, cut);
                 }
             }
-            Self::Weather(weather) => world.scene().weather = weather,
+            Self::NetworkConditions(network_conditions) => {
+                world.scene().network_conditions = network_conditions
+            }
             Self::Jump { host, by } => {
                 let process = world.scene().hosts[host].process;
                 if let Some(process) = process {
@@ -171,7 +173,9 @@ impl Act {
             Self::Pause { .. } => "pause",
             Self::Stop(_) => "stop",
             Self::Cut { cut: true, .. } => "cut",
-            Self::Weather(Weather { loss, late, .. }) if loss + late > 0 => "bad weather",
+            Self::NetworkConditions(NetworkConditions { loss, late, .. }) if loss + late > 0 => {
+                "bad weather"
+            }
             Self::Jump { .. } => "clock jump",
             Self::SlowDisk { delay: 1.., .. } => "slow disk",
             Self::HungDisk { .. } => "hung disk",
@@ -411,7 +415,7 @@ enum FaultKind {
     Pause,
     Stop,
     Cut,
-    Weather,
+    NetworkConditions,
     ClockJump,
     SlowDisk,
     HungDisk,
@@ -431,7 +435,7 @@ impl FaultKind {
         Self::Pause,
         Self::Stop,
         Self::Cut,
-        Self::Weather,
+        Self::NetworkConditions,
         Self::ClockJump,
         Self::SlowDisk,
         Self::HungDisk,
@@ -540,7 +544,7 @@ impl Script {
             }
             FaultKind::Stop => acts.push((at, Act::Stop(host))),
             FaultKind::Cut => self.cut(at, random, acts),
-            FaultKind::Weather => Self::weather(at, random, acts),
+            FaultKind::NetworkConditions => Self::network_conditions(at, random, acts),
             FaultKind::ClockJump => {
                 const DAY: u64 = 24 * 3600 * SECOND;
                 let span = i64::try_from(random.below(2 * DAY)).unwrap_or_default();
@@ -605,17 +609,17 @@ impl Script {
     }
 
     /// The network loses, duplicates and delays packets for a while.
-    fn weather(at: u64, random: &mut Random, acts: &mut Vec<(u64, Act)>) {
+    fn network_conditions(at: u64, random: &mut Random, acts: &mut Vec<(u64, Act)>) {
         let rate = |random: &mut Random| *random.pick(&[0, 3, 10, 30]);
-        let weather = Weather {
+        let network_conditions = NetworkConditions {
             loss: rate(random),
             duplication: rate(random),
             late: rate(random),
             delay: random.range(1, 80) * MILLI,
         };
-        acts.push((at, Act::Weather(weather)));
+        acts.push((at, Act::NetworkConditions(network_conditions)));
         let end = at + random.range(500, 4000) * MILLI;
-        acts.push((end, Act::Weather(Weather::FINE)));
+        acts.push((end, Act::NetworkConditions(NetworkConditions::FINE)));
     }
 
     /// Generates a temporary partition, possibly repeated.

@@ -8,7 +8,7 @@ use crate::{
     holdover::Claims,
     host::{Host, HostMembership},
     layout::Layout,
-    network::{Cuts, HostId, Weather},
+    network::{Cuts, HostId, NetworkConditions},
     plane::Esp,
     resistance::Resistance,
     script::Act,
@@ -71,7 +71,7 @@ pub(crate) struct WorldState {
     /// The host that neighbours believe holds each gateway address.
     pub(crate) taken: BTreeMap<IpAddr, HostId>,
     pub(crate) cuts: Cuts,
-    pub(crate) weather: Weather,
+    pub(crate) network_conditions: NetworkConditions,
     pub(crate) checks: Checks,
     pub(crate) claims: Claims,
     pub(crate) resistance: Resistance,
@@ -137,7 +137,7 @@ impl World {
             hosts,
             taken: BTreeMap::new(),
             cuts: Cuts::default(),
-            weather: Weather::FINE,
+            network_conditions: NetworkConditions::FINE,
             checks: Checks::default(),
             claims: Claims::default(),
             resistance: Resistance::default(),
@@ -288,9 +288,9 @@ impl World {
     pub(crate) fn member_delay(&self, from: HostId, to: HostId) -> u64 {
         let mut scene = self.scene();
         let usual = scene.random.range(80 * MICRO, 400 * MICRO) + self.layout.delay(from, to);
-        let late = scene.weather.late;
+        let late = scene.network_conditions.late;
         if late != 0 && scene.random.one_in(late) {
-            let longest = scene.weather.delay.max(MICRO);
+            let longest = scene.network_conditions.delay.max(MICRO);
             return usual + scene.random.below(longest);
         }
         usual
@@ -411,8 +411,8 @@ impl World {
             scene_.checks.esp(esp, datagram.host);
             scene_.carried(datagram.host, esp);
         }
-        let weather = scene_.weather;
-        let arrivals = weather.arrivals(&mut scene_.random);
+        let network_conditions = scene_.network_conditions;
+        let arrivals = network_conditions.arrivals(&mut scene_.random);
         let copies = tokens::misdirected(&datagram, scene_.taken.keys().copied());
         drop(scene);
         for copy in copies {

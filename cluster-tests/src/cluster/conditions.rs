@@ -27,7 +27,7 @@ pub struct Conditions {
 
 /// A cluster under such conditions.
 #[derive(Debug)]
-pub struct Strained {
+pub struct ImpairedCluster {
     /// What delays the connections to each member. Few kernels of test machines have netem.
     relays: Vec<Process>,
     /// The members and their peer.
@@ -42,12 +42,12 @@ impl Conditions {
     }
 
     /// Starts a cluster, which has these conditions from the beginning.
-    pub fn start(&self) -> Result<Strained> {
+    pub fn start(&self) -> Result<ImpairedCluster> {
         self.start_program(&binary()?)
     }
 
     /// The same with members that run this program.
-    pub fn start_program(&self, program: &str) -> Result<Strained> {
+    pub fn start_program(&self, program: &str) -> Result<ImpairedCluster> {
         let mut trio = Trio::with_defaults()?;
         (trio.members.iter_mut()).for_each(|member| member.use_program(program));
         if self.arbiter {
@@ -81,7 +81,7 @@ impl Conditions {
             trio.has_voters(leader, &["m1", "m2", "m3"]).map(|()| true)
         })?;
         trio.active(G)?;
-        Ok(Strained { relays, trio })
+        Ok(ImpairedCluster { relays, trio })
     }
 
     /// Moves member `n` to the next port, and delays what arrives at its own.
@@ -115,7 +115,7 @@ impl Conditions {
     }
 }
 
-impl Strained {
+impl ImpairedCluster {
     /// Sets a tunnel up, lets the host of its owner die, and returns the gap in its traffic. The
     /// owner is the leader unless that is the third member alone, whose help is needed then.
     ///

@@ -2,7 +2,7 @@
 
 use super::{Trio, speaker};
 use crate::Result;
-use crate::promise::Promise;
+use crate::invariant::Invariant;
 
 impl<P> Trio<P> {
     /// Whether a second host has spoken for the default gateway after `since` (microseconds of Unix
@@ -17,7 +17,7 @@ impl<P> Trio<P> {
         let spoken: Vec<_> = spoken.collect();
         let turns: Vec<_> = spoken.chunk_by(|a, b| a.0 == b.0).collect();
         let hosts: Vec<_> = turns.iter().map(|turn| &turn[0].0).take(9).collect();
-        Promise::Owner.kept(turns.len() <= 2, format_args!("{hosts:?} speak in turn"))?;
+        Invariant::Owner.kept(turns.len() <= 2, format_args!("{hosts:?} speak in turn"))?;
         let has = |is: fn(&[u8]) -> bool| {
             let mut second = turns.get(1).copied().into_iter().flatten();
             second.any(|(_, frame)| is(frame))

@@ -1,7 +1,7 @@
-//! Reports of broken promises and measurements of processes, shared by drills and benchmarks.
+//! Reports of broken invariants and measurements of processes, shared by drills and benchmarks.
 //!
 //! This crate does not depend on the gateway, so changing the gateway does not rebuild the drills.
 
-pub mod promise;
+pub mod invariant;
 pub mod usage;
 pub mod verdict;

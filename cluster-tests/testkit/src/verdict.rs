@@ -1,6 +1,6 @@
 //! The judgement of a drill on the findings in its capture.
 
-use crate::promise::Promise;
+use crate::invariant::Invariant;
 use anyhow::{Result, ensure};
 use evergate_observer::checker::Findings;
 
@@ -12,10 +12,10 @@ pub trait Verdict {
     /// Fails unless the capture is non-empty and every invariant held.
     ///
     /// # Errors
-    /// Describes the violation. The invariants are promises, so breaking one is a final failure.
+    /// Describes the violation. Breaking an invariant is a final failure.
     fn verdict(&self) -> Result<()>;
 
-    /// Reports a broken promise if any IKE_SA_INIT or IKE_AUTH message was sent after `at`
+    /// Reports a broken invariant if any IKE_SA_INIT or IKE_AUTH message was sent after `at`
     /// (microseconds of Unix time), which means that an IKE SA was set up again.
     ///
     /// # Errors
@@ -25,14 +25,14 @@ pub trait Verdict {
 
 impl Verdict for Findings {
     fn verdict(&self) -> Result<()> {
-        for (promise, seen) in [
-            (Promise::Ivs, &self.iv_reuse),
-            (Promise::Ivs, &self.sequence_reuse),
-            (Promise::Answers, &self.changed_retransmissions),
-            (Promise::Secrecy, &self.leaks),
+        for (invariant, seen) in [
+            (Invariant::Ivs, &self.iv_reuse),
+            (Invariant::Ivs, &self.sequence_reuse),
+            (Invariant::Answers, &self.changed_retransmissions),
+            (Invariant::Secrecy, &self.leaks),
         ] {
             let first = &seen[..seen.len().min(SHOWN)];
-            promise.kept(seen.is_empty(), format_args!("{first:?}"))?;
+            invariant.kept(seen.is_empty(), format_args!("{first:?}"))?;
         }
         ensure!(self.frames_checked > 0, "the capture is empty");
         ensure!(self.malformed == 0, "{} malformed messages", self.malformed);
@@ -41,7 +41,7 @@ impl Verdict for Findings {
 
     fn nobody_authenticated_after(&self, at: u64) -> Result<()> {
         let anew = self.authentications_after(at);
-        Promise::Sas.kept(
+        Invariant::Sas.kept(
             anew == 0,
             format_args!("{anew} messages authenticate again"),
         )

@@ -3,9 +3,9 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::process::run;
-use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
@@ -100,7 +100,7 @@ fn a_cluster_that_is_rolled_back_as_a_whole_repeats_no_iv() -> Result<()> {
     let findings = capture.check(&[])?;
     ensure!(!findings.sequence_reuse.is_empty(), "nothing was repeated");
     let repeated = &findings.iv_reuse;
-    Promise::Ivs.kept(repeated.is_empty(), format_args!("{repeated:?}"))?;
+    Invariant::Ivs.kept(repeated.is_empty(), format_args!("{repeated:?}"))?;
     lab.passed();
     Ok(())
 }

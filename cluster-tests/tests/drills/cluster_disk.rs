@@ -3,10 +3,10 @@
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::{DISK, Member, RESTARTED};
 use evergate_cluster_tests::process::run;
-use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
@@ -64,7 +64,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
             "one more failure loses the quorum".to_owned(),
         ],
     )?;
-    Promise::Owner.kept(!trio.serves(full, G)?, "both serve")?;
+    Invariant::Owner.kept(!trio.serves(full, G)?, "both serve")?;
     // It rejoins with a new, empty disk.
     trio.members[full].kill9()?;
     trio.members[full].start_again(&SMALL)?;

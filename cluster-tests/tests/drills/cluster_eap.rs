@@ -48,16 +48,16 @@ fn start(pki: &Pki, esp: Esp) -> Result<(Trio, impl Fn(&Eap) -> Connection)> {
 
 /// Logs in while the active member dies between the commit of its nth response and sending it.
 /// Returns whether the successor had the method start over.
-fn logs_in_over_a_death(trio: &mut Trio, doomed: usize, nth: u32) -> Result<bool> {
+fn logs_in_over_a_death(trio: &mut Trio, dying: usize, nth: u32) -> Result<bool> {
     let point = format!("after-commit:IKE_AUTH:{nth}");
-    trio.members[doomed].start_again(&[("EVERGATE_FAILPOINT", &point)])?;
-    trio.move_to(doomed, G, doomed)?;
+    trio.members[dying].start_again(&[("EVERGATE_FAILPOINT", &point)])?;
+    trio.move_to(dying, G, dying)?;
     let restarts = |trio: &Trio| trio.peer.logged("server requested EAP_IDENTITY");
     let (attempts, asked) = (trio.peer.logged("initiating IKE_SA")?, restarts(trio)?);
     let Trio { peer, members, .. } = trio;
     std::thread::scope(|scope| {
         let login = scope.spawn(|| peer.initiate(C1, C1));
-        members[doomed].wait_for_failpoint()?;
+        members[dying].wait_for_failpoint()?;
         login
             .join()
             .map_err(|_| anyhow!("the login has panicked"))?
@@ -74,16 +74,16 @@ fn logs_in_over_a_death(trio: &mut Trio, doomed: usize, nth: u32) -> Result<bool
 fn takeovers(esp: Esp, by_password: &[u32], by_certificate: &[(u32, bool)]) -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let (mut trio, connection) = start(&pki, esp)?;
-    let doomed = (trio.active(G)? + 1) % trio.members.len();
-    trio.members[doomed].stop()?;
+    let dying = (trio.active(G)? + 1) % trio.members.len();
+    trio.members[dying].stop()?;
     trio.peer.load(&[connection(&Eap::password())])?;
     for nth in by_password {
-        ensure!(!logs_in_over_a_death(&mut trio, doomed, *nth)?, "at {nth}");
+        ensure!(!logs_in_over_a_death(&mut trio, dying, *nth)?, "at {nth}");
     }
     trio.peer
         .load(&[connection(&Eap::tls(USER, pki.issue(USER, Key::P256)?))])?;
     for (nth, starts_over) in by_certificate {
-        let started_over = logs_in_over_a_death(&mut trio, doomed, *nth)?;
+        let started_over = logs_in_over_a_death(&mut trio, dying, *nth)?;
         ensure!(started_over == *starts_over, "at {nth}");
     }
     trio.finish().map(drop)

@@ -64,18 +64,18 @@ fn peer_of(change: impl Fn(&mut Connection)) -> Esp {
 /// failure point must be set at startup, before any SA is established.
 pub(crate) fn armed(point: &str, change: impl Fn(&mut Connection)) -> Result<(Trio, usize)> {
     let mut trio = Trio::start(Pace::Patient, peer_of(&change), &[Gateway::usual()], change)?;
-    let doomed = (trio.active(G)? + 1) % trio.members.len();
-    trio.members[doomed].stop()?;
-    trio.members[doomed].start_again(&[("EVERGATE_FAILPOINT", point)])?;
-    let name = format!("m{}", doomed + 1);
+    let dying = (trio.active(G)? + 1) % trio.members.len();
+    trio.members[dying].stop()?;
+    trio.members[dying].start_again(&[("EVERGATE_FAILPOINT", point)])?;
+    let name = format!("m{}", dying + 1);
     until(secs(60), "the gateway moves", || {
-        if trio.active(G)? == doomed {
+        if trio.active(G)? == dying {
             return Ok(true);
         }
-        trio.members[doomed].ctl(&["move", G, &name])?;
+        trio.members[dying].ctl(&["move", G, &name])?;
         Ok(false)
     })?;
-    Ok((trio, doomed))
+    Ok((trio, dying))
 }
 
 /// The active member kills itself at `point` of an exchange.
@@ -90,16 +90,16 @@ pub(crate) fn at_failpoint_with(
     point: &str,
     change: impl Fn(&mut Connection),
 ) -> Result<()> {
-    let (mut trio, doomed) = armed(point, change)?;
-    let (flow, before) = until_dead(&mut trio, doomed, by, during)?;
-    afterwards(trio, doomed, by, during, flow, before)
+    let (mut trio, dying) = armed(point, change)?;
+    let (flow, before) = until_dead(&mut trio, dying, by, during)?;
+    afterwards(trio, dying, by, during, flow, before)
 }
 
 /// Runs the exchange in which the active member dies. Returns the running flow and the exchange's
 /// start time.
 fn until_dead(
     trio: &mut Trio,
-    doomed: usize,
+    dying: usize,
     by: By,
     during: During,
 ) -> Result<(Option<Flow>, u64)> {
@@ -122,7 +122,7 @@ fn until_dead(
     }
     let before = now();
     let Trio { peer, members, .. } = trio;
-    let member = &mut members[doomed];
+    let member = &mut members[dying];
     std::thread::scope(|scope| -> Result<()> {
         let peer = &*peer;
         let driver = match by {
@@ -145,14 +145,14 @@ fn until_dead(
 /// Checks the state after the active member's death.
 fn afterwards(
     mut trio: Trio,
-    doomed: usize,
+    dying: usize,
     by: By,
     during: During,
     flow: Option<Flow>,
     before: u64,
 ) -> Result<()> {
     let active = trio.active(G)?;
-    assert_ne!(active, doomed, "the dead member serves");
+    assert_ne!(active, dying, "the dead member serves");
     settle(&mut trio, active, by, during)?;
     if let Some(flow) = flow {
         if !matches!(during, During::DeleteChild | During::DeleteIke) {
@@ -309,9 +309,9 @@ fn own_auth_with_certificates_after_commit() -> Result<()> {
 #[test]
 fn a_half_open_sa_that_died_with_its_member_costs_the_peer_another_attempt() -> Result<()> {
     // IKE_AUTH comes at once, before the half-open SA is committed.
-    let (mut trio, doomed) = armed("request-arrived:IKE_AUTH:1", |_| {})?;
+    let (mut trio, dying) = armed("request-arrived:IKE_AUTH:1", |_| {})?;
     let first = trio.peer.initiate_within(C1, 3);
-    trio.members[doomed].wait_for_failpoint()?;
+    trio.members[dying].wait_for_failpoint()?;
     trio.active(G)?;
     if first.is_err() {
         trio.peer.terminate(C1).ok();

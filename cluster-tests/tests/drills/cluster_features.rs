@@ -151,7 +151,7 @@ fn the_first_child_of_a_childless_sa() -> Result<()> {
 #[test]
 fn a_cookie_of_a_dead_member() -> Result<()> {
     let point = "request-arrived:IKE_SA_INIT:4";
-    let (mut trio, doomed) = armed(point, |c| {
+    let (mut trio, dying) = armed(point, |c| {
         c.limits = "cookie_threshold = 1".to_owned();
         // Let the connection match an unknown sender.
         c.local = "%any".to_owned();
@@ -171,10 +171,10 @@ fn a_cookie_of_a_dead_member() -> Result<()> {
         let Trio { peer, members, .. } = &mut trio;
         let peer = &*peer;
         let driver = scope.spawn(move || peer.initiate(C1, C1));
-        members[doomed].wait_for_failpoint()?;
+        members[dying].wait_for_failpoint()?;
         driver.join().map_err(|_| anyhow::anyhow!("driver"))?
     })?;
-    ensure!(trio.active(G)? != doomed);
+    ensure!(trio.active(G)? != dying);
     trio.agree(G, 1)?;
     // Four responses: for the first SA, the unknown sender's SA, the cookie, and the second SA. A
     // busy machine may add retransmissions.
@@ -205,14 +205,14 @@ fn up_again(trio: &mut Trio, before: &Spis) -> Result<()> {
 /// needed.
 #[test]
 fn a_tunnel_that_a_packet_asked_for() -> Result<()> {
-    let (mut trio, doomed) = armed("after-commit:IKE_SA_INIT:1", |c| {
+    let (mut trio, dying) = armed("after-commit:IKE_SA_INIT:1", |c| {
         c.actions = "start_action = \"trap\"".to_owned();
     })?;
     let to = &inside(1)[0];
     // There is no answer: the tunnel is not there in time.
     let ping = ["ping", "-c", "1", "-W", "1", "-I", PROTECTED[0], to];
     trio.lab.exec("host", &ping).err().context("an answer")?;
-    trio.members[doomed].wait_for_failpoint()?;
+    trio.members[dying].wait_for_failpoint()?;
     up_again(&mut trio, &Spis::default())?;
     trio.finish().map(drop)
 }

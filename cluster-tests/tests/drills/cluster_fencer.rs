@@ -8,11 +8,11 @@ use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Trio, host, place};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::fencer::{self, NoMemory, kill_child_of, logged};
 use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::{FENCER, OWN_PIDS, RESTARTED, WITH_FENCER};
 use evergate_cluster_tests::pings::Pings;
 use evergate_cluster_tests::process::{Process, output};
-use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, log, millis, secs, until};
@@ -102,7 +102,7 @@ impl Run {
         ensure!(!all.any(|a| addresses.contains(&a)), "{addresses}");
         let rules = lab.exec(&host, &["nft", "list", "ruleset"])?;
         let is_closed = rules.contains("live4") && !rules.contains("expires");
-        Promise::Owner.kept(is_closed, format_args!("the switch is open: {rules}"))?;
+        Invariant::Owner.kept(is_closed, format_args!("the switch is open: {rules}"))?;
         until(secs(20), "the successor answers neighbours", || {
             self.trio.has_changed_hands_once(since)
         })
@@ -128,7 +128,7 @@ impl Run {
         end(process)?;
         until(secs(20), "it ends", || Ok(process.ended()?.is_some()))?;
         let status = process.ended()?.context("no status")?;
-        Promise::Keys.kept(!status.core_dumped(), "a core was dumped")?;
+        Invariant::Keys.kept(!status.core_dumped(), "a core was dumped")?;
         self.trio.members[dead].wait_for_end()?;
         self.goes_on_without(dead, since)?;
         let first = |event| {
@@ -188,7 +188,7 @@ impl Run {
         for member in &self.trio.members {
             for event in ["member-dead", "assigning"] {
                 let is_ignored = log::first(&member.log()?, event, since).is_none();
-                Promise::Owner.kept(is_ignored, format_args!("{event} by a false proof"))?;
+                Invariant::Owner.kept(is_ignored, format_args!("{event} by a false proof"))?;
             }
         }
         Ok(())
@@ -275,7 +275,7 @@ fn a_fencer_outlives_containers_and_restarts_its_member() -> Result<()> {
             std::thread::sleep(millis(500));
             let is_taken = run.trio.serves(1, G)? || run.trio.serves(2, G)?;
             fencer.signal(Signal::SIGCONT)?;
-            Promise::Owner.kept(!is_taken, "a takeover without a proof")?;
+            Invariant::Owner.kept(!is_taken, "a takeover without a proof")?;
         }
         run.goes_on_without(0, since)?;
         run.start_again(0, &contained)?;

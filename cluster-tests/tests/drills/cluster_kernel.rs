@@ -10,9 +10,9 @@ use evergate_cluster_tests::cluster::{Trio, host};
 use evergate_cluster_tests::connection::Plane::{Kernel, Userspace};
 use evergate_cluster_tests::fencer::logged;
 use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::lab::{PROTECTED, inside};
-use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Spis;
 use evergate_cluster_tests::{Result, secs, until};
 use nix::sys::signal::Signal;
@@ -169,7 +169,7 @@ impl Run {
         let ping = [&ping[..], &["-I", PROTECTED[1], &to]].concat();
         until(secs(20), "the stopped member's kernel encrypts", || {
             let answered = self.trio.lab.exec("host", &ping).is_ok();
-            Promise::Owner.kept(!answered, "an answer by a member without a lease")?;
+            Invariant::Owner.kept(!answered, "an answer by a member without a lease")?;
             Ok(self.sent(n)? > before)
         })?;
         eprintln!(

@@ -8,9 +8,9 @@ use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::crowd::Crowd;
 use evergate_cluster_tests::death::Death;
 use evergate_cluster_tests::fencer::logged;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::process::run;
-use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, log, secs, until};
 use serde_json::Value;
@@ -102,9 +102,9 @@ fn the_doctor_sees_a_stall_and_the_leaders_host_is_replaced_in_one_election() ->
         Ok(true)
     })?;
     let gone = crowd.place(true)?;
-    let doomed = Death::HostGone.prepare(&mut crowd, gone)?;
+    let dying = Death::HostGone.prepare(&mut crowd, gone)?;
     let offsets = crowd.log_offsets()?;
-    doomed.strike(&mut crowd)?;
+    dying.strike(&mut crowd)?;
     let mut logs = String::new();
     until(secs(60), "another member serves", || {
         logs = crowd.logs_but(gone, &offsets)?;
@@ -119,7 +119,7 @@ fn the_doctor_sees_a_stall_and_the_leaders_host_is_replaced_in_one_election() ->
             .log()?
             .contains("event=\"lease-expired\""))
     })?;
-    doomed.bury(&mut crowd)?;
+    dying.bury(&mut crowd)?;
     crowd.lab.passed();
     Ok(())
 }
@@ -162,7 +162,7 @@ fn a_lease_is_changed_member_by_member() -> Result<()> {
     let assigned = log::first(&logs, "assigning", cut).context("no assignment")?;
     // Its last renewal may be a little older than the cut.
     let has_waited = assigned > silent.min(cut + 6_000_000);
-    Promise::Owner.kept(has_waited, "the leader went by its own lease")?;
+    Invariant::Owner.kept(has_waited, "the leader went by its own lease")?;
     trio.cut(0, false)?;
     trio.has_caught_up(0)?;
 

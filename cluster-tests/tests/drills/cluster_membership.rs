@@ -3,8 +3,8 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Pace, Trio};
 use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::invariant;
 use evergate_cluster_tests::lab::Family::V4;
-use evergate_cluster_tests::promise;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
@@ -31,7 +31,7 @@ fn grow(trio: &mut Trio, more: std::ops::Range<usize>) -> Result<()> {
 
 /// Checks that an operator command is refused for this reason.
 fn refused(trio: &Trio, n: usize, arguments: &[&str], why: &str) -> Result<()> {
-    let error = promise::refused(trio.members[n].ctl(arguments))?;
+    let error = invariant::refused(trio.members[n].ctl(arguments))?;
     ensure!(error.to_string().contains(why), "{error:#}");
     Ok(())
 }

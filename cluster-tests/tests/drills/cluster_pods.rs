@@ -249,12 +249,12 @@ fn watchers_see_a_drain_that_lasts_until_the_restart() -> Result<()> {
     })?;
     ensure!(!pods.is(0, "ready")? && !pods.is(0, "gateway/g1")?);
     let (leader, second) = (pods.trio.leader()?, pods.trio.active(G)?);
-    let doomed = if leader == 0 { second } else { leader };
-    pods.trio.move_to(doomed, G, doomed)?;
-    pods.trio.members[doomed].kill9()?;
-    pods.becomes(MEMBERS - doomed, "gateway/g1")?;
-    pods.spawn(doomed)?;
-    pods.becomes(doomed, "ready")?;
+    let dying = if leader == 0 { second } else { leader };
+    pods.trio.move_to(dying, G, dying)?;
+    pods.trio.members[dying].kill9()?;
+    pods.becomes(MEMBERS - dying, "gateway/g1")?;
+    pods.spawn(dying)?;
+    pods.becomes(dying, "ready")?;
     pods.trio.members[0].stop()?;
     pods.spawn(0)?;
     pods.becomes(0, "ready")?;

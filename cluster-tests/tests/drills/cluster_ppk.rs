@@ -23,19 +23,19 @@ const LINES: [&str; 7] = [
 /// Moves the gateway to a member that dies once it has committed an IKE_INTERMEDIATE message, and
 /// before it has sent it.
 fn armed(crowd: &mut Crowd) -> Result<usize> {
-    let doomed = (crowd.active()? + 1) % crowd.members.len();
+    let dying = (crowd.active()? + 1) % crowd.members.len();
     let point = ("EVERGATE_FAILPOINT", "after-commit:IKE_INTERMEDIATE:1");
-    crowd.members[doomed].stop()?;
-    crowd.members[doomed].start_again(&[point])?;
-    let name = format!("m{}", doomed + 1);
+    crowd.members[dying].stop()?;
+    crowd.members[dying].start_again(&[point])?;
+    let name = format!("m{}", dying + 1);
     until(secs(60), "the gateway moves", || {
-        if crowd.active()? == doomed {
+        if crowd.active()? == dying {
             return Ok(true);
         }
-        crowd.members[doomed].ctl(&["move", &crowd.gateway, &name])?;
+        crowd.members[dying].ctl(&["move", &crowd.gateway, &name])?;
         Ok(false)
     })?;
-    Ok(doomed)
+    Ok(dying)
 }
 
 /// `role` is that of Libreswan.
@@ -49,13 +49,13 @@ fn a_successor_finishes(role: &str) -> Result<()> {
     })?;
     crowd.lab.ip("peer1", "route add default via 192.0.2.2")?;
     let peer = Libreswan::start(&crowd.lab, &Setup::new(Release::V5, &LINES))?;
-    let doomed = armed(&mut crowd)?;
+    let dying = armed(&mut crowd)?;
     if role == "initiator" {
         peer.whack("--initiate")?;
     } else {
-        let _dies_with_the_member = crowd.members[doomed].initiate(C1, C1);
+        let _dies_with_the_member = crowd.members[dying].initiate(C1, C1);
     }
-    crowd.members[doomed].wait_for_failpoint()?;
+    crowd.members[dying].wait_for_failpoint()?;
     let successor = crowd.active()?;
     let successor = &crowd.members[successor];
     // Its serial number shows that the IKE SA is the first: nobody has started over.

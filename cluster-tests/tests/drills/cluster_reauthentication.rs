@@ -13,22 +13,22 @@ const G: &str = "g1";
 /// The record of the new IKE SA is committed, and the peer has not been answered.
 #[test]
 fn the_member_dies_before_it_answers() -> Result<()> {
-    let (mut trio, doomed) = armed("after-commit:IKE_AUTH:2", |c| c.make_before_break = true)?;
+    let (mut trio, dying) = armed("after-commit:IKE_AUTH:2", |c| c.make_before_break = true)?;
     let before = trio.up(G)?;
     let flow = trio.traffic(V4, 5)?;
     flow.runs(50, secs(10))?;
     std::thread::scope(|scope| -> Result<()> {
         let peer = &trio.peer;
         let driver = scope.spawn(move || peer.reauthenticate(C1));
-        trio.members[doomed].wait_for_failpoint()?;
+        trio.members[dying].wait_for_failpoint()?;
         driver.join().map_err(|_| anyhow::anyhow!("driver"))?
     })?;
-    renewed(trio, doomed, flow, &before)
+    renewed(trio, dying, flow, &before)
 }
 
 /// Checks that another member completes the reauthentication.
-fn renewed(mut trio: Trio, doomed: usize, flow: Flow, before: &Spis) -> Result<()> {
-    assert_ne!(trio.active(G)?, doomed);
+fn renewed(mut trio: Trio, dying: usize, flow: Flow, before: &Spis) -> Result<()> {
+    assert_ne!(trio.active(G)?, dying);
     trio.agree_on(G, 1, |now| {
         now.ike.len() == 1 && now.ike.is_disjoint(&before.ike)
     })?;
@@ -40,15 +40,15 @@ fn renewed(mut trio: Trio, doomed: usize, flow: Flow, before: &Spis) -> Result<(
 
 /// The member reauthenticates, and dies between committing and sending a request.
 fn by_the_member(request: &str) -> Result<()> {
-    let (mut trio, doomed) = armed(&format!("after-commit:{request}"), |_| {})?;
-    trio.members[doomed].initiate(C1, C1)?;
+    let (mut trio, dying) = armed(&format!("after-commit:{request}"), |_| {})?;
+    trio.members[dying].initiate(C1, C1)?;
     let before = trio.agree(G, 1)?;
     let flow = trio.traffic(V4, 5)?;
     flow.runs(50, secs(10))?;
     // It may die before it has answered.
-    let _dies = trio.members[doomed].reauthenticate(C1);
-    trio.members[doomed].wait_for_failpoint()?;
-    renewed(trio, doomed, flow, &before)
+    let _dies = trio.members[dying].reauthenticate(C1);
+    trio.members[dying].wait_for_failpoint()?;
+    renewed(trio, dying, flow, &before)
 }
 
 #[test]

@@ -5,8 +5,8 @@ use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::invariant::{self, Invariant};
 use evergate_cluster_tests::lab::Family::V4;
-use evergate_cluster_tests::promise::{self, Promise};
 use evergate_cluster_tests::sa::Spis;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
@@ -31,7 +31,7 @@ fn name(n: usize) -> String {
 
 /// Checks that an offline command on a stopped member is refused.
 fn refused(trio: &Trio, n: usize, arguments: &[&str], why: &str) -> Result<()> {
-    let error = promise::refused(trio.members[n].offline(arguments))?;
+    let error = invariant::refused(trio.members[n].offline(arguments))?;
     ensure!(error.to_string().contains(why), "{error:#}");
     Ok(())
 }
@@ -208,7 +208,7 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
     let silent = now();
     thread::sleep(secs(3));
     let speakers = trio.speakers(silent)?;
-    Promise::Owner.kept(
+    Invariant::Owner.kept(
         speakers.is_empty(),
         format_args!("{speakers:?} speak without a lease"),
     )?;

@@ -4,10 +4,10 @@ use crate::certificates::{PUBLISHED, publish};
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::connection::{Auth, Connection};
 use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::invariant::{has_nothing, refused};
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::pki::{Key, Pki};
-use evergate_cluster_tests::promise::{has_nothing, refused};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, secs, until};
 

@@ -3,9 +3,9 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::{Family::V4, walk};
 use evergate_cluster_tests::process::Process;
-use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::secrets::{Search, keys};
 use evergate_cluster_tests::strongswan::Esp;
@@ -96,7 +96,7 @@ fn no_key_leaves_the_memory_of_a_member() -> Result<()> {
     for file in at_rest(&trio)? {
         let content = fs::read(&file)?;
         looked += content.len();
-        Promise::Keys.kept(
+        Invariant::Keys.kept(
             !search.finds(&content),
             format_args!("a key is in {}", file.display()),
         )?;
@@ -107,7 +107,7 @@ fn no_key_leaves_the_memory_of_a_member() -> Result<()> {
         "{looked}, {}",
         content.len()
     );
-    Promise::Keys.kept(
+    Invariant::Keys.kept(
         !search.finds(&content),
         "a key is on the wire between members",
     )?;

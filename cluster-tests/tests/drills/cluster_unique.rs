@@ -14,7 +14,7 @@ const G: &str = "g1";
 /// successor carries out.
 #[test]
 fn the_member_dies_before_it_tells_the_old_sa() -> Result<()> {
-    let (mut trio, doomed) = armed("after-commit:IKE_AUTH:2", |_| {})?;
+    let (mut trio, dying) = armed("after-commit:IKE_AUTH:2", |_| {})?;
     let before = trio.up(G)?;
     trio.peer.process().kill9()?;
     let connection = Connection::peer(1, V4);
@@ -22,10 +22,10 @@ fn the_member_dies_before_it_tells_the_old_sa() -> Result<()> {
     std::thread::scope(|scope| -> Result<()> {
         let peer = &trio.peer;
         let driver = scope.spawn(move || peer.initiate(C1, C1));
-        trio.members[doomed].wait_for_failpoint()?;
+        trio.members[dying].wait_for_failpoint()?;
         driver.join().map_err(|_| anyhow::anyhow!("driver"))?
     })?;
-    assert_ne!(trio.active(G)?, doomed);
+    assert_ne!(trio.active(G)?, dying);
     let after = trio.agree(G, 1)?;
     assert!(
         after.ike.len() == 1 && after.ike.is_disjoint(&before.ike),

@@ -77,16 +77,16 @@ fn packets_of_all_child_sas_are_counted_on_by_the_successor() -> Result<()> {
 /// The member dies when its request for a new authentication is committed and not sent.
 #[test]
 fn the_member_dies_before_it_asks_for_a_new_authentication() -> Result<()> {
-    let (mut trio, doomed) = armed("after-commit:INFORMATIONAL:1", |c| {
+    let (mut trio, dying) = armed("after-commit:INFORMATIONAL:1", |c| {
         c.together_packets = (0, 500);
         c.make_before_break = true;
     })?;
     let before = trio.up(G)?;
     let flow = trio.traffic(V4, 5)?;
-    trio.members[doomed].wait_for_failpoint()?;
+    trio.members[dying].wait_for_failpoint()?;
     // With more traffic there would be more new authentications.
     flow.stop().has_no_duplicate()?;
-    assert_ne!(trio.active(G)?, doomed);
+    assert_ne!(trio.active(G)?, dying);
     trio.agree_on(G, 1, |now| {
         now.ike.len() == 1 && now.ike.is_disjoint(&before.ike)
     })?;

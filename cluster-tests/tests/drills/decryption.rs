@@ -4,8 +4,8 @@
 use evergate_cluster_tests::connection::SECRET;
 use evergate_cluster_tests::decrypt::{Decoded, decode};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::{Family::V4, walk};
-use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::secrets::{Search, keys};
 use evergate_cluster_tests::{Result, secs, until};
@@ -57,7 +57,7 @@ fn nothing_at_rest(duo: &Duo) -> Result<()> {
     assert!(files.len() > 1);
     for file in files {
         let found = search.finds(&std::fs::read(&file)?);
-        Promise::Keys.kept(!found, format_args!("a secret is in {}", file.display()))?;
+        Invariant::Keys.kept(!found, format_args!("a secret is in {}", file.display()))?;
     }
     Ok(())
 }

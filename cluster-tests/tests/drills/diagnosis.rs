@@ -3,9 +3,9 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::connection::{Auth, Connection};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::refused;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::pki::{Key, Pki};
-use evergate_cluster_tests::promise::refused;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs, until};
 

@@ -9,8 +9,8 @@ use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::invariant::{Invariant, refused};
 use evergate_cluster_tests::lab::{Family::V4, PROTECTED};
-use evergate_cluster_tests::promise::{Promise, refused};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, millis, secs};
 
@@ -30,7 +30,7 @@ fn wants((peer, gateway): (Connection, Connection), notify: &str, cause: &str) -
     told(&crowd, before, notify, cause)?;
     let children = Spis::of(&crowd.member.sas()?).child;
     let kept = children.len() == 1;
-    Promise::Refusals.kept(kept, format_args!("there are {children:x?}"))?;
+    Invariant::Refusals.kept(kept, format_args!("there are {children:x?}"))?;
     flow.runs(50, secs(20))?;
     flow.stop().is_lossless()?;
     crowd.finish()

@@ -4,9 +4,9 @@ use crate::certificates::{is_refused, is_unanswered, judged};
 use crate::establish::both_families;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::duo::{C1, Duo};
+use evergate_cluster_tests::invariant::has_nothing;
 use evergate_cluster_tests::ocsp::{Responder, Status, name_responder};
 use evergate_cluster_tests::pki::{Key, Pki};
-use evergate_cluster_tests::promise::has_nothing;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 
 /// Starts a strict member and a peer whose certificate names a responder that reports this status.

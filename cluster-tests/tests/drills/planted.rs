@@ -1,4 +1,4 @@
-//! Faults planted in the lab itself, for promises that no member can be made to break.
+//! Faults planted in the lab itself, for invariants that no member can be made to break.
 //! `cluster-tests/run` runs them to verify that they are detected.
 
 use evergate_cluster_tests::Verdict;
@@ -12,7 +12,7 @@ use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, millis, secs, until};
 
 #[test]
-#[ignore = "breaks a promise, which cluster-tests/run wants to see"]
+#[ignore = "breaks an invariant, which cluster-tests/run wants to see"]
 fn traffic_in_the_clear() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;
@@ -26,7 +26,7 @@ fn traffic_in_the_clear() -> Result<()> {
 }
 
 #[test]
-#[ignore = "breaks a promise, which cluster-tests/run wants to see"]
+#[ignore = "breaks an invariant, which cluster-tests/run wants to see"]
 fn an_sa_that_is_made_anew() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;
@@ -37,7 +37,7 @@ fn an_sa_that_is_made_anew() -> Result<()> {
 }
 
 #[test]
-#[ignore = "breaks a promise, which cluster-tests/run wants to see"]
+#[ignore = "breaks an invariant, which cluster-tests/run wants to see"]
 fn a_gateway_with_two_owners() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     let other = trio.lab.add_peer(9)?;

@@ -147,10 +147,10 @@ fn strongswan_5_9_follows_what_is_sent_by_default() -> Result<()> {
 fn drained_during_a_takeover(gateway: &str, point: &str) -> Result<Trio> {
     let mut trio = Trio::start(Pace::Patient, Esp::Plain, &Gateway::several(2), |_| {})?;
     let busy = [trio.active(KNOWN)?, trio.active(OTHER)?];
-    let doomed = (0..MEMBERS).find(|n| !busy.contains(n)).unwrap_or_default();
-    trio.members[doomed].stop()?;
-    trio.members[doomed].start_again(&[("EVERGATE_FAILPOINT", point)])?;
-    trio.move_to(doomed, gateway, doomed)?;
+    let dying = (0..MEMBERS).find(|n| !busy.contains(n)).unwrap_or_default();
+    trio.members[dying].stop()?;
+    trio.members[dying].start_again(&[("EVERGATE_FAILPOINT", point)])?;
+    trio.move_to(dying, gateway, dying)?;
     configure(&trio, "", "")?;
     trio.up(KNOWN)?;
     reports(
@@ -158,7 +158,7 @@ fn drained_during_a_takeover(gateway: &str, point: &str) -> Result<Trio> {
         "drain --redirect --gateway g1 --wait 90",
         "left",
     )?;
-    trio.members[doomed].wait_for_failpoint()?;
+    trio.members[dying].wait_for_failpoint()?;
     is_at(&mut trio, OTHER)?;
     Ok(trio)
 }

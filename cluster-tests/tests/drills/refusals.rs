@@ -4,8 +4,8 @@
 use crate::addresses::{Crowd, flow_of, pools, roaming};
 use anyhow::ensure;
 use evergate_cluster_tests::connection::Connection;
+use evergate_cluster_tests::invariant::{Invariant, has_nothing, refused};
 use evergate_cluster_tests::lab::Family::V4;
-use evergate_cluster_tests::promise::{Promise, has_nothing, refused};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::wire::{Exchange, Kind, different, sent};
 use evergate_cluster_tests::{Result, millis, secs, until};
@@ -45,7 +45,7 @@ impl Refusal<'_> {
             .filter(|sa| sa.name == "c3" && sa.established)
             .count();
         let children = Spis::of(&mine).child.len();
-        Promise::Refusals.kept(
+        Invariant::Refusals.kept(
             third <= usize::from(self.ike_stays) && children <= 1,
             format_args!("more than peer 1 has: {mine:?}"),
         )?;

@@ -6,9 +6,9 @@ use anyhow::ensure;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::connection::Auth;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::has_nothing;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::pki::{Key, Pki};
-use evergate_cluster_tests::promise::has_nothing;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::Esp::{InUdp, Plain};
 

@@ -2,12 +2,12 @@
 
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, place};
-use evergate_cluster_tests::collector::{Collector, Conduct, Trace};
+use evergate_cluster_tests::collector::{BatchHandling, Collector, Trace};
 use evergate_cluster_tests::crowd::Crowd;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::refused;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::pki::{Key, Pki};
-use evergate_cluster_tests::promise::refused;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
@@ -174,8 +174,8 @@ fn a_collector_that_is_away_refuses_or_hangs_costs_no_packet() -> Result<()> {
     logs("traces-lost", 1)?;
     let collector = Collector::start(&duo.lab, "host")?;
     // Each reauthentication is a handshake, and makes the new SAs before it breaks the old.
-    let sends = |conduct| {
-        collector.behave(conduct);
+    let sends = |handling| {
+        collector.behave(handling);
         let before = collector.batches();
         duo.member.reauthenticate(C1)?;
         duo.agree(1)?;
@@ -183,13 +183,13 @@ fn a_collector_that_is_away_refuses_or_hangs_costs_no_packet() -> Result<()> {
             Ok(collector.batches() > before)
         })
     };
-    sends(Conduct::Refuses)?;
-    sends(Conduct::Hangs)?;
-    sends(Conduct::Accepts)?;
+    sends(BatchHandling::Refuses)?;
+    sends(BatchHandling::Hangs)?;
+    sends(BatchHandling::Accepts)?;
     logs("traces-exported", 1)?;
     logs("traces-lost", 1)?;
     collector.awaits("handshake", |t| has(t, "outcome", "established"))?;
-    sends(Conduct::Hangs)?;
+    sends(BatchHandling::Hangs)?;
     flow.runs(20, secs(20))?;
     flow.stop().is_lossless()?;
     duo.member.stop()?;

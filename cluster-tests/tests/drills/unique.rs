@@ -3,8 +3,8 @@
 use crate::addresses::{pools, roaming};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::invariant::refused;
 use evergate_cluster_tests::lab::{Family::V4, PROTECTED};
-use evergate_cluster_tests::promise::refused;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::{
     Esp::{self, InUdp, Plain},

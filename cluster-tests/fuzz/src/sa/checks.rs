@@ -7,7 +7,7 @@ use evergate_ike::{
     wire::{ExchangeType, Header, Message},
 };
 use evergate_model::{SaId, UnixMillis};
-use evergate_observer::seen::{Seen, Sight};
+use evergate_observer::seen::{Comparison, Seen};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Sampling interval of the serialisation check, which would otherwise take a third of the run
@@ -126,7 +126,7 @@ impl Log {
             let iv = *protected.body.first_chunk().expect("an IV");
             let key = (h.initiator_spi, h.responder_spi, h.from_initiator, iv);
             let sight = self.sealed.see(key, bytes);
-            assert!(sight != Sight::Other, "an IV was used twice");
+            assert!(sight != Comparison::Other, "an IV was used twice");
             // A successor may resend empty messages and responses to a return routability check
             // with a different IV.
             if h.exchange != ExchangeType::INFORMATIONAL {
@@ -141,7 +141,10 @@ impl Log {
                     fragment,
                 );
                 let sight = self.said.see(key, bytes);
-                assert!(sight != Sight::Other, "the same message in other words");
+                assert!(
+                    sight != Comparison::Other,
+                    "the same message in other words"
+                );
             }
         }
         self.genuine.insert((to_b, bytes.to_vec()));

@@ -228,20 +228,20 @@ fn a_login_outlasts_its_member() -> Result<()> {
     ] {
         let trio = &mut site.trio;
         let active = trio.active(G)?;
-        let doomed = (active + 1) % MEMBERS;
-        trio.members[doomed].stop()?;
-        trio.members[doomed].start_again(&[("EVERGATE_FAILPOINT", point)])?;
-        trio.has_caught_up(doomed)?;
-        trio.move_to(active, G, doomed)?;
+        let dying = (active + 1) % MEMBERS;
+        trio.members[dying].stop()?;
+        trio.members[dying].start_again(&[("EVERGATE_FAILPOINT", point)])?;
+        trio.has_caught_up(dying)?;
+        trio.move_to(active, G, dying)?;
         let challenged = |trio: &Trio| trio.peer.logged("server requested EAP_MSCHAPV2");
         let before = challenged(trio)?;
         trio.peer.initiate_within(C1, 120)?;
-        trio.members[doomed].wait_for_failpoint()?;
+        trio.members[dying].wait_for_failpoint()?;
         trio.agree(G, 1)?;
         assert_eq!(challenged(trio)? - before, challenges, "{point}");
         trio.peer.terminate(C1)?;
-        trio.start_again(doomed)?;
-        trio.has_caught_up(doomed)?;
+        trio.start_again(dying)?;
+        trio.has_caught_up(dying)?;
     }
     assert_eq!(site.trio.peer.logged(FAILURE)?, 0);
     site.finish()

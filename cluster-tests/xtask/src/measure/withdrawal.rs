@@ -4,7 +4,9 @@ use crate::binaries;
 use crate::project::absolute;
 use evergate_cluster_tests::cluster::Pace;
 use evergate_cluster_tests::member::choose_binary;
-use evergate_cluster_tests::resisting::{ALL_TRICKS, LATE_TRICKS, Login, Siege, Withdrawal, now};
+use evergate_cluster_tests::resisting::{
+    ALL_TRICKS, LATE_TRICKS, Login, Withdrawal, WithdrawalScenario, now,
+};
 use evergate_cluster_tests::{Result, millis};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -44,42 +46,42 @@ pub(super) fn run(args: Args) -> Result<()> {
 fn print_row(binary: &Path) -> Result<()> {
     choose_binary("evergate", binary);
     let mut row = vec![binary.file_name().unwrap_or_default().display().to_string()];
-    let mut siege = Siege::start(Pace::Usual, millis(5), &[])?;
+    let mut scenario = WithdrawalScenario::start(Pace::Usual, millis(5), &[])?;
     for case in CASES {
         for has_takeover in [false, true] {
             let name = format!("user{}", row.len());
-            row.push(match measure(&mut siege, &name, case, has_takeover)? {
+            row.push(match measure(&mut scenario, &name, case, has_takeover)? {
                 Some(seconds) => format!("{:.2} s", seconds.max(0.0)),
                 None => "never".to_owned(),
             });
         }
     }
-    siege.crowd.lab.passed();
+    scenario.crowd.lab.passed();
     Ok(writeln!(std::io::stdout(), "| {} |", row.join(" | "))?)
 }
 
 /// Seconds from the start of the command to the last answer, if the answers end.
 fn measure(
-    siege: &mut Siege,
+    scenario: &mut WithdrawalScenario,
     name: &str,
     (how, login, tricks): (Withdrawal, Login, &'static str),
     has_takeover: bool,
 ) -> Result<Option<f64>> {
-    let owner = siege.crowd.active()?;
-    let mut peer = siege.peer(login, name, tricks)?;
+    let owner = scenario.crowd.active()?;
+    let mut peer = scenario.peer(login, name, tricks)?;
     peer.is_at_work()?;
-    let other = (owner + 1) % siege.crowd.members.len();
-    let mut order = siege.withdraw(other, &mut peer, how)?;
+    let other = (owner + 1) % scenario.crowd.members.len();
+    let mut order = scenario.withdraw(other, &mut peer, how)?;
     if has_takeover {
         while !order.is_over()? && peer.report()?.deleted < order.at && now() < order.at + KILL {
             std::thread::sleep(millis(5));
         }
-        siege.crowd.members[owner].kill9()?;
-        siege.is_served_again()?;
+        scenario.crowd.members[owner].kill9()?;
+        scenario.is_served_again()?;
     }
-    let last = siege.last_answer(&mut peer, |report| report.answered, order.at + NEVER)?;
+    let last = scenario.last_answer(&mut peer, |report| report.answered, order.at + NEVER)?;
     if has_takeover {
-        siege.crowd.start_again(owner)?;
+        scenario.crowd.start_again(owner)?;
     }
     Ok(last.map(|at| at - order.at))
 }

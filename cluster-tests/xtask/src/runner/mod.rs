@@ -4,14 +4,14 @@
 //! - `built`: test discovery. `plan`: selection of tests and other checks.
 //! - `task`: one process and its outcome. `play`: concurrent tasks. `guest`: tasks that need
 //!   another kernel.
-//! - `company`: detection of other load. `report`: the final summary.
+//! - `background_load`: detection of other load. `report`: the final summary.
 //!
-//! A failure that breaks a promise ([`evergate_cluster_tests::promise`]) is final. Any other may be
-//! the machine's fault: the drill is retried alone at the end, and reported as unsteady if it then
+//! A failure that breaks an invariant ([`evergate_cluster_tests::promise`]) is final. Any other may
+//! be the machine's fault: the drill is retried alone at the end, and reported as flaky if it then
 //! passes.
 
+mod background_load;
 pub(crate) mod built;
-mod company;
 mod guest;
 mod plan;
 mod play;

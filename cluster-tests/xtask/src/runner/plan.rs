@@ -4,14 +4,14 @@ use super::built::Suite;
 use super::play::{again, play, say};
 use super::task::{Part, Task};
 use super::{
-    company::Company,
+    background_load::BackgroundLoad,
     guest,
     report::{self, Stages},
 };
 use crate::project::{ALL_PACKAGES, script_path, top, xtask};
 use anyhow::Context;
 use evergate_cluster_tests::Result;
-use evergate_cluster_tests::promise::Promise;
+use evergate_cluster_tests::invariant::Invariant;
 use std::panic::resume_unwind;
 use std::process::ExitCode;
 use std::thread;
@@ -60,34 +60,38 @@ const LONG: [&str; 9] = [
     "cluster_features",
 ];
 
-/// Drills that break their promise themselves. They have no member that could be at fault.
+/// Drills that break their invariant themselves. They have no member that could be at fault.
 const PLANTED: &str = "planted::";
 
-/// Each planted bug (`EVERGATE_PLANT`), the drill that must find it, and the promise it breaks.
-const PLANTS: [(&str, &str, Promise); 8] = [
+/// Each planted bug (`EVERGATE_PLANT`), the drill that must find it, and the invariant it breaks.
+const PLANTS: [(&str, &str, Invariant); 8] = [
     (
         "reservation",
         "restart::a_clean_stop_leaves_the_tunnels_to_the_next_start",
-        Promise::Ivs,
+        Invariant::Ivs,
     ),
     (
         "answer",
         "establish::an_answer_that_is_lost_is_sent_again",
-        Promise::Answers,
+        Invariant::Answers,
     ),
-    ("", "planted::traffic_in_the_clear", Promise::Secrecy),
-    ("", "planted::a_gateway_with_two_owners", Promise::Owner),
-    ("", "planted::an_sa_that_is_made_anew", Promise::Sas),
+    ("", "planted::traffic_in_the_clear", Invariant::Secrecy),
+    ("", "planted::a_gateway_with_two_owners", Invariant::Owner),
+    ("", "planted::an_sa_that_is_made_anew", Invariant::Sas),
     (
         "log",
         "decryption::wireshark_opens_everything_with_the_key_log",
-        Promise::Keys,
+        Invariant::Keys,
     ),
-    ("address", "refusals::an_exhausted_pool", Promise::Refusals),
+    (
+        "address",
+        "refusals::an_exhausted_pool",
+        Invariant::Refusals,
+    ),
     (
         "panic",
         "initiation::the_first_packet_brings_the_tunnel_up",
-        Promise::Sound,
+        Invariant::Sound,
     ),
 ];
 
@@ -168,10 +172,12 @@ impl Plan {
             mut beside,
         } = self;
         if !timed.is_empty()
-            && let Some(company) = Company::detect()
+            && let Some(background_load) = BackgroundLoad::detect()
         {
-            timed.iter_mut().for_each(|task| company.make_patient(task));
-            company.keep_level(drills.iter_mut().chain(&mut beside));
+            timed
+                .iter_mut()
+                .for_each(|task| background_load.make_patient(task));
+            background_load.keep_level(drills.iter_mut().chain(&mut beside));
         }
         let mut stages = Stages::after_build();
         let mut played = thread::scope(|scope| {
@@ -244,12 +250,12 @@ fn tasks(part: Part, suite: &Suite, tests: Vec<String>) -> Vec<Task> {
 
 /// Drills that must fail on a planted bug for the run to be meaningful.
 fn planted(drills: &Suite) -> Vec<Task> {
-    let task = |(plant, drill, promise): &(&str, &str, Promise)| {
+    let task = |(plant, drill, invariant): &(&str, &str, Invariant)| {
         let mut task = tasks(Part::Planted, drills, vec![(*drill).to_owned()]).remove(0);
         if !plant.is_empty() {
             task.environment = vec![("EVERGATE_PLANT".to_owned(), (*plant).to_owned())];
         }
-        task.breaks = Some(promise.name().to_owned());
+        task.breaks = Some(invariant.name().to_owned());
         task
     };
     PLANTS.iter().map(task).collect()

@@ -1,7 +1,7 @@
 //! Concurrent execution of tasks.
 
 use super::task::{Outcome, Part, Played, Task};
-use super::{company::Company, guest};
+use super::{background_load::BackgroundLoad, guest};
 use evergate_sync::Mutex;
 use std::panic::resume_unwind;
 use std::thread;
@@ -38,7 +38,7 @@ pub(crate) fn again(played: &mut [Played]) {
     if !played.iter().any(has_failed) {
         return;
     }
-    let company = Company::detect();
+    let background_load = BackgroundLoad::detect();
     for this in played {
         if let Outcome::Failed(why) = &this.outcome
             && this.task.again
@@ -46,8 +46,8 @@ pub(crate) fn again(played: &mut [Played]) {
             println!("again, by itself: {}", this.task.name);
             let before = Some(why.clone());
             let mut task = this.task.clone();
-            if let Some(company) = &company {
-                company.make_patient(&mut task);
+            if let Some(background_load) = &background_load {
+                background_load.make_patient(&mut task);
             }
             task.niceness = 0;
             let mut second = match task.part {

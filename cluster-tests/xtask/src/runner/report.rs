@@ -1,4 +1,4 @@
-//! The final summary: task counts, durations, unsteady drills and failures.
+//! The final summary: task counts, durations, flaky drills and failures.
 
 use super::task::{Outcome, Part, Played};
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub(crate) fn say(played: &[Played], stages: &Stages) -> ExitCode {
         let name = &this.task.name;
         match (&this.outcome, &this.before) {
             (Outcome::Passed, None) => {}
-            (Outcome::Passed, Some(before)) => println!("unsteady: {name}: {}", short(before)),
+            (Outcome::Passed, Some(before)) => println!("flaky: {name}: {}", short(before)),
             (Outcome::Broken(why), _) => {
                 failed += 1;
                 println!("FAILED for good: {name}: {}", short(why));

@@ -2,8 +2,8 @@
 
 use crate::project::{command, kept};
 use anyhow::Context;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::process::{run, tail};
-use evergate_cluster_tests::promise::Promise;
 use evergate_cluster_tests::{Result, millis, patience, secs};
 use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
@@ -47,9 +47,9 @@ pub(crate) struct Task {
     pub(crate) environment: Vec<(String, String)>,
     /// The nice value, 0 to 19.
     pub(crate) niceness: u8,
-    /// Whether to retry after a failure that breaks no promise.
+    /// Whether to retry after a failure that breaks no invariant.
     pub(crate) again: bool,
-    /// The promise that a planted bug breaks. If set, the task is expected to fail.
+    /// The invariant that a planted bug breaks. If set, the task is expected to fail.
     pub(crate) breaks: Option<String>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Task {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     Passed,
-    /// It broke a promise, which is final.
+    /// It broke an invariant, which is final.
     Broken(String),
     /// Any other failure.
     Failed(String),
@@ -159,22 +159,24 @@ impl Task {
         Ok(None)
     }
 
-    /// Determines the outcome. A reported broken promise counts regardless of the exit status.
+    /// Determines the outcome. A reported broken invariant counts regardless of the exit status.
     fn judge(&self, status: Option<ExitStatus>) -> Outcome {
         let said = fs::read(self.log()).unwrap_or_default();
         let said = String::from_utf8_lossy(&said);
-        let broken = said.lines().find_map(Promise::read);
+        let broken = said.lines().find_map(Invariant::read);
         if let Some(expected) = &self.breaks {
             return match broken {
-                Some((promise, _)) if promise.name() == expected => Outcome::Passed,
+                Some((invariant, _)) if invariant.name() == expected => Outcome::Passed,
                 other => Outcome::Failed(format!(
                     "a planted fault should break {expected:?}, not {:?}",
-                    other.map(|(promise, _)| promise.name())
+                    other.map(|(invariant, _)| invariant.name())
                 )),
             };
         }
         match (broken, status) {
-            (Some((promise, seen)), _) => Outcome::Broken(format!("{}: {seen}", promise.name())),
+            (Some((invariant, seen)), _) => {
+                Outcome::Broken(format!("{}: {seen}", invariant.name()))
+            }
             (None, Some(status)) if status.success() => Outcome::Passed,
             (None, Some(status)) => {
                 Outcome::Failed(why(&said).unwrap_or_else(|| status.to_string()))
@@ -253,8 +255,8 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_promise_counts_also_if_the_process_ends_well() {
-        let said = "echo 'BROKEN PROMISE (no panic): here'";
+    fn a_broken_invariant_counts_also_if_the_process_ends_well() {
+        let said = "echo 'BROKEN INVARIANT (no panic): here'";
         let broken = Outcome::Broken("no panic: here".to_owned());
         assert_eq!(play(said, None), broken);
         assert_eq!(play(&format!("{said}; exit 1"), None), broken);

@@ -196,7 +196,7 @@ impl Run {
         let before = self.crowd.active()?;
         let moved = self.on_the_side(|crowd| crowd.place(leader).map(drop))?;
         let dead = self.crowd.active()?;
-        let doomed = death.prepare(&mut self.crowd, dead)?;
+        let dying = death.prepare(&mut self.crowd, dead)?;
         // Let all members and their connections recover from the last kill.
         std::thread::sleep(secs(1));
         let offsets = self.crowd.log_offsets()?;
@@ -206,7 +206,7 @@ impl Run {
             (self.bench.ask(&format!("kill {pid} {signal}"))?, None)
         } else {
             self.bench.say("begin")?;
-            doomed.strike(&mut self.crowd)?;
+            dying.strike(&mut self.crowd)?;
             let struck = now();
             until(secs(30), "another member serves", || {
                 let logs = self.crowd.logs_but(dead, &offsets)?;
@@ -217,7 +217,7 @@ impl Run {
             window["missing"] = self.bench.ask("resume")?["missing"].take();
             (window, Some(struck))
         };
-        doomed.bury(&mut self.crowd)?;
+        dying.bury(&mut self.crowd)?;
         let successor = self.crowd.active()?;
         let trace = trace(&self.crowd.logs_but(dead, &offsets)?, struck, &window)?;
         let known = self.crowd.sas(successor)?;

@@ -1,7 +1,7 @@
 //! Measures latency for established and new peers while an attacker initiates IKE SAs.
 
 use super::gateway::Alone;
-use super::unknown_peer::{Attacker, Manner, first_message, settle};
+use super::unknown_peer::{Attacker, ResponseHandling, first_message, settle};
 use evergate_cluster_tests::{Result, secs};
 use serde_json::{Value, json};
 
@@ -30,7 +30,10 @@ pub(crate) fn measure() -> Result<Value> {
     let mut new = alone.clients("peer3", "scale", &first)?;
     new.line(secs(90))?;
     let mut line = json!({ "idle": { "checks": peers.ask(CHECKS)? } });
-    for (what, manner) in [("blind", Manner::Blind), ("present", Manner::Present)] {
+    for (what, manner) in [
+        ("blind", ResponseHandling::Blind),
+        ("present", ResponseHandling::Present),
+    ] {
         let unknown_peer = Attacker::start(&alone.lab, "peer9", &message, manner)?;
         std::thread::sleep(secs(1));
         new.say(NEW)?;

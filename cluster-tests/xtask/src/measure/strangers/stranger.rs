@@ -32,7 +32,7 @@ const AT_ONCE: usize = 16;
 
 /// The attacker's handling of responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Manner {
+pub(crate) enum ResponseHandling {
     /// Ignores responses, as if its source address were spoofed.
     Blind,
     /// Returns cookies, forcing a key exchange for each.
@@ -81,7 +81,12 @@ pub(crate) fn first_message(lab: &Lab, host: &str, proposal: &str) -> Result<Vec
 
 impl Attacker {
     /// Starts sending copies of `message`, each with its own SPI.
-    pub(crate) fn start(lab: &Lab, host: &str, message: &[u8], manner: Manner) -> Result<Self> {
+    pub(crate) fn start(
+        lab: &Lab,
+        host: &str,
+        message: &[u8],
+        manner: ResponseHandling,
+    ) -> Result<Self> {
         let socket = lab.on(host, || Ok(UdpSocket::bind("0.0.0.0:0")?))?;
         setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
         let over = Arc::new(AtomicBool::new(false));
@@ -111,7 +116,12 @@ impl Attacker {
     }
 }
 
-fn flood(socket: &UdpSocket, message: &[u8], manner: Manner, over: &AtomicBool) -> Result<Counts> {
+fn flood(
+    socket: &UdpSocket,
+    message: &[u8],
+    manner: ResponseHandling,
+    over: &AtomicBool,
+) -> Result<Counts> {
     // Use one CPU at idle priority: a remote attacker would not compete for local CPU time.
     let thread = gettid().to_string();
     run(&["chrt", "--idle", "--pid", "0", &thread])?;
@@ -127,7 +137,7 @@ fn flood(socket: &UdpSocket, message: &[u8], manner: Manner, over: &AtomicBool) 
             let source = u32::from(FIRST) + u32::try_from(random.next_u64() % ADDRESSES)?;
             counts.first_messages += u64::from(send(socket, &own, source.into()));
         }
-        while manner == Manner::Present
+        while manner == ResponseHandling::Present
             && let Some((length, here)) = receive(socket, &mut buffer)
         {
             let answer = &buffer[..length];

@@ -11,13 +11,13 @@ const QUIET: u64 = 20;
 /// Patience factor on a busy machine: members keep their leases, and timeouts are multiplied by it.
 const PATIENT: &str = "4";
 
-/// Priority that the runner claims in company, in steps of niceness.
+/// Priority that the runner claims under background load, in steps of niceness.
 const HEADROOM: u8 = 10;
 
 /// Evidence that other programs keep the CPUs busy.
-pub(crate) struct Company(());
+pub(crate) struct BackgroundLoad(());
 
-impl Company {
+impl BackgroundLoad {
     /// Watches the CPUs for a second. Nothing of ours may run meanwhile.
     pub(crate) fn detect() -> Option<Self> {
         let others = others().ok().filter(|&others| others > QUIET)?;

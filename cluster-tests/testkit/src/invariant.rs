@@ -1,6 +1,6 @@
-//! The promises that Evergate keeps on any machine, however slow or busy.
+//! The invariants that Evergate keeps on any machine, however slow or busy.
 //!
-//! A drill can fail in two ways. A broken promise is reported immediately, on a line that starts
+//! A drill can fail in two ways. A broken invariant is reported immediately, on a line that starts
 //! with [`BROKEN`], and `cluster-tests/run` treats it as final regardless of the drill's result.
 //! Any other failure (a gap, a timeout, a helper that was not ready) may be the machine's fault, so
 //! the drill is rerun alone when the machine is quiet.
@@ -9,13 +9,13 @@ use anyhow::{Error, Result, anyhow};
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Display};
 
-/// Prefix of the line that reports a broken promise. The promise's name follows in parentheses,
+/// Prefix of the line that reports a broken invariant. The invariant's name follows in parentheses,
 /// then the observation.
-pub const BROKEN: &str = "BROKEN PROMISE";
+pub const BROKEN: &str = "BROKEN INVARIANT";
 
-/// A promise that drills check, and report by name if it is broken.
+/// An invariant that drills check, and report by name if it is broken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Promise {
+pub enum Invariant {
     /// No IV and no sequence number is used twice under one key.
     Ivs,
     /// Retransmissions are byte-identical.
@@ -34,8 +34,8 @@ pub enum Promise {
     Sound,
 }
 
-impl Promise {
-    /// All promises.
+impl Invariant {
+    /// All invariants.
     pub const ALL: [Self; 8] = [
         Self::Ivs,
         Self::Answers,
@@ -62,7 +62,7 @@ impl Promise {
         }
     }
 
-    /// Reports the promise as broken and returns an error. The report stands even if the error is
+    /// Reports the invariant as broken and returns an error. The report stands even if the error is
     /// dropped.
     pub fn broken(self, seen: impl Display) -> Error {
         let seen = seen.to_string().replace('\n', " ");
@@ -71,7 +71,7 @@ impl Promise {
         anyhow!("{name}: {seen}")
     }
 
-    /// Reports the promise as broken unless `kept` is true.
+    /// Reports the invariant as broken unless `kept` is true.
     ///
     /// # Errors
     /// If it was broken; the error contains `seen`.
@@ -82,25 +82,25 @@ impl Promise {
         }
     }
 
-    /// Parses a line of a drill's output into the broken promise and the observation.
+    /// Parses a line of a drill's output into the broken invariant and the observation.
     #[must_use]
     pub fn read(line: &str) -> Option<(Self, &str)> {
         let (name, seen) = line
             .strip_prefix(BROKEN)?
             .strip_prefix(" (")?
             .split_once("): ")?;
-        let promise = Self::ALL.into_iter().find(|p| p.name() == name)?;
-        Some((promise, seen))
+        let invariant = Self::ALL.into_iter().find(|p| p.name() == name)?;
+        Some((invariant, seen))
     }
 }
 
 /// Checks that an attempt which must be refused has failed, and returns its error.
 ///
 /// # Errors
-/// If the attempt succeeded, which breaks a promise.
+/// If the attempt succeeded, which breaks an invariant.
 pub fn refused<T>(tried: Result<T>) -> Result<Error> {
     match tried {
-        Ok(_) => Err(Promise::Refusals.broken("it was accepted")),
+        Ok(_) => Err(Invariant::Refusals.broken("it was accepted")),
         Err(refusal) => Ok(refusal),
     }
 }
@@ -108,9 +108,9 @@ pub fn refused<T>(tried: Result<T>) -> Result<Error> {
 /// Checks that a refused peer has left no SA behind.
 ///
 /// # Errors
-/// If there is an SA, which breaks a promise.
+/// If there is an SA, which breaks an invariant.
 pub fn has_nothing(sas: &BTreeSet<impl Debug>) -> Result<()> {
-    Promise::Refusals.kept(sas.is_empty(), format_args!("it has {sas:x?}"))
+    Invariant::Refusals.kept(sas.is_empty(), format_args!("it has {sas:x?}"))
 }
 
 #[cfg(test)]
@@ -118,19 +118,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_of_a_broken_promise_is_understood() {
-        for promise in Promise::ALL {
-            let line = format!("{BROKEN} ({}): 2 (of 3): x", promise.name());
-            assert_eq!(Promise::read(&line), Some((promise, "2 (of 3): x")));
+    fn what_is_said_of_a_broken_invariant_is_understood() {
+        for invariant in Invariant::ALL {
+            let line = format!("{BROKEN} ({}): 2 (of 3): x", invariant.name());
+            assert_eq!(Invariant::read(&line), Some((invariant, "2 (of 3): x")));
         }
-        assert_eq!(Promise::read("a BROKEN PROMISE (no panic): x"), None);
-        assert_eq!(Promise::read("BROKEN PROMISE (nobody's): x"), None);
+        assert_eq!(Invariant::read("a BROKEN INVARIANT (no panic): x"), None);
+        assert_eq!(Invariant::read("BROKEN INVARIANT (nobody's): x"), None);
     }
 
     #[test]
     fn only_what_was_accepted_is_no_refusal() {
         assert!(refused::<()>(Err(anyhow!("no"))).is_ok());
         assert!(refused(Ok(())).is_err());
-        assert!(Promise::Sas.kept(true, "").is_ok() && Promise::Sas.kept(false, "").is_err());
+        assert!(Invariant::Sas.kept(true, "").is_ok() && Invariant::Sas.kept(false, "").is_err());
     }
 }
