@@ -3,13 +3,13 @@
 mod availability;
 mod distance;
 mod evenness;
+mod hostile_load;
 mod judging;
 mod kills;
 mod leases;
 mod listing;
 mod resumption;
 mod scale;
-mod unauthenticated;
 mod takeover;
 mod takeover_of_many;
 mod telemetry;
@@ -53,7 +53,7 @@ pub(crate) enum Task {
     /// The return of peers with certificates after a power cut, with resumption tickets and without
     Resumption(resumption::Args),
     /// The effect of attacks on peers, for two builds in turns; needs python3-cryptography
-    UnknownPeers(unauthenticated::Args),
+    HostileLoad(hostile_load::Args),
     /// IKE_SA_INIT responses per CPU second: with a redirect, and with a key exchange
     Redirects(Both),
     /// The spread of redirected strongSwan peers while members leave and return
@@ -109,13 +109,13 @@ impl Task {
             Self::Leases(args) => leases::run(args),
             Self::Scale(args) => scale::run(args),
             Self::Resumption(args) => resumption::run(args),
-            Self::UnknownPeers(args) => unauthenticated::run(args),
+            Self::HostileLoad(args) => hostile_load::run(args),
             Self::Evenness(args) => evenness::run(args),
             Self::Withdrawal(args) => withdrawal::run(args),
             Self::Judging(args) => judging::run(args),
             Self::Listing(args) => listing::run(args),
             Self::Telemetry(args) => telemetry::run(args),
-            Self::Redirects(binaries) => unauthenticated::run_redirects(&binaries),
+            Self::Redirects(binaries) => hostile_load::run_redirects(&binaries),
             Self::States { sizes } => kernel_states(&sizes),
             Self::Commits { directory } => {
                 exec(example("evergate-cluster", "commit_latency").args(directory))

@@ -1,7 +1,7 @@
 //! Measures latency for established and new peers while an attacker initiates IKE SAs.
 
+use super::attacker::{Attacker, ResponseHandling, first_message, settle};
 use super::gateway::Alone;
-use super::unknown_peer::{Attacker, ResponseHandling, first_message, settle};
 use evergate_cluster_tests::{Result, secs};
 use serde_json::{Value, json};
 
@@ -34,12 +34,12 @@ pub(crate) fn measure() -> Result<Value> {
         ("blind", ResponseHandling::Blind),
         ("present", ResponseHandling::Present),
     ] {
-        let unknown_peer = Attacker::start(&alone.lab, "peer9", &message, manner)?;
+        let attacker = Attacker::start(&alone.lab, "peer9", &message, manner)?;
         std::thread::sleep(secs(1));
         new.say(NEW)?;
         let checks = peers.ask(CHECKS)?;
         let came = new.line(secs(120))?;
-        line[what] = json!({ "checks": checks, "new": came, "stranger": unknown_peer.stop()? });
+        line[what] = json!({ "checks": checks, "new": came, "attacker": attacker.stop()? });
     }
     line["drops"] = alone.member.status()?["ike_drops"].clone();
     alone.lab.passed();

@@ -145,8 +145,8 @@ fn times_idle(line: &Value, when: &str) -> Option<f64> {
 }
 
 fn rate(line: &Value, when: &str) -> Option<f64> {
-    let sent = line[when]["stranger"]["first_messages"].as_f64()?;
-    Some(sent / line[when]["stranger"]["seconds"].as_f64()?)
+    let sent = line[when]["attacker"]["first_messages"].as_f64()?;
+    Some(sent / line[when]["attacker"]["seconds"].as_f64()?)
 }
 
 fn came(line: &Value, when: &str) -> Option<f64> {

@@ -1,7 +1,7 @@
 //! The gateway's CPU time for a redirect in IKE_SA_INIT, beside that for a full IKE_SA_INIT with
 //! its key exchange and commit. All threads count, with their time in the kernel.
 
-use super::{gateway::Alone, say, unknown_peer::first_message};
+use super::{attacker::first_message, gateway::Alone, say};
 use anyhow::ensure;
 use evergate_cluster_tests::lab::{Family, GATEWAY};
 use evergate_cluster_tests::{Result, millis, secs};

@@ -1,5 +1,6 @@
 //! Measures the effect of an attacker's load on peers, compared with another build.
 
+mod attacker;
 mod gateway;
 mod liveness;
 mod logins;
@@ -7,7 +8,6 @@ mod padded;
 mod redirects;
 mod report;
 mod selectors;
-mod unknown_peer;
 
 use super::{append_line, read_lines, say};
 use crate::{
