@@ -48,7 +48,7 @@ pub mod strongswan;
 pub mod wire;
 
 pub use evergate_observer::{checker, packet, streams};
-pub use evergate_testkit::{promise, verdict::Verdict};
+pub use evergate_testkit::{invariant, verdict::Verdict};
 
 use std::time::{Duration, Instant};
 

@@ -379,11 +379,11 @@ pub mod member_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/evergate.cluster.v1.Member/Pulse",
+                "/evergate.cluster.v1.Member/LeaseHeartbeat",
             );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("evergate.cluster.v1.Member", "Pulse"));
+                .insert(GrpcMethod::new("evergate.cluster.v1.Member", "LeaseHeartbeat"));
             self.inner.streaming(req, path, codec).await
         }
         /// Asks a voter to promise that no leader reassigns the caller's gateways for a while. This is the
@@ -556,7 +556,10 @@ pub mod member_server {
         async fn lease_heartbeat(
             &self,
             request: tonic::Request<tonic::Streaming<super::Payload>>,
-        ) -> std::result::Result<tonic::Response<Self::LeaseHeartbeatStream>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<Self::LeaseHeartbeatStream>,
+            tonic::Status,
+        >;
         /// Asks a voter to promise that no leader reassigns the caller's gateways for a while. This is the
         /// only call that a member answers after its log has failed.
         async fn promise(
@@ -1013,7 +1016,7 @@ pub mod member_server {
                     };
                     Box::pin(fut)
                 }
-                "/evergate.cluster.v1.Member/Pulse" => {
+                "/evergate.cluster.v1.Member/LeaseHeartbeat" => {
                     #[allow(non_camel_case_types)]
                     struct LeaseHeartbeatSvc<T: Member>(pub Arc<T>);
                     impl<T: Member> tonic::server::StreamingService<super::Payload>

@@ -7,7 +7,7 @@
 //! sequence number, which is checked for every packet anyway.
 
 use crate::packet::{Body, Exchange, IkeHeader, Kind, Packet, Parser};
-use crate::seen::{Seen, Sight};
+use crate::seen::{Seen, Comparison};
 use crate::streams::{Streams, TCP};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -182,7 +182,7 @@ impl Checker {
             self.findings.esp_plain += 1;
         }
         self.iv(key, iv, bytes);
-        if self.sequences.see((key, sequence), bytes) == Sight::Other {
+        if self.sequences.see((key, sequence), bytes) == Comparison::Other {
             let text = format!("{key:?}: sequence number {sequence} twice");
             self.findings.sequence_reuse.push(text);
         }
@@ -226,17 +226,17 @@ impl Checker {
         }
         let name = (key, header.exchange, header.response, header.id, place);
         match self.messages.see(name, message) {
-            Sight::Again => self.findings.retransmissions += 1,
-            Sight::Other if !header.is_empty_informational(message) => {
+            Comparison::Again => self.findings.retransmissions += 1,
+            Comparison::Other if !header.is_empty_informational(message) => {
                 let text = format!("{name:?} changed its bytes");
                 self.findings.changed_retransmissions.push(text);
             }
-            Sight::First | Sight::Other => {}
+            Comparison::First | Comparison::Other => {}
         }
     }
 
     fn iv(&mut self, key: Key, iv: [u8; 8], packet: &[u8]) {
-        if self.ivs.see((key, iv), packet) == Sight::Other {
+        if self.ivs.see((key, iv), packet) == Comparison::Other {
             let text = format!("{key:?}: IV {iv:02x?} in two packets");
             self.findings.iv_reuse.push(text);
         }

@@ -12,7 +12,7 @@ pub struct Seen<K>(HashMap<K, u64, BuildHasherDefault<DefaultHasher>>);
 
 /// The result of comparing bytes with those first seen under their name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sight {
+pub enum Comparison {
     /// The name is new.
     First,
     /// The bytes are identical.
@@ -29,17 +29,17 @@ impl<K> Default for Seen<K> {
 
 impl<K: Eq + Hash> Seen<K> {
     /// Compares `bytes` with those first seen under `name`, recording them if the name is new.
-    pub fn see(&mut self, name: K, bytes: &[u8]) -> Sight {
+    pub fn see(&mut self, name: K, bytes: &[u8]) -> Comparison {
         let mut hasher = DefaultHasher::new();
         bytes.hash(&mut hasher);
         let digest = hasher.finish();
         match self.0.entry(name) {
             Entry::Vacant(free) => {
                 free.insert(digest);
-                Sight::First
+                Comparison::First
             }
-            Entry::Occupied(first) if *first.get() == digest => Sight::Again,
-            Entry::Occupied(_) => Sight::Other,
+            Entry::Occupied(first) if *first.get() == digest => Comparison::Again,
+            Entry::Occupied(_) => Comparison::Other,
         }
     }
 
