@@ -135,17 +135,18 @@ impl Encryption {
         }
     }
 
-    /// Whether it authenticates too, and is used without an integrity algorithm (RFC 7296 §3.3).
+    /// Whether the algorithm authenticates too, and is used without an integrity algorithm
+    /// (RFC 7296 §3.3).
     pub fn is_aead(self) -> bool {
         self.icv_len() > 0
     }
 
-    /// Whether it hides the payload. If not, it exists in ESP only.
+    /// Whether the algorithm hides the payload. If not, it exists in ESP only.
     pub fn encrypts(self) -> bool {
         !matches!(self, Self::AesGmac { .. })
     }
 
-    /// Whether its IV is not on the wire (RFC 8750), so that it exists in ESP only.
+    /// Whether the IV is omitted on the wire (RFC 8750). Such algorithms exist in ESP only.
     pub fn implicit_iv(self) -> bool {
         matches!(
             self,

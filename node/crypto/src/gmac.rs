@@ -8,7 +8,8 @@ use std::cell::RefCell;
 
 thread_local! {
     /// The library takes associated data in one piece, and with extended sequence numbers a packet
-    /// lacks four bytes of it (RFC 4543 §3.3). What is copied here travels in the clear anyway.
+    /// lacks four bytes of it (RFC 4543 §3.3). The copy holds only data that is sent unencrypted
+    /// anyway.
     static JOINED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 

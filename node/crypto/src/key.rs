@@ -169,7 +169,8 @@ impl Key {
             }
             ExpandedKey::Gmac(key) => {
                 iv.copy_from_slice(&number.to_be_bytes());
-                // The IV is covered, as in Figure 4 of RFC 4543 and in Linux, though §7 denies it.
+                // The IV is covered, as in Figure 4 of RFC 4543 and in Linux, although §7 says
+                // otherwise.
                 gmac::sign(key, &self.nonce(number), &[associated.aead, iv, text], icv);
             }
             ExpandedKey::Ccm(key) => {

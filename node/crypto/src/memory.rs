@@ -1,6 +1,6 @@
 //! Prefetching, to hide memory latency when there are many SAs.
 
-/// Cache line size of the CPUs we know, in bytes.
+/// Cache line size of the supported CPUs, in bytes.
 const CACHE_LINE: usize = 64;
 
 /// Starts loading a value into the cache without waiting for it. Affects only performance.

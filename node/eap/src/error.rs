@@ -1,4 +1,4 @@
-//! The ways in which a conversation ends without success.
+//! Errors that end an EAP conversation.
 
 use crate::limits::MAX_TLS_MESSAGE;
 

@@ -1,6 +1,6 @@
 //! EAP (RFC 3748) with MSCHAPv2 and TLS, as server and as peer, without I/O.
 //!
-//! [`Server`] and [`Peer`] are plain, serialisable values, so another process can go on with a
+//! [`Server`] and [`Peer`] are plain, serialisable values, so another process can continue a
 //! conversation. They leave two things to their caller: the server does not know passwords
 //! ([`mschapv2::Response::verify`] needs them), and neither holds a [`TlsSession`], which cannot be
 //! serialised. The transport must be reliable and ordered, so a packet out of order is an error.

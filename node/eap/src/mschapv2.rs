@@ -66,7 +66,7 @@ impl Response {
 
     /// Parses the type data of a response to `ours`.
     pub(crate) fn parse(data: &[u8], ours: &Challenge) -> Result<Self, EapError> {
-        let malformed = || EapError::Malformed("it is not an MSCHAPv2 response");
+        let malformed = || EapError::Malformed("the data is not an MSCHAPv2 response");
         let [RESPONSE, _, _, _, RESPONSE_LEN, rest @ ..] = data else {
             return Err(malformed());
         };
@@ -121,7 +121,7 @@ pub fn named_response(data: &[u8]) -> Result<Option<Named<'_>>, EapError> {
             let name = &rest[usize::from(RESPONSE_LEN)..];
             Ok(Some((name, message(RESPONSE, *id, &[&data[4..]]))))
         }
-        [RESPONSE, ..] => Err(EapError::Malformed("it is not an MSCHAPv2 response")),
+        [RESPONSE, ..] => Err(EapError::Malformed("the data is not an MSCHAPv2 response")),
         _ => Ok(None),
     }
 }
@@ -148,7 +148,7 @@ pub(crate) fn respond(
     nt_hash: &[u8],
     ours: &Challenge,
 ) -> Result<(Vec<u8>, Proof), EapError> {
-    let malformed = || EapError::Malformed("it is not an MSCHAPv2 challenge");
+    let malformed = || EapError::Malformed("the data is not an MSCHAPv2 challenge");
     let [CHALLENGE, id, _, _, 16, rest @ ..] = data else {
         return Err(malformed());
     };

@@ -48,8 +48,8 @@ impl EapType {
         !matches!(self, Self::IDENTITY | Self::NOTIFICATION | Self::NAK)
     }
 
-    /// Whether the method proves a name of its own that only the server reads, whatever the EAP
-    /// identity says. A relay must assume that of every method but these two.
+    /// Whether the method authenticates an inner name that only the server sees, regardless of the
+    /// EAP identity. A relay must assume this of every method except TLS and MSCHAPv2.
     pub fn has_inner_name(self) -> bool {
         !matches!(self, Self::MSCHAPV2 | Self::TLS)
     }
@@ -72,7 +72,7 @@ pub enum Method {
 }
 
 impl Method {
-    /// Its type on the wire.
+    /// The method's type on the wire.
     pub fn kind(self) -> EapType {
         match self {
             Self::Mschapv2 => EapType::MSCHAPV2,
@@ -107,9 +107,9 @@ impl<'a> Packet<'a> {
     /// Parses a packet. Bytes beyond its length are padding (RFC 3748 §4).
     ///
     /// # Errors
-    /// If it is truncated or has an unknown code.
+    /// If the packet is truncated or has an unknown code.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, EapError> {
-        let truncated = || EapError::Malformed("it is truncated");
+        let truncated = || EapError::Malformed("the packet is truncated");
         let &[code, id, high, low] = bytes.first_chunk().ok_or_else(truncated)?;
         let len = usize::from(u16::from_be_bytes([high, low]));
         match (code, bytes.get(HEADER_LEN..len).ok_or_else(truncated)?) {
@@ -117,7 +117,9 @@ impl<'a> Packet<'a> {
             (RESPONSE, [kind, data @ ..]) => Ok(Self::Response(id, EapType(*kind), data)),
             (SUCCESS, []) => Ok(Self::Success(id)),
             (FAILURE, []) => Ok(Self::Failure(id)),
-            _ => Err(EapError::Malformed("its code does not fit its length")),
+            _ => Err(EapError::Malformed(
+                "the code does not match the packet length",
+            )),
         }
     }
 

@@ -35,11 +35,11 @@ enum Stage {
 /// The peer's identity and credentials.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerSettings<'a> {
-    /// Its identity, which is also its name in MSCHAPv2.
+    /// The peer's identity, which is also its name in MSCHAPv2.
     pub identity: &'a [u8],
-    /// Its methods, the preferred one first.
+    /// The peer's methods, the preferred one first.
     pub methods: &'a [Method],
-    /// The NT hash of its password.
+    /// The NT hash of the peer's password.
     pub nt_hash: Option<&'a Secret>,
 }
 

@@ -76,7 +76,7 @@ impl Server {
     /// Handles a response. `random` becomes the challenge if the peer asks for MSCHAPv2.
     ///
     /// # Errors
-    /// If it does not answer the last request, or declines all methods.
+    /// If the response does not answer the last request, or declines all methods.
     pub fn receive<'a>(
         &mut self,
         packet: &'a [u8],
@@ -84,7 +84,11 @@ impl Server {
     ) -> Result<ServerEvent<'a>, EapError> {
         let (kind, data) = match Packet::parse(packet)? {
             Packet::Response(id, kind, data) if id == self.id => (kind, data),
-            _ => return Err(EapError::OutOfOrder("it does not answer our request")),
+            _ => {
+                return Err(EapError::OutOfOrder(
+                    "the packet does not answer our request",
+                ));
+            }
         };
         match (&self.stage, kind) {
             (Stage::Identity, EapType::IDENTITY) if data.len() > MAX_IDENTITY => {
@@ -118,7 +122,9 @@ impl Server {
                     .then(|| ServerEvent::Success(msk.clone()))
                     .ok_or(objects)
             }
-            _ => Err(EapError::OutOfOrder("its type is not that of our request")),
+            _ => Err(EapError::OutOfOrder(
+                "the response type differs from the request type",
+            )),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The way by which a packet enters the data plane.
+//! Lanes: the interface and mark with which a packet enters the data plane.
 
 use crate::Mark;
 use serde::{Deserialize, Serialize};
@@ -35,9 +35,10 @@ impl InterfaceId {
 /// of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lane {
-    /// The tunnel interface that they were routed into; `None` for the data plane's own device.
+    /// The tunnel interface that the packets were routed into; `None` for the data plane's own
+    /// device.
     pub interface: Option<InterfaceId>,
-    /// The `mark_out` that they match.
+    /// The `mark_out` that the packets match.
     pub mark: Mark,
 }
 

@@ -17,7 +17,7 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// Whether it is transport mode. The other modes are tunnels.
+    /// Whether this is transport mode. The other modes are tunnels.
     pub const fn is_transport(&self) -> bool {
         matches!(self, Self::Transport(_))
     }
@@ -27,7 +27,7 @@ impl Mode {
         matches!(self, Self::Iptfs(_))
     }
 
-    /// Its name in the configuration.
+    /// The mode's name in the configuration.
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Tunnel => "tunnel",

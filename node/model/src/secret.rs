@@ -1,4 +1,4 @@
-//! Bytes that must not be seen: keys, shared secrets, passwords.
+//! Secret bytes: keys, shared secrets and passwords.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -64,8 +64,8 @@ impl fmt::Debug for Secret {
 pub fn is_private_file(mode: u32, owner: u32, group: u32) -> bool {
     let forbidden = match (owner, group) {
         (0, 1..) => 0o037,
-        // Without `fsGroup` the group of a Secret is root's. Nobody can write it, unlike a file
-        // that a careless umask left open.
+        // Without `fsGroup`, the group of a Secret is root's. Such a file is not writable by
+        // anyone, unlike a file that a permissive umask left open.
         (0, 0) if mode & 0o200 == 0 => 0o037,
         _ => 0o077,
     };

@@ -59,7 +59,7 @@ pub struct TrafficSelector {
 /// A traffic selector in the configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SelectorTemplate {
-    /// These addresses.
+    /// A fixed range of addresses.
     Fixed(TrafficSelector),
     /// The address of the end in question: its virtual address if it has one, its outer address
     /// otherwise (`dynamic`).
@@ -124,7 +124,7 @@ impl TrafficSelector {
         }
     }
 
-    /// Its addresses, whatever the protocol and port.
+    /// The selector's addresses, whatever the protocol and port.
     pub fn range(&self) -> RangeInclusive<IpAddr> {
         self.start..=self.end
     }
@@ -160,7 +160,7 @@ impl TrafficSelector {
     ///
     /// Message types belong to neither end of a packet. Each side's selector names those that this
     /// side may send, and `opaque` names none (RFC 4301 §4.4.1.3). The destination's types count
-    /// only where the source has any, since other implementations take them from either side.
+    /// only if the source allows any type, since other implementations take them from either side.
     #[inline]
     pub fn receives(
         &self,
@@ -295,8 +295,9 @@ pub fn covers(all: &[TrafficSelector], parts: &[TrafficSelector]) -> bool {
 }
 
 /// Whether narrowed selectors pass message types from one side to the other that the `allowed` ones
-/// do not. Both have the sending side first. A side without types is held to those of the other,
-/// and would escape them by naming types of its own; see [`TrafficSelector::receives`].
+/// do not. Both have the sending side first. A side without types is restricted to the other side's
+/// types, and would escape that restriction by naming types of its own; see
+/// [`TrafficSelector::receives`].
 pub fn gains_types(
     (allowed_from, allowed_to): (&[TrafficSelector], &[TrafficSelector]),
     (from, to): (&[TrafficSelector], &[TrafficSelector]),

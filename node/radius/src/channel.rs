@@ -38,7 +38,7 @@ evergate_catalog::limits! {
 
 type DiscardCounts = [AtomicU64; Discard::ALL.len()];
 
-/// The way to one server.
+/// The sockets and pending requests for one server.
 pub(crate) struct Channel {
     config: Arc<ClientConfig>,
     server: ServerConfig,
@@ -53,7 +53,8 @@ struct Port {
     link: Link,
     /// Our address, which may be the unspecified one of the server's family.
     source: IpAddr,
-    /// The longest unused comes first, so that a late answer rarely meets a new request.
+    /// The identifier that has been unused the longest comes first, so that a late answer rarely
+    /// meets a new request.
     free: Mutex<VecDeque<u8>>,
     waiting: Mutex<HashMap<u8, Waiter>>,
 }
@@ -68,7 +69,7 @@ struct Connection {
     to: SocketAddr,
     packets: mpsc::Sender<Vec<u8>>,
     close: Notify,
-    /// The reason why it has ended, once it has.
+    /// The reason why the connection has ended, if it has.
     end: OnceLock<String>,
 }
 
@@ -78,7 +79,7 @@ struct Waiter {
     answer: oneshot::Sender<Packet>,
 }
 
-/// An identifier in use. Dropping it gives its request up.
+/// An identifier in use. Dropping it cancels its request.
 struct Identifier {
     port: Arc<Port>,
     id: u8,
@@ -136,7 +137,7 @@ impl Channel {
         self.discards[why as usize].load(Ordering::Relaxed)
     }
 
-    /// Ends the TLS connections. The server's host may have forgotten them without a word.
+    /// Ends the TLS connections. The server's host may have lost them without closing them.
     pub(crate) fn disconnect(&self) {
         for port in &self.ports.lock().0 {
             if let Link::Tls(connection) = &port.link {
@@ -224,7 +225,7 @@ impl Reader {
         };
         let why = tokio::select! {
             Err(error) = self.converse(&tls, connection.to, queue) => error.to_string(),
-            () = connection.close.notified() => "the server was silent".to_owned(),
+            () = connection.close.notified() => "the server did not answer".to_owned(),
         };
         let _ = connection.end.set(why);
         self.port.waiting.lock().clear();
@@ -264,7 +265,7 @@ impl Reader {
 }
 
 impl Port {
-    /// Whether a request between these addresses can take it.
+    /// Whether a request between these addresses can use this socket.
     fn leads(&self, source: IpAddr, to: SocketAddr) -> bool {
         let is_bound_elsewhere = matches!(&self.link, Link::Tls(c) if c.to != to);
         self.source == source && !is_bound_elsewhere
@@ -301,10 +302,12 @@ impl Request<'_> {
         }
     }
 
-    /// The error of a request whose connection takes or brings nothing more.
+    /// The error of a request whose connection has ended.
     pub(crate) fn lost(&self) -> ExchangeError {
         let why = self.identifier.port.end().cloned();
-        ExchangeError::Connection(why.unwrap_or_else(|| "it takes no more requests".to_owned()))
+        ExchangeError::Connection(
+            why.unwrap_or_else(|| "the connection takes no more requests".to_owned()),
+        )
     }
 }
 

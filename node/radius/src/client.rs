@@ -1,4 +1,4 @@
-//! A client of a group of servers that stand in for each other.
+//! A client for a failover group of RADIUS servers.
 
 use crate::{
     attribute::Attributes,
@@ -11,7 +11,8 @@ use crate::{
 use futures::future::join_all;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-/// Sends requests. Any number may be under way, and dropping one's future gives it up.
+/// Sends requests. Any number may be in flight, and dropping a request's future cancels the
+/// request.
 pub struct Client {
     dead_time: Duration,
     servers: Vec<Server>,
@@ -28,14 +29,15 @@ impl Client {
         }
     }
 
-    /// Asks one server after the other until one answers: in their order, but those that were
-    /// lately silent last.
+    /// Tries the servers in their configured order until one answers. Servers that were recently
+    /// unresponsive are tried last.
     ///
     /// # Errors
-    /// That of the last server.
+    /// The error of the last server.
     pub async fn ask(&self, code: Code, attributes: &Attributes) -> Result<Answer, ExchangeError> {
         let mut order: Vec<&Server> = self.servers.iter().collect();
-        // Servers of one group are alike, so one that is back would answer Status-Server.
+        // Servers of one group are alike, so a server that has recovered would answer
+        // Status-Server.
         let is_watched = self.servers.iter().any(Server::answers_status);
         let passed_over = match is_watched {
             true => SILENCE_KEPT.max(self.dead_time),
@@ -56,7 +58,7 @@ impl Client {
     /// as long as that may take, unless Status-Server shows that the server is down.
     ///
     /// # Errors
-    /// If it does not answer, or is no longer one of the client's.
+    /// If the server does not answer, or is no longer configured.
     pub async fn ask_again(
         &self,
         known: &ServerAddress,
@@ -68,8 +70,8 @@ impl Client {
         server.ask_again(known.address, code, attributes).await
     }
 
-    /// Sends Status-Server to the silent servers, so that one that is back is used again without a
-    /// user having to wait for it, and to those that are not yet known to answer such requests.
+    /// Sends Status-Server to unresponsive servers, so that a recovered server is used again
+    /// without delaying a user, and to servers that are not yet known to answer Status-Server.
     pub async fn watch(&self) {
         join_all(self.servers.iter().map(Server::watch)).await;
     }

@@ -21,7 +21,7 @@ pub struct ClientConfig {
     /// The wait for a server that has answered before in the same conversation, and may be waiting
     /// for a person.
     pub conversation_timeout: Duration,
-    /// The time during which a silent server is asked last, if Status-Server cannot tell.
+    /// The time for which an unresponsive server is tried last, if Status-Server is not available.
     pub dead_time: Duration,
     /// The attributes of Status-Server requests (RFC 5997); `None` to send none.
     pub status: Option<Attributes>,
@@ -30,9 +30,9 @@ pub struct ClientConfig {
 /// One server.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// Its address or host name.
+    /// The server's address or host name.
     pub host: String,
-    /// Its port.
+    /// The server's port.
     pub port: u16,
     /// The shared secret.
     pub secret: Secret,

@@ -11,25 +11,25 @@ use std::{net::IpAddr, time::Duration};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ErrorCause {
     /// All attributes are mandatory (§2.3), and one is not known.
-    #[error("it has an attribute that is not supported")]
+    #[error("the request has an attribute that is not supported")]
     UnsupportedAttribute = 401,
-    /// It would match every session.
-    #[error("it names no session")]
+    /// The request would match every session.
+    #[error("the request names no session")]
     MissingAttribute = 402,
-    /// It is for another NAS.
-    #[error("it names another NAS")]
+    /// The request is for another NAS.
+    #[error("the request names another NAS")]
     NasIdentificationMismatch = 403,
     /// A value is malformed.
     #[error("an attribute is malformed")]
     InvalidRequest = 404,
-    /// It has a Service-Type (§3.2).
-    #[error("it asks for a service that is not supported")]
+    /// The request has a Service-Type (§3.2).
+    #[error("the request asks for a service that is not supported")]
     UnsupportedService = 405,
     /// No session matches.
-    #[error("no session matches it")]
+    #[error("no session matches the request")]
     SessionContextNotFound = 503,
-    /// It cannot be carried out now.
-    #[error("too many requests have come lately")]
+    /// The request cannot be carried out now.
+    #[error("too many requests have arrived recently")]
     ResourcesUnavailable = 506,
 }
 
@@ -57,7 +57,7 @@ pub enum Criterion<'p> {
 }
 
 impl Criterion<'_> {
-    /// Whether it identifies the NAS, and not a session.
+    /// Whether the attribute identifies the NAS, and not a session.
     pub fn is_of_nas(&self) -> bool {
         matches!(self, Self::NasIdentifier(_) | Self::NasAddress(_))
     }
@@ -79,7 +79,8 @@ pub struct Changes {
 /// The content of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request<'p> {
-    /// It concerns every session that meets all of these. At least one is not of the NAS.
+    /// The request applies to every session that meets all of these criteria. At least one
+    /// criterion identifies a session rather than the NAS.
     pub criteria: Vec<Criterion<'p>>,
     /// The requested changes; `None` if it is a Disconnect-Request.
     pub changes: Option<Changes>,
@@ -132,7 +133,7 @@ impl<'p> Request<'p> {
 /// The ACK or NAK for a request. It returns State and Proxy-State as they came (§3.1, §3.3).
 ///
 /// # Errors
-/// If those do not fit.
+/// If those attributes do not fit into the response.
 pub fn respond(
     request: &Packet,
     result: Result<(), ErrorCause>,

@@ -1,4 +1,4 @@
-//! RADIUS as a network access server (NAS) speaks it. It knows nothing of IKE.
+//! The RADIUS protocol for a network access server (NAS). This crate is independent of IKE.
 //!
 //! A [`Client`] sends requests to a group of servers, with retransmission and failover. A
 //! [`Listener`] receives the requests of dynamic authorization, which [`dynamic`] interprets. Both

@@ -1,5 +1,5 @@
-//! A socket for requests to any address of this host. A client takes only a response from the
-//! address that it has asked, which routing alone would not choose.
+//! A socket for requests to any address of this host. A client accepts a response only from the
+//! address to which it sent the request, and routing alone may choose another source address.
 
 use crate::{
     network::{any, bind},
@@ -24,9 +24,9 @@ pub struct Listener(UdpSocket);
 
 /// A datagram that a [`Listener`] has received.
 pub struct Datagram {
-    /// Its content.
+    /// The datagram's content.
     pub bytes: Vec<u8>,
-    /// Its source.
+    /// The datagram's source.
     pub from: SocketAddr,
     to: Destination,
 }
@@ -40,7 +40,7 @@ impl Listener {
     /// Opens the port.
     ///
     /// # Errors
-    /// If it is taken, or the host lacks the family.
+    /// If the port is in use, or the host lacks the address family.
     pub fn bind(ipv6: bool, port: u16) -> io::Result<Self> {
         let socket = bind(SocketAddr::new(any(ipv6), port))?;
         match ipv6 {

@@ -10,8 +10,8 @@ use zeroize::Zeroizing;
 /// The least length of an MSK, in bytes (RFC 3748 §7.10).
 const MSK: usize = 64;
 
-/// Decrypts the MSK. The keys are found by type, because servers send them in either order. Those
-/// of MSCHAPv2 make only 32 bytes, which clients pad with zeros. `request` is the Request
+/// Decrypts the MSK. The keys are found by type, because servers send them in either order. The
+/// keys of MSCHAPv2 have only 32 bytes, which clients pad with zeros. `request` is the Request
 /// Authenticator. `None` if a key is missing or malformed.
 pub fn msk(accept: &Attributes, request: &[u8; 16], secret: &Secret) -> Option<Secret> {
     let key = |which| decrypt(accept.microsoft(which)?, request, secret);

@@ -4,7 +4,7 @@ use crate::packet::{Packet, PacketError};
 use evergate_model::Secret;
 use std::{io, net::IpAddr};
 
-/// A genuine answer.
+/// An authentic answer.
 #[derive(Debug)]
 pub struct Answer {
     /// The response.
@@ -20,29 +20,29 @@ pub struct Answer {
 pub struct ServerAddress {
     /// The server, as it is configured.
     pub host: String,
-    /// Its address: a name may stand for several machines.
+    /// The server's address: a name may stand for several machines.
     pub address: IpAddr,
 }
 
 /// The reason why there is no answer.
 #[derive(Debug, thiserror::Error)]
 pub enum ExchangeError {
-    /// Nothing came back.
-    #[error("it is down, does not know this host as a client, or has another secret")]
+    /// No answer arrived.
+    #[error("the server is down, does not know this host as a client, or has another secret")]
     Silent,
-    /// Only datagrams that could not be believed came back.
-    #[error("its answers are discarded as {}", .0.label())]
+    /// Only datagrams that had to be discarded arrived.
+    #[error("the server's answers are discarded as {}", .0.label())]
     Discarded(Discard),
     /// The TLS connection could not be made, or has ended.
-    #[error("its TLS connection has failed: {0}")]
+    #[error("the TLS connection has failed: {0}")]
     Connection(String),
     /// The server is not known to be down, and has kept a conversation waiting for too long.
-    #[error("it has not decided within conversation_timeout")]
+    #[error("the server has not decided within conversation_timeout")]
     Undecided,
-    /// The server is not one of the client's.
-    #[error("it is no longer configured")]
+    /// The server is not configured in this client.
+    #[error("the server is no longer configured")]
     UnknownServer,
-    /// The attributes make no packet.
+    /// The attributes cannot be encoded as a packet.
     #[error("the request cannot be sent: {0}")]
     Request(PacketError),
     /// The host could not send.
@@ -53,15 +53,15 @@ pub enum ExchangeError {
 /// The reason why a datagram was not taken as an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Discard {
-    /// It is no RADIUS packet, or no response to such a request.
+    /// The datagram is not a RADIUS packet, or not a response to this type of request.
     Malformed,
-    /// No request waits for it: it is a duplicate, or the request was given up.
+    /// No request waits for the datagram: it is a duplicate, or the request was cancelled.
     Late,
-    /// It is not from where the request went.
+    /// The datagram's source differs from the request's destination.
     Foreign,
     /// A checksum is wrong.
     Forged,
-    /// It lacks a Message-Authenticator.
+    /// The packet lacks a Message-Authenticator.
     Unsigned,
 }
 
@@ -75,7 +75,7 @@ impl Discard {
         Self::Unsigned,
     ];
 
-    /// Its name in metrics.
+    /// The discard reason's name in metrics.
     pub fn label(self) -> &'static str {
         match self {
             Self::Malformed => "malformed",

@@ -84,20 +84,20 @@ impl Code {
 /// Error from decoding, encoding or authenticating a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
-    /// It is cut short, or the lengths of its attributes do not add up.
-    #[error("its lengths do not add up")]
+    /// The packet is truncated, or the lengths of its attributes do not add up.
+    #[error("the packet's lengths do not add up")]
     Malformed,
-    /// It is longer than RFC 2865 §3 allows.
-    #[error("it is longer than {MAX_PACKET} bytes")]
+    /// The packet is longer than RFC 2865 §3 allows.
+    #[error("the packet is longer than {MAX_PACKET} bytes")]
     TooLong,
-    /// Its code is unknown, or has no place here.
+    /// The packet's code is unknown or unexpected.
     #[error("code {0} is not expected")]
     Code(u8),
     /// A checksum is wrong.
-    #[error("it was not made with the shared secret")]
+    #[error("the packet was not made with the shared secret")]
     Forged,
-    /// It needs a Message-Authenticator, and has none.
-    #[error("it has no Message-Authenticator")]
+    /// The packet lacks a required Message-Authenticator.
+    #[error("the packet has no Message-Authenticator")]
     Unsigned,
 }
 
@@ -114,7 +114,7 @@ impl Packet {
     /// Reads a datagram. Bytes beyond the packet's length are padding.
     ///
     /// # Errors
-    /// If it is malformed, too long, or has an unknown code.
+    /// If the packet is malformed, too long, or has an unknown code.
     pub fn parse(datagram: &[u8]) -> Result<Self, PacketError> {
         let header = datagram.first_chunk::<HEADER>();
         let &[code, id, high, low, authenticator @ ..] = header.ok_or(PacketError::Malformed)?;
@@ -170,7 +170,7 @@ impl Packet {
         Ok(Self::signed(code, self.id, self.authenticator, attributes, secret)?.sealed(secret))
     }
 
-    /// Its type.
+    /// The packet's type.
     pub fn code(&self) -> Code {
         self.code
     }
@@ -185,7 +185,7 @@ impl Packet {
         &self.authenticator
     }
 
-    /// Its attributes.
+    /// The packet's attributes.
     pub fn attributes(&self) -> &Attributes {
         &self.attributes
     }
@@ -205,10 +205,11 @@ impl Packet {
         self.verify_signature(&ZEROS, secret)
     }
 
-    /// Checks that this is a response to the request, by somebody who has the secret.
+    /// Checks that this is a response to the request, from a sender that has the shared secret.
     ///
     /// # Errors
-    /// If it is of the wrong type, forged, or lacks a Message-Authenticator that it needs.
+    /// If the response is of the wrong type, forged, or lacks a Message-Authenticator that it
+    /// needs.
     pub fn verify_response(&self, request: &Self, secret: &Secret) -> Result<(), PacketError> {
         if !self.code.answers(request.code) {
             return Err(PacketError::Code(self.code as u8));
@@ -218,7 +219,8 @@ impl Packet {
         let needs_signature = match self.code {
             // No RFC defines it for accounting, and servers compute it in different ways.
             Code::AccountingResponse => return Ok(()),
-            // It grants nothing, and older servers do not sign one that carries no EAP.
+            // An Access-Reject grants nothing, and older servers do not sign one that carries no
+            // EAP.
             Code::AccessReject => has(Attribute::EAP_MESSAGE),
             _ => request.code == Code::AccessRequest,
         };

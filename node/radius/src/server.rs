@@ -22,10 +22,12 @@ use tokio::time::{sleep, timeout};
 /// Time after which a name is resolved again.
 const RESOLVE_AGAIN: Duration = Duration::from_secs(30);
 
-/// Time after which a server's silence is forgotten, if nothing has been asked of it since.
+/// Time after which a server no longer counts as unresponsive, if no request has been sent to it
+/// since.
 pub(crate) const SILENCE_KEPT: Duration = Duration::from_secs(600);
 
-/// Number of unanswered Status-Server requests after which a server is taken not to know them.
+/// Number of unanswered Status-Server requests after which a server is assumed not to support
+/// Status-Server.
 const STATUS_TRIALS: u32 = 3;
 
 /// Longest pause between transmissions within a conversation.
@@ -34,11 +36,11 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(8);
 /// The status of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerStatus {
-    /// Its name or address, with the port.
+    /// The server's name or address, with the port.
     pub name: String,
-    /// The reason why it counts as silent, if it does.
+    /// The reason why the server counts as unresponsive, if it does.
     pub silence: Option<String>,
-    /// Requests that it has answered.
+    /// Requests that the server has answered.
     pub answered: u64,
     /// Requests that were given up.
     pub unanswered: u64,
@@ -51,9 +53,10 @@ pub struct ServerStatus {
 #[derive(Default)]
 struct Health {
     heard: Option<Instant>,
-    /// The time when a request last found it silent, and the reason, unless it has answered since.
+    /// The time when a request last found the server unresponsive, and the reason. Cleared when the
+    /// server answers.
     silent: Option<(Instant, String)>,
-    /// Whether it has ever answered Status-Server.
+    /// Whether the server has ever answered Status-Server.
     answers_status: bool,
     /// The Status-Server requests that were sent to find that out.
     status_trials: u32,
@@ -92,7 +95,7 @@ impl Server {
         &self.own.host
     }
 
-    /// Sends a request for which another server could step in, until it is answered or `tries` are
+    /// Sends a request that could fail over to another server, until it is answered or `tries` are
     /// used up.
     pub(crate) async fn ask(
         &self,
@@ -107,8 +110,8 @@ impl Server {
         self.note(began, address, result).await
     }
 
-    /// Sends a request within a conversation to the address that has answered before. It is the
-    /// same request all the time, so the server asks the person only once.
+    /// Sends a request within a conversation to the address that has answered before.
+    /// Retransmissions are identical, so the server prompts the user only once.
     pub(crate) async fn ask_again(
         &self,
         address: IpAddr,
@@ -157,7 +160,7 @@ impl Server {
         match &result {
             Ok(_) => self.health.lock().answered += 1,
             Err(ExchangeError::Request(_)) => {}
-            // A person who does not confirm a login says nothing about the server.
+            // A user who does not confirm a login is no sign that the server is down.
             Err(ExchangeError::Undecided) => self.health.lock().unanswered += 1,
             Err(why) => {
                 self.unanswered(began, why);
@@ -183,8 +186,8 @@ impl Server {
         Ok(())
     }
 
-    /// Probes the server if it is silent, or to learn whether it answers probes. One that does
-    /// stays silent until it answers again.
+    /// Probes the server if it is unresponsive, or to learn whether it answers probes. A server
+    /// that supports probes counts as unresponsive until it answers again.
     pub(crate) async fn watch(&self) {
         let is_silent = self.is_silent();
         let is_trial = {
@@ -210,7 +213,7 @@ impl Server {
         current == Some(address) || self.resolved.lock().await.0.contains(&address)
     }
 
-    /// Returns the time when it was found silent, if that was within `time`.
+    /// Returns the time when the server was found unresponsive, if that was within `time`.
     pub(crate) fn silent_within(&self, time: Duration) -> Option<Instant> {
         let since = self.health.lock().silent.as_ref().map(|(at, _)| *at);
         since.filter(|at| at.elapsed() < time)
@@ -273,7 +276,7 @@ impl Server {
                 });
             }
         }
-        // While it is silent, each probe tries a new connection.
+        // While the server is unresponsive, each probe opens a new connection.
         if self.is_silent() {
             self.channel.disconnect();
         }
@@ -286,7 +289,7 @@ impl Server {
 
     fn heard(&self) {
         let mut health = self.health.lock();
-        // It may have been down when it was tried.
+        // The server may have been down when Status-Server was tried.
         if health.heard.replace(Instant::now()).is_none() {
             health.status_trials = 0;
         }
@@ -300,13 +303,14 @@ impl Server {
         }
     }
 
-    /// A server that has answered something else meanwhile is not silent: it only ignores this
-    /// request, which a user may be able to bring about.
+    /// A server that has answered another request meanwhile is not unresponsive: it only ignores
+    /// this request, which a user may be able to provoke.
     fn unanswered(&self, began: Instant, why: &ExchangeError) {
         let was_silent = self.is_silent();
         let mut health = self.health.lock();
         health.unanswered += 1;
-        // An answer at the beginning of a long wait says nothing about its end.
+        // An answer at the start of a long wait does not show that the server was still up at its
+        // end.
         let lately = self.config.timeout * self.config.tries * 2;
         let is_ignored = |heard: Instant| heard > began && heard.elapsed() < lately;
         if health.heard.is_some_and(is_ignored) {
@@ -345,7 +349,7 @@ impl Server {
             }
             *looked_up = Some(Instant::now());
         }
-        let unknown = || io::Error::other("its name does not resolve").into();
+        let unknown = || io::Error::other("the server's name does not resolve").into();
         addresses.first().copied().ok_or_else(unknown)
     }
 

@@ -28,7 +28,7 @@ pub struct TlsConfig {
     pub authorities: Vec<Vec<u8>>,
     /// Our certificate and its intermediates, in DER.
     pub chain: Vec<Vec<u8>>,
-    /// Its private key: PKCS #8 in DER.
+    /// The certificate's private key: PKCS #8 in DER.
     pub key: Secret,
     /// The name that the servers' certificates have. Without one, each must name the server as it
     /// is configured.

@@ -26,7 +26,7 @@ pub(super) struct Incoming {
 impl Incoming {
     /// Adds the type data of a packet, and returns the flight if it is complete.
     pub(super) fn add(&mut self, data: &[u8]) -> Result<Option<Vec<u8>>, EapError> {
-        let truncated = || EapError::Malformed("its EAP-TLS header is truncated");
+        let truncated = || EapError::Malformed("the EAP-TLS header is truncated");
         let (flags, mut fragment) = data.split_first().ok_or_else(truncated)?;
         if flags & LENGTH_INCLUDED != 0 {
             let (len, rest) = fragment.split_first_chunk().ok_or_else(truncated)?;
@@ -42,7 +42,7 @@ impl Incoming {
         let has_more = flags & MORE_FRAGMENTS != 0;
         let fits = |all: usize| if has_more { len < all } else { len == all };
         if (has_more && fragment.is_empty()) || !self.announced.is_none_or(fits) {
-            return Err(EapError::Malformed("its fragments do not add up"));
+            return Err(EapError::Malformed("the EAP-TLS fragments do not add up"));
         }
         Ok((!has_more).then(|| std::mem::take(self).bytes))
     }

@@ -1,8 +1,8 @@
 //! EAP-TLS (RFC 5216, RFC 9190): a TLS handshake in fragments, and the keys that come of it.
 //!
-//! rustls does the handshake, with randomness of its own. It checks that the other end holds the
-//! key of its certificate. Whether that certificate is trusted is for the caller to decide, which
-//! gets it as [`TlsEvidence`].
+//! rustls does the handshake, with randomness of its own. rustls checks that the other end holds
+//! the key of its certificate. The caller decides whether that certificate is trusted, and receives
+//! it as [`TlsEvidence`].
 
 mod fragments;
 mod verifier;
@@ -30,7 +30,7 @@ use std::{
 use verifier::Fencer;
 use zeroize::Zeroizing;
 
-/// The application data by which a TLS 1.3 server says that it has finished (RFC 9190 §2.5).
+/// The application data by which a TLS 1.3 server signals that it has finished (RFC 9190 §2.5).
 const COMMITMENT: [u8; 1] = [0];
 
 /// Our end of the handshake.
@@ -49,7 +49,7 @@ pub struct TlsSettings {
     pub role: TlsRole,
     /// Our certificate and its intermediates, in DER.
     pub chain: Vec<Vec<u8>>,
-    /// Its private key, PKCS #8 in DER.
+    /// The certificate's private key, PKCS #8 in DER.
     pub key: Secret,
 }
 

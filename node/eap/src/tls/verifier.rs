@@ -10,11 +10,10 @@ use rustls::{
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
-/// The credentials that the other end has presented. Nothing says yet that its certificate is
-/// trusted.
+/// The credentials that the other end has presented. The certificate has not been validated yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsEvidence {
-    /// Its certificate, then any intermediates, in DER.
+    /// The peer's certificate, then any intermediates, in DER.
     pub certificates: Vec<Vec<u8>>,
     /// The SignatureScheme of its signature (RFC 8446 §4.2.3).
     pub scheme: u16,
