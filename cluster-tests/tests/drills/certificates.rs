@@ -131,7 +131,10 @@ fn a_raw_public_key_that_nobody_knows() -> Result<()> {
     setup.exchange_keys(&pki, Key::P256)?;
     setup.gateway.remote_auth = Auth::RawKey(pki.issue("other.test", Key::P256)?);
     let duo = Duo::start(&setup)?;
-    is_refused(&duo, "the AUTH payload does not verify with its key")?;
+    is_refused(
+        &duo,
+        "the AUTH payload does not verify with the peer's public key",
+    )?;
     has_nothing(&Spis::of(&duo.member.sas()?).child)?;
     duo.finish().map(drop)
 }
@@ -231,7 +234,7 @@ fn a_certificate_of_another_authority() -> Result<()> {
     certificate_is_refused(
         own,
         trusted,
-        "the certificate of peer3.test is not accepted: it was not issued by a trusted CA",
+        "the certificate of peer3.test is not accepted: the certificate was not issued by a trusted CA",
     )
 }
 
@@ -242,7 +245,7 @@ fn an_expired_certificate() -> Result<()> {
     certificate_is_refused(
         own.clone(),
         own,
-        "the certificate of peer3.test is not accepted: it, or one of its issuers, has expired",
+        "the certificate of peer3.test is not accepted: the certificate or an issuer has expired",
     )
 }
 
@@ -276,7 +279,7 @@ fn a_member_does_not_trust_a_responder_of_another_authority() -> Result<()> {
     let log = duo.member.log()?;
     assert!(
         log.contains(
-            "the certificate of peer1.test is not accepted: it was not issued by a trusted CA"
+            "the certificate of peer1.test is not accepted: the certificate was not issued by a trusted CA"
         ),
         "{log}"
     );
@@ -308,7 +311,7 @@ pub(crate) fn is_refused(duo: &Duo, cause: &str) -> Result<()> {
 /// Checks the case where revocation status is unavailable: the peer gets no response, so that it
 /// retries.
 pub(crate) fn is_unanswered(duo: &Duo) -> Result<()> {
-    is_not_served(duo, 5, "its revocation status is unknown")?;
+    is_not_served(duo, 5, "the revocation status is unknown")?;
     let told = duo.peer.logged("AUTHENTICATION_FAILED")?;
     anyhow::ensure!(told == 0, "the peer was refused");
     Ok(())
@@ -341,7 +344,7 @@ fn a_certificate_that_is_revoked_later() -> Result<()> {
         }
         Ok(refused)
     })?;
-    is_refused(&duo, "it, or one of its issuers, was revoked")?;
+    is_refused(&duo, "the certificate or an issuer was revoked")?;
     duo.finish().map(drop)
 }
 
@@ -375,7 +378,7 @@ fn a_list_that_the_certificate_names_is_fetched() -> Result<()> {
         Ok(duo
             .member
             .log()?
-            .contains("it, or one of its issuers, was revoked"))
+            .contains("the certificate or an issuer was revoked"))
     })?;
     has_nothing(&Spis::of(&duo.member.sas()?).child)?;
     duo.finish().map(drop)

@@ -51,7 +51,7 @@ fn the_address_of_another_is_not_had_out_of_a_network() -> Result<()> {
     let mut gateway = peer.mirrored();
     // The configuration even names it.
     gateway.remote_ts = vec!["10.99.0.0/16".into(), "10.99.0.1/32".into()];
-    let cause = "it requests traffic for 10.99.0.1, which is not its own address";
+    let cause = "the peer requests traffic for 10.99.0.1, which is not its own address";
     wants((peer, gateway), "TS_UNACCEPTABLE", cause)
 }
 

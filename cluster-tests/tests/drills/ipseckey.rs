@@ -98,7 +98,7 @@ fn publish(lab: &Lab, knot: &mut Knot, keys: &Keys) -> Result<()> {
 
 /// Identities, the keys that they sign with, and why they are refused, if they are.
 fn cases(keys: &Keys) -> [(&'static str, &Certificate, Option<&'static str>); 16] {
-    const UNSIGNED: Option<&str> = Some("its IPSECKEY record is not protected by DNSSEC");
+    const UNSIGNED: Option<&str> = Some("the IPSECKEY record is not protected by DNSSEC");
     const BOGUS: Option<&str> = Some("DNSSEC validation failed");
     let Keys { usual, other, .. } = keys;
     [
@@ -112,7 +112,7 @@ fn cases(keys: &Keys) -> [(&'static str, &Certificate, Option<&'static str>); 16
         (
             "a.signed.test",
             other,
-            Some("it signed with none of the keys"),
+            Some("the peer signed with none of the keys"),
         ),
         ("absent.signed.test", usual, Some("DNS has no IPSECKEY")),
         (

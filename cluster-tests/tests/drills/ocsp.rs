@@ -42,7 +42,7 @@ fn a_responder_tells() -> Result<()> {
 fn a_responder_tells_of_a_revocation() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let (duo, _responder) = told(&pki, Some(Status::Revoked))?;
-    is_refused(&duo, "it, or one of its issuers, was revoked")?;
+    is_refused(&duo, "the certificate or an issuer was revoked")?;
     has_nothing(&Spis::of(&duo.member.sas()?).child)?;
     duo.finish().map(drop)
 }

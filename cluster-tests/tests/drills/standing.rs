@@ -47,7 +47,7 @@ fn groups_that_are_added_to_a_connection_reach_its_sessions() -> Result<()> {
     })?;
 
     duo.member.reconfigure("['staff']", "['admins']")?;
-    let reason = "its connection does not admit its user";
+    let reason = "the connection does not admit the user";
     let said = apply(&duo, &["--dry-run"])?;
     let line = format!("1 SAs would lose access:\n  {USER}, connection \"{C1}\", IKE SA 0x");
     ensure!(said.contains(&line) && said.contains(reason), "{said}");

@@ -67,7 +67,7 @@ fn sas_that_belong_to_nothing_are_listed_and_closed() -> Result<()> {
     let removed = narrower.replace("connections.c1", "connections.other");
     for (document, listed, left) in [
         (narrower, "that its child \"c1\" does not allow", 1),
-        (removed, "its connection is not configured", 0),
+        (removed, "the SA's connection is not configured", 0),
     ] {
         let before = duo.spis()?;
         let said = apply(&duo, &document, &["--dry-run"])?;

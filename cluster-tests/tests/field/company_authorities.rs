@@ -118,7 +118,7 @@ fn chains_are_accepted_or_refused_for_the_true_reason() -> Result<()> {
         (
             "unknown",
             "",
-            Some("it, or one of its issuers, has the unknown critical extension 1.2.3.9"),
+            Some("the certificate or an issuer has the unknown critical extension 1.2.3.9"),
         ),
         ("own", "remote.cacerts = ['own.chain']", None),
         ("twin", "remote.cacerts = ['own.chain']", Some("")),
@@ -126,20 +126,16 @@ fn chains_are_accepted_or_refused_for_the_true_reason() -> Result<()> {
         (
             "child",
             "remote.cacerts = ['plain.pem']",
-            Some("one of its issuers is not a valid CA"),
+            Some("an issuer is not a valid CA"),
         ),
         ("heir", "remote.cacerts = ['ancient.pem']", None),
         ("salted", "", None),
         (
             "sha1",
             "",
-            Some("it, or one of its issuers, is signed with SHA-1"),
+            Some("the certificate or an issuer is signed with SHA-1"),
         ),
-        (
-            "shorted",
-            "",
-            Some("its RSA key, or an issuer's, has 1024 bits"),
-        ),
+        ("shorted", "", Some("an RSA key in the chain has 1024 bits")),
         ("bmp", "remote.id = 'O=Zürich AG, CN=*'", None),
     ];
     let files = Files::made_by(CHAINS)?;
@@ -192,8 +188,8 @@ list large
 #[test]
 fn no_kind_of_list_lets_a_revoked_peer_in() -> Result<()> {
     let (revoked, unknown) = (
-        Some("it, or one of its issuers, was revoked"),
-        Some("its revocation status is unknown"),
+        Some("the certificate or an issuer was revoked"),
+        Some("the revocation status is unknown"),
     );
     let if_named = "remote.revocation = 'ifuri'";
     let cases: [Case<'_>; 9] = [

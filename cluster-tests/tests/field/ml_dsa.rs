@@ -76,8 +76,8 @@ fn openssl_makes_and_checks_the_signatures_of_a_peer() -> Result<()> {
         assert_eq!(connect(&format!("own{bits}"), bits)?, "connected\n");
     }
     for (name, cause) in [
-        ("stolen", "it, or one of its issuers, was revoked"),
-        ("heir", "one of its issuers has an ECDSA P-256 key"),
+        ("stolen", "the certificate or an issuer was revoked"),
+        ("heir", "an issuer has an ECDSA P-256 key"),
     ] {
         assert!(connect(name, "44")?.starts_with("refused"), "{name}");
         let said = format!("the certificate of {name}.test is not accepted: {cause}");

@@ -1,7 +1,8 @@
 //! Requests from an IKE SA to its caller during EAP, and the answers.
 //!
-//! The SA leads the conversation itself. It asks only for what it cannot have: the users, which are
-//! many and change apart from the policy; TLS, which takes milliseconds; and RADIUS.
+//! The SA runs the conversation itself. It delegates three things to the caller: user lookups,
+//! because users are many and change independently of the policy; TLS, which takes milliseconds;
+//! and RADIUS.
 
 use crate::{certificate::CertificateError, policy::User, record::Entitlements};
 use evergate_eap::{
@@ -36,14 +37,14 @@ pub enum EapAnswer {
     Tls(TlsTurn),
     /// The answer from RADIUS.
     Relayed(RelayAnswer),
-    /// The login cannot go on, or not now.
+    /// The login has failed, permanently or temporarily.
     Failed(LoginFailure),
 }
 
-/// The reason why a login fails. The peer learns none of it.
+/// The reason why a login fails. The reason is not revealed to the peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginFailure {
-    /// The conversation broke down.
+    /// The EAP conversation failed.
     #[error("{0}")]
     Eap(#[from] EapError),
     /// No local user with a password has the name.
@@ -55,8 +56,8 @@ pub enum LoginFailure {
     /// The user may not log in.
     #[error("the user is disabled, suspended or removed")]
     Disabled,
-    /// The method is about another user than the EAP identity.
-    #[error("the method names another user than the EAP identity")]
+    /// The method names a different user than the EAP identity.
+    #[error("the user name in the EAP method differs from the EAP identity")]
     OtherName,
     /// The certificate in EAP-TLS is not accepted.
     #[error("the certificate is not accepted: {0}")]
@@ -73,7 +74,7 @@ pub enum LoginFailure {
     /// The RADIUS server has kept the conversation waiting for too long.
     #[error("the RADIUS server has not decided in time")]
     Undecided,
-    /// The user is proven, and fits the `eap_id` and `groups` of no connection.
+    /// The user is authenticated, but matches no connection's `eap_id` and `groups`.
     #[error("no connection admits the user")]
     NotAdmitted,
     /// The method gave no MSK (RFC 7296 §2.16), or is not fit for EAP-only (RFC 5998 §4).
@@ -85,14 +86,14 @@ pub enum LoginFailure {
     /// The method proves a name that only the RADIUS server reads, and the server returns none.
     #[error("the Access-Accept does not name the user of a tunnelled method")]
     NoInnerName,
-    /// The conversation does not end.
+    /// The conversation exceeds its limit of exchanges or bytes.
     #[error("the conversation has too many exchanges, or too many bytes")]
     Endless,
     /// The TLS session or the RADIUS server of the conversation is gone.
     #[error("the conversation was interrupted, and starts over")]
     Interrupted,
     /// There were too many failures for the user or from the address.
-    #[error("it has to wait, because of earlier failures")]
+    #[error("logins are throttled because of earlier failures")]
     Throttled,
     /// No RADIUS server answers.
     #[error("no RADIUS server answers")]
@@ -155,7 +156,8 @@ impl PasswordCheck {
     }
 }
 
-/// The TLS session of an SA. It cannot be replicated, and ends with the SA's session.
+/// The TLS session of an SA. The TLS session cannot be replicated, and is dropped with the SA's
+/// runtime state.
 #[derive(Clone)]
 pub(crate) struct SharedTls(Arc<Mutex<TlsState>>);
 
@@ -163,8 +165,8 @@ struct TlsState {
     settings: TlsSettings,
     /// Created by the first step, because loading a key is slow.
     session: Option<TlsSession>,
-    /// The last exchange and its result. A request that got no response is asked about again, and a
-    /// session takes each packet once.
+    /// The last exchange and its result. An unanswered request is processed again when
+    /// retransmitted, but a TLS session accepts each packet only once.
     last: Option<(u32, EapAnswer)>,
 }
 
@@ -222,7 +224,7 @@ impl TlsStep {
 pub struct RelayRequest {
     /// The name of the server group.
     pub group: String,
-    /// The first connection that fits. The login decides on the real one.
+    /// The first matching connection. The final connection is selected after the login.
     pub connection: String,
     /// The name that the peer claims.
     pub user: String,
@@ -241,16 +243,16 @@ pub struct RelayRequest {
     /// The packet. The first of a conversation is the identity. Secret, because guesses of a
     /// password can be tested against an MSCHAPv2 response.
     pub packet: Secret,
-    /// Its cost in the limits on guessing.
+    /// The packet's cost against the limits on password guessing.
     pub cost: GuessCost,
 }
 
-/// What a relayed packet costs in the limits on guessing passwords.
+/// The cost of a relayed packet against the limits on password guessing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GuessCost {
     /// Whether an attempt must be charged before the packet leaves.
     pub is_attempt: bool,
-    /// The attempts, this one included, that are refunded if the answer tells of success.
+    /// The attempts, this one included, that are refunded if the answer indicates success.
     pub refund: u8,
     /// Whether the password that is tried may be that of another name than the claimed one.
     pub hides_name: bool,
@@ -278,14 +280,14 @@ pub enum RelayAnswer {
     /// The user is accepted, but the Access-Accept cannot be used. The text says what it has or
     /// lacks.
     BadAccept(String),
-    /// The server has kept the conversation waiting for too long. It may have asked a person to
-    /// confirm the login, whom another conversation would ask again.
+    /// The server has kept the conversation waiting for too long. The server may have asked a
+    /// person to confirm the login, and a new conversation would prompt that person again.
     Undecided,
     /// The user is refused.
     Reject,
     /// The conversation cannot go on, and a new one may succeed.
     Restart,
-    /// No server has answered. The peer's retransmission asks again.
+    /// No server has answered. The peer's retransmission triggers another attempt.
     Silence,
 }
 

@@ -51,15 +51,15 @@ pub struct DnsKeySource {
 /// A DNSKEY that is trusted without proof (RFC 4033 §2).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TrustAnchor {
-    /// The name of its zone, with the final dot.
+    /// The name of the anchor's zone, with the final dot.
     pub zone: String,
-    /// Its DNSSEC algorithm number.
+    /// The trust anchor's DNSSEC algorithm number.
     pub algorithm: u8,
-    /// Its public key, as in the record.
+    /// The trust anchor's public key, as in the record.
     pub key: Vec<u8>,
 }
 
-/// The zone and the end of the key, which tells anchors apart.
+/// The zone and the end of the key, which distinguishes anchors.
 impl fmt::Display for TrustAnchor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let end = &self.key[self.key.len().saturating_sub(4)..];
@@ -70,12 +70,12 @@ impl fmt::Display for TrustAnchor {
 /// A request for the keys of a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyQuery {
-    /// The name of its records, with the final dot.
+    /// The DNS name of the peer's records, with the final dot.
     pub owner: String,
     /// The resolvers to ask, and the trust settings.
     pub source: DnsKeySource,
-    /// Whether the policy spells out this identity. Otherwise an unauthenticated peer may have made
-    /// it up.
+    /// Whether the policy names this identity explicitly. Otherwise an unauthenticated peer may
+    /// have made it up.
     pub is_configured: bool,
 }
 
@@ -107,8 +107,8 @@ impl KeyQuery {
     }
 }
 
-/// Whether a connection says what this very identity authenticates with. A CA or a key that is for
-/// anybody does not.
+/// Whether a connection configures a credential for exactly this identity. A CA or a key that
+/// applies to any identity does not count.
 fn has_key_for(policy: &Policy, connection: &Connection, round: usize, id: &Identity) -> bool {
     let pattern = connection.remote_id_in(round);
     if round >= connection.rounds().1 || !pattern.matches(id) {
@@ -162,7 +162,7 @@ pub fn owner_name(id: &Identity) -> Option<String> {
 /// The usable keys in the RDATA of a name's records, by precedence.
 ///
 /// # Errors
-/// If there is none.
+/// If there is no usable key.
 pub fn keys<'a>(records: impl Iterator<Item = &'a [u8]>) -> KeyAnswer {
     let mut records: Vec<&[u8]> = records.collect();
     records.sort_by_key(|rdata| rdata.first().copied());

@@ -54,7 +54,7 @@ pub struct Policy {
     pub private_keys: Vec<PrivateKey>,
     /// Certification authorities.
     pub authorities: Vec<Authority>,
-    /// CAs of earlier policies that have revoked certificates, the last to be removed first. They
+    /// CAs of earlier policies that have revoked certificates, most recently removed first. They
     /// are not trusted; only their `crl` counts. See [`Self::keep_revocations`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_authorities: Vec<Authority>,
@@ -80,7 +80,7 @@ pub struct Policy {
 pub struct GatewayConfig {
     /// The ID that its SAs are tagged with. Changing it makes this a different gateway.
     pub id: GatewayId,
-    /// Its name.
+    /// The gateway's name.
     pub name: String,
     /// Addresses that peers connect to, with their on-link prefix lengths.
     pub outer: Vec<IpNet>,
@@ -235,9 +235,11 @@ pub struct Connection {
     pub bytes: IkeVolume,
     /// Packet limits for all its Child SAs combined.
     pub packets: IkeVolume,
-    /// Send a liveness check after this much silence; zero means never.
+    /// Dead peer detection (DPD) interval: send a liveness check after this time without traffic
+    /// from the peer; zero means never.
     pub dpd_delay: Duration,
-    /// The RADIUS group that keeps accounts of its peers' sessions, however they authenticate.
+    /// The RADIUS group that receives accounting for the peers' sessions, regardless of
+    /// authentication method.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accounting: Option<String>,
     /// Use of quick crash detection (RFC 6290).
@@ -269,8 +271,9 @@ pub struct Connection {
     pub max_devices: u16,
     /// The redirect policy for new peers (RFC 5685).
     pub redirect: RedirectPolicy,
-    /// Whether a peer whose identity decides is redirected in IKE_AUTH, or served first and then
-    /// asked to leave. Not all clients that announce support cope with the former (invariant 10).
+    /// Whether a peer that is redirected based on its identity is redirected in IKE_AUTH, or served
+    /// first and redirected afterwards. Not all clients that announce support cope with the former
+    /// (invariant 10).
     pub redirect_in_auth: bool,
     /// Whether we follow redirects on IKE SAs that we initiate.
     pub follow_redirects: bool,
@@ -281,7 +284,7 @@ pub struct Connection {
     pub fragment_size: u16,
     /// Whether resumption tickets are issued, requested and used (RFC 5723).
     pub session_resumption: bool,
-    /// The Child SAs that it may have.
+    /// The Child SAs that the connection may have.
     pub children: Vec<ChildConfig>,
 }
 
@@ -298,15 +301,15 @@ pub struct ChildConfig {
     pub mode: ChildMode,
     /// Acceptable ESP proposals; never empty.
     pub esp_proposals: Vec<EspProposal>,
-    /// Whether its packets are wrapped.
+    /// Whether packets use Wrapped ESP (WESP).
     #[serde(default)]
     pub wesp: Wesp,
     /// Rekey after this time; zero means never.
     pub rekey_time: Duration,
     /// Delete after this time; zero means never.
     pub life_time: Duration,
-    /// Whether the operator has set `life_time`. If not, it is prolonged for a peer that refuses
-    /// our rekeys.
+    /// Whether the operator has set `life_time`. If not, the lifetime is extended for a peer that
+    /// refuses our rekeys.
     pub is_life_time_strict: bool,
     /// Subtract up to this much from the rekey time, at random.
     pub rand_time: Duration,
@@ -329,7 +332,7 @@ pub struct ChildConfig {
     pub headers: HeaderPolicy,
     /// Firewall marks of its packets.
     pub marks: Marks,
-    /// Name of the [`TunnelInterface`] whose packets it carries, if it is route-based.
+    /// Name of the [`TunnelInterface`] whose packets the Child SA carries, if it is route-based.
     #[serde(default)]
     pub interface: Option<String>,
     /// Among Child SAs with the same selectors, the one with the lowest value sends.
@@ -338,7 +341,7 @@ pub struct ChildConfig {
     /// Whether to negotiate a Child SA for each CPU (RFC 9611).
     #[serde(default)]
     pub per_cpu_sas: bool,
-    /// Maximum number of those, besides the fallback SA, for the same selectors.
+    /// Maximum number of per-CPU Child SAs, besides the fallback SA, for the same selectors.
     #[serde(default)]
     pub max_per_cpu_sas: u16,
     /// Whether the network card encrypts and decrypts.
@@ -363,7 +366,7 @@ pub enum ChildMode {
 }
 
 impl ChildMode {
-    /// Whether it is IP-TFS at a constant rate, for which no other mode can stand in.
+    /// Whether the mode is constant-rate IP-TFS, which cannot fall back to another mode.
     pub fn is_paced(self) -> bool {
         matches!(self, Self::Iptfs(settings) if settings.is_paced())
     }
@@ -372,12 +375,12 @@ impl ChildMode {
 /// The use of Wrapped ESP (RFC 5840).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wesp {
-    /// Neither asked for nor granted.
+    /// WESP is neither requested nor accepted.
     #[default]
     No,
-    /// Asked for and granted; with a peer that has none, ESP is used.
+    /// WESP is requested and accepted; plain ESP is used if the peer lacks support.
     Yes,
-    /// There is no Child SA without it.
+    /// WESP is required for the Child SA.
     Require,
 }
 
@@ -416,7 +419,7 @@ pub enum CrashDetection {
     /// Make and take tokens, but spend extra exchanges only on peers that make tokens too.
     #[default]
     Yes,
-    /// Spend them on every peer, for those that only take tokens.
+    /// Spend extra exchanges on every peer, for the sake of peers that only take tokens.
     Always,
 }
 
@@ -489,8 +492,8 @@ pub enum StartAction {
 pub struct SharedSecret {
     /// Unique name.
     pub name: String,
-    /// The identities that it belongs to: with two or more, both ends must match; with one, the
-    /// peer (or we) must; with none, it is for anyone.
+    /// The identities that the key belongs to: with two or more, both ends must match; with one,
+    /// the peer (or we) must; with none, it is for anyone.
     pub ids: Vec<IdPattern>,
     /// The key.
     pub secret: Secret,
@@ -539,8 +542,8 @@ impl Connection {
             || self.remote_addrs.iter().any(|net| net.contains(&remote))
     }
 
-    /// Whether each host of a child's `remote_ts` is a peer of its own, which traffic to it makes
-    /// us call. That is what a trap means where no peer is named.
+    /// Whether each host in a child's `remote_ts` is a separate peer, to which we initiate when
+    /// there is traffic for it. This is the meaning of a trap in a connection that names no peer.
     pub fn is_mesh(&self, child: &ChildConfig) -> bool {
         child.start_action == StartAction::Trap
             && self.remote_names.is_empty()

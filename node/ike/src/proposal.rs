@@ -52,7 +52,7 @@ pub struct EspProposal {
     /// Extended sequence numbers, in order of preference; never empty. Default: only `false`, as in
     /// strongSwan.
     pub esn: Vec<bool>,
-    /// Whether it applies only to IKE SAs that the peer initiated.
+    /// Whether the proposal applies only to IKE SAs that the peer initiated.
     pub responder_only: bool,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A record is plain data. Only steps ([`crate::sa`]) change it, and a change takes effect only
 //! once committed. State that a successor does not need (retransmission counts, when the peer was
-//! last heard, the number of sealed messages) lives in the SA's session instead.
+//! last heard, the number of sealed messages) lives in the SA's runtime state instead.
 
 mod child;
 mod datagrams;
@@ -62,9 +62,9 @@ use std::net::IpAddr;
 /// Our role in the IKE SA, which determines the key directions and the I flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
-    /// We sent its first message.
+    /// We sent the SA's first message.
     Initiator,
-    /// The peer sent its first message.
+    /// The peer sent the SA's first message.
     Responder,
 }
 
@@ -99,7 +99,7 @@ pub struct Record<P = Phase> {
     pub outbound: OutboundWindow,
     /// The IKE SA that this one replaces, while reauthentication is in progress.
     pub succeeds: Option<Box<ReauthState>>,
-    /// Its redirects (RFC 5685).
+    /// The SA's redirects (RFC 5685).
     pub redirect: RedirectState,
     /// The current phase.
     pub phase: P,
@@ -154,7 +154,7 @@ impl<P: AnyPhase> Record<P> {
 
 impl Record {
     /// The identities of both ends, ours first, while the SA is established and nothing has
-    /// replaced it. An SA that was redirected in IKE_AUTH does not count as one of its peer's.
+    /// replaced it. An SA that was redirected in IKE_AUTH is not counted among its peer's SAs.
     pub fn identities(&self) -> Option<(&Identity, &Identity)> {
         match &self.phase {
             _ if self.redirect.is_turned_away() => None,

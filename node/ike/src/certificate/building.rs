@@ -1,5 +1,5 @@
-//! Finds a certification path that holds (RFC 4158). Candidates are put together by names alone,
-//! and [`validation`] judges each.
+//! Finds a valid certification path (RFC 4158). Candidates are put together by names alone, and
+//! [`validation`] checks each.
 
 use super::{
     Certificate, CertificateError, MAX_DEPTH, path::PathParams, signed::Signed, usage, validation,
@@ -17,7 +17,7 @@ evergate_catalog::limits! {
 /// Returns the issuers of a certificate, up to the trust anchor.
 ///
 /// # Errors
-/// If no path holds; the error is that of the most promising one.
+/// If no valid path exists; the error is that of the most promising candidate.
 pub(super) fn find(
     leaf: &Certificate,
     params: PathParams<'_>,
@@ -89,8 +89,8 @@ impl Search<'_> {
     }
 }
 
-/// Ranks an error by how much it says about the peer. A CA of the same name but with another key
-/// says little.
+/// Ranks an error by how informative it is. An error from a CA with the same name but another key
+/// ranks low.
 fn telling(error: &CertificateError) -> u8 {
     match error {
         CertificateError::UnknownIssuer => 0,
@@ -120,7 +120,8 @@ fn named_as_issuer<'a>(
 }
 
 /// Continues a path from its anchor through the configured CAs above it. A connection that names an
-/// intermediate CA narrows whom it accepts; the root can still revoke or constrain that CA.
+/// intermediate CA accepts only the peers below that CA; the root can still revoke or constrain
+/// that CA.
 fn continue_above(issuers: &mut Vec<Certificate>, configured: &[&[u8]]) {
     while let Some(top) = issuers.last().filter(|top| !top.is_self_issued()) {
         let signed = Signed::parse(&top.der).ok();
@@ -143,7 +144,7 @@ fn check(
     let path: Vec<&Certificate> = [leaf].into_iter().chain(issuers).collect();
     for (certificate, issuer) in path.iter().zip(issuers) {
         if !issuer.is_ca || !issuer.may_certify {
-            let why = "it may not sign certificates".to_owned();
+            let why = "the issuer may not sign certificates".to_owned();
             return Err(CertificateError::Issuer(why));
         }
         issuer.check_key_size()?;
@@ -178,7 +179,7 @@ impl Certificate {
     /// are in DER. Returns the issuers, up to the topmost of the CAs.
     ///
     /// # Errors
-    /// If no path holds.
+    /// If no valid path exists.
     pub fn issuers(
         &self,
         intermediates: &[&[u8]],
@@ -195,7 +196,7 @@ impl Certificate {
         find(self, params)
     }
 
-    /// The most intermediate CAs that may follow it.
+    /// The maximum number of intermediate CAs that may follow this certificate in a path.
     fn path_length(&self) -> Option<u8> {
         let parsed = x509_cert::Certificate::from_der(&self.der).ok()?;
         let found = parsed.tbs_certificate().get_extension::<BasicConstraints>();

@@ -1,5 +1,5 @@
-//! Certificate revocation lists (RFC 5280 §5). One may have millions of entries, so only the places
-//! of their serial numbers are kept beside the list itself.
+//! Certificate revocation lists (RFC 5280 §5). A CRL may have millions of entries, so only the
+//! positions of their serial numbers are kept beside the list itself.
 
 use super::{
     Certificate, CertificateError, distribution_points, malformed, millis,
@@ -30,11 +30,12 @@ pub struct Crl {
     /// Positions of the revoked serial numbers in `der`, without leading zeros, sorted by their
     /// bytes.
     serials: Vec<Range<usize>>,
-    /// DER of its issuer.
+    /// DER of the CRL's issuer name.
     pub(super) issuer: Vec<u8>,
     pub(super) this_update: UnixMillis,
     next_update: Option<UnixMillis>,
-    /// The subset of the issuer's certificates that it covers; `None` for all (RFC 5280 §5.2.5).
+    /// The subset of the issuer's certificates that the CRL covers; `None` for all (RFC 5280
+    /// §5.2.5).
     scope: Option<IssuingDistributionPoint>,
     /// The key that its signature was verified with, so that this is not repeated for every peer.
     signer: OnceLock<Vec<u8>>,
@@ -165,7 +166,7 @@ impl Crl {
         self.issuer == certificate.issuer && !other_kind && !is_partial && place
     }
 
-    /// Whether this key signed it.
+    /// Whether this key signed the CRL.
     pub fn is_signed_by(&self, spki: &[u8]) -> bool {
         let is_signed = self.signer.get().is_some_and(|known| known == spki)
             || Signed::parse(&self.der).is_ok_and(|signed| signed.is_by(spki));
@@ -175,21 +176,21 @@ impl Crl {
         is_signed
     }
 
-    /// The certificates that it lists, as the DER of their issuer and their serial number without
-    /// leading zeros.
+    /// The certificates that the CRL lists, as the DER of their issuer and their serial number
+    /// without leading zeros.
     pub fn entries(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let serials = self.serials.iter();
         serials.map(|place| (&self.issuer[..], &self.der[place.clone()]))
     }
 
-    /// Whether it has been verified, and `other` is not a list of the same key that is as new.
-    /// Whoever is on the path to a CA could otherwise undo its revocations.
+    /// Whether this CRL has been verified, and `other` is not an equally new or newer CRL signed by
+    /// the same key. Otherwise an attacker on the path to a CA could undo revocations.
     pub fn outlasts(&self, other: &Self) -> bool {
         let signer = self.signer.get();
         signer.is_some_and(|key| other.this_update < self.this_update || !other.is_signed_by(key))
     }
 
-    /// Whether it is older than `other`, or as old and lacks one of that list's revocations.
+    /// Whether this CRL is older than `other`, or as old and lacks one of that list's revocations.
     pub(crate) fn is_superseded_by(&self, other: &Self) -> bool {
         let lacks = |(issuer, serial): (&[u8], &[u8])| !self.lists(issuer, serial);
         self.this_update < other.this_update

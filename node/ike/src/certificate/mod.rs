@@ -61,83 +61,85 @@ evergate_catalog::limits! {
 /// The reason why a certificate is not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// The peer sent none, and none is configured for it.
-    #[error("there is none")]
+    /// The peer sent no certificate, and none is configured for the peer.
+    #[error("no certificate was sent or configured")]
     Missing,
-    /// It was sent as hash and URL, which is never followed.
-    #[error("it was sent as hash and URL, which is not supported")]
+    /// The certificate was sent as hash and URL. Such URLs are never fetched.
+    #[error("the certificate was sent as hash and URL, which is not supported")]
     HashAndUrl,
     /// The peer sent too many certificates.
-    #[error("there are more than {MAX_CERTIFICATES}")]
+    #[error("the peer sent more than {MAX_CERTIFICATES} certificates")]
     TooMany,
     /// A certificate exceeds the size limit.
-    #[error("it is longer than {MAX_CERTIFICATE} bytes")]
+    #[error("a certificate is longer than {MAX_CERTIFICATE} bytes")]
     TooLong,
     /// The peer sent more than one raw public key, or one that exceeds the size limit.
-    #[error("there is more than one raw public key, or it is longer than {MAX_RAW_KEY} bytes")]
+    #[error("the peer sent several raw public keys, or one longer than {MAX_RAW_KEY} bytes")]
     RawKey,
     /// Not a DER-encoded X.509 certificate.
-    #[error("it is malformed: {0}")]
+    #[error("the certificate or CRL is malformed: {0}")]
     Malformed(String),
     /// The key cannot be used.
-    #[error("its key is not for RSA, Ed25519, ML-DSA, or ECDSA on P-256, P-384 or P-521")]
+    #[error("the key is not for RSA, Ed25519, ML-DSA, or ECDSA on P-256, P-384 or P-521")]
     Key,
     /// An RSA key in the chain has only this many bits.
-    #[error("its RSA key, or an issuer's, has {0} bits, and at least {MIN_RSA_BITS} are needed")]
+    #[error("an RSA key in the chain has {0} bits, and at least {MIN_RSA_BITS} are needed")]
     KeySize(usize),
     /// A signature in the chain uses this algorithm.
-    #[error("it, or one of its issuers, is signed with {0}, which is not accepted")]
+    #[error("the certificate or an issuer is signed with {0}, which is not accepted")]
     Algorithm(String),
     /// The connection requires ML-DSA, and an issuer has a key of this other kind.
-    #[error("one of its issuers has an {0} key, and the connection requires ML-DSA throughout")]
+    #[error("an issuer has an {0} key, and the connection requires ML-DSA throughout")]
     ClassicalIssuer(KeyKind),
     /// The chain has a critical extension with this OID, which we do not know (RFC 5280 §4.2).
-    #[error("it, or one of its issuers, has the unknown critical extension {0}")]
+    #[error("the certificate or an issuer has the unknown critical extension {0}")]
     CriticalExtension(String),
-    /// An issuer requires a certificate policy, and none holds for the whole chain.
-    #[error("an issuer requires a certificate policy, and its chain has none in common")]
+    /// An issuer requires a certificate policy, and no policy is valid for the whole chain.
+    #[error("an issuer requires a certificate policy, and the chain has none in common")]
     Policy,
-    /// No configured CA issued it, or the chain is incomplete.
-    #[error("it was not issued by a trusted CA, or an intermediate certificate is missing")]
+    /// No configured CA issued the certificate, or the chain is incomplete.
+    #[error(
+        "the certificate was not issued by a trusted CA, or an intermediate certificate is missing"
+    )]
     UnknownIssuer,
     /// The certificate has expired.
-    #[error("it, or one of its issuers, has expired")]
+    #[error("the certificate or an issuer has expired")]
     Expired,
     /// The certificate is not valid yet.
-    #[error("it, or one of its issuers, is not valid yet")]
+    #[error("the certificate or an issuer is not valid yet")]
     NotYetValid,
     /// An issuer is not a CA, or may not issue this certificate.
-    #[error("one of its issuers is not a valid CA for it: {0}")]
+    #[error("an issuer is not a valid CA for the certificate: {0}")]
     Issuer(String),
     /// The certificate violates an issuer's name constraints.
-    #[error("the name constraints of an issuer do not allow it")]
+    #[error("the name constraints of an issuer do not allow the certificate")]
     NameConstraints,
     /// The extended key usage is for something other than authentication.
-    #[error("its extended key usage, or an issuer's, has none of ipsecIKE, serverAuth, clientAuth")]
+    #[error("an extended key usage in the chain has none of ipsecIKE, serverAuth, clientAuth")]
     ExtendedKeyUsage,
     /// The connection requires that an extended key usage name IKE (RFC 4945 §5.1.3.12).
-    #[error("its extended key usage, or an issuer's, lacks ipsecIKE, which strict_eku requires")]
+    #[error("an extended key usage in the chain lacks ipsecIKE, which strict_eku requires")]
     NotForIke,
-    /// Its key is not for signatures (RFC 4945 §5.1.3.2).
-    #[error("its key usage does not include digital signatures")]
+    /// The certificate's key is not for signatures (RFC 4945 §5.1.3.2).
+    #[error("the key usage does not include digital signatures")]
     KeyUsage,
     /// A signature in the chain is invalid.
-    #[error("a signature in its chain is not valid")]
+    #[error("a signature in the chain is not valid")]
     Signature,
-    /// It was revoked.
-    #[error("it, or one of its issuers, was revoked")]
+    /// The certificate or one of its issuers was revoked.
+    #[error("the certificate or an issuer was revoked")]
     Revoked,
     /// The revocation status is unknown, and the policy requires it.
-    #[error("its revocation status is unknown")]
+    #[error("the revocation status is unknown")]
     RevocationUnknown,
     /// The certificate is not among those pinned by the connection.
-    #[error("it is not among the connection's certs")]
+    #[error("the certificate is not among the connection's certs")]
     NotPinned,
     /// The peer's public key is not among those pinned by the connection.
-    #[error("its public key is not among the connection's pubkeys")]
+    #[error("the public key is not among the connection's pubkeys")]
     NotNamedKey,
     /// The certificate does not match the peer's identity.
-    #[error("it does not name {0}")]
+    #[error("the certificate does not name {0}")]
     Identity(Identity),
     /// The peer's identity is the empty subject of its certificate (RFC 4945 §3.1.5).
     #[error("the peer's identity is empty, as is the subject of the certificate")]
@@ -146,13 +148,13 @@ pub enum CertificateError {
     #[error("the signature uses a scheme that the connection does not accept")]
     Scheme,
     /// The AUTH payload does not verify with the certificate's key.
-    #[error("the AUTH payload does not verify with its key")]
+    #[error("the AUTH payload does not verify with the peer's public key")]
     Auth,
-    /// The peer's key is to come from DNS, and does not.
+    /// The connection takes the peer's key from DNS, and DNS provides no matching key.
     #[error("{0}")]
     Dns(DnsKeyError),
     /// Any other path validation failure.
-    #[error("its chain is invalid: {0}")]
+    #[error("the certificate chain is invalid: {0}")]
     Chain(String),
 }
 
@@ -171,22 +173,22 @@ impl CertificateError {
 pub struct Certificate {
     /// The certificate itself.
     pub der: Vec<u8>,
-    /// DER of its subject.
+    /// DER of the subject name.
     pub subject: Vec<u8>,
-    /// DER of its issuer.
+    /// DER of the issuer name.
     pub issuer: Vec<u8>,
-    /// Its serial number, without leading zeros.
+    /// The certificate's serial number, without leading zeros.
     pub serial: Vec<u8>,
-    /// DER of its SubjectPublicKeyInfo.
+    /// DER of the SubjectPublicKeyInfo.
     pub spki: Vec<u8>,
-    /// The kind of its key.
+    /// The kind of the certified key.
     pub key: KeyKind,
-    /// Its subject key identifier.
+    /// The certificate's subject key identifier.
     pub key_id: Option<Vec<u8>>,
     /// The identities among its subject alternative names.
     pub names: Vec<Identity>,
-    /// Its user principal names, as e-mail addresses. Only our own path validation constrains
-    /// them.
+    /// The certificate's user principal names, as e-mail addresses. Only our own path validation
+    /// constrains them.
     pub principals: Vec<Identity>,
     /// Start of the validity period.
     pub not_before: UnixMillis,
@@ -201,7 +203,7 @@ pub struct Certificate {
     pub may_certify: bool,
     /// Whether its key may sign CRLs.
     pub may_revoke: bool,
-    /// Whether it names any place for its revocation status, even one that we cannot use.
+    /// Whether the certificate names any source of revocation status, even one that we cannot use.
     pub names_status_source: bool,
     /// HTTP URIs of its CRL distribution points.
     pub crl_uris: Vec<String>,
@@ -213,7 +215,8 @@ impl Certificate {
     /// Parses a certificate.
     ///
     /// # Errors
-    /// If it is too long, is not a DER-encoded X.509 certificate, or has an unsupported key type.
+    /// If the input is too long, is not a DER-encoded X.509 certificate, or has an unsupported key
+    /// type.
     pub fn parse(der: &[u8]) -> Result<Self, CertificateError> {
         if der.len() > MAX_CERTIFICATE {
             return Err(CertificateError::TooLong);
@@ -227,7 +230,7 @@ impl Certificate {
         let key_id = tbs
             .get_extension::<SubjectKeyIdentifier>()
             .map_err(malformed)?;
-        // An unreadable list of purposes must not pass for an absent one.
+        // An unreadable list of purposes must not be treated as absent.
         tbs.get_extension::<ExtendedKeyUsage>().map_err(malformed)?;
         let responders = ocsp_responders(tbs)?;
         let serial = tbs.serial_number().as_bytes();
@@ -259,12 +262,13 @@ impl Certificate {
         })
     }
 
-    /// Its subject as an identity; `None` if it is empty (RFC 4945 §3.1.5).
+    /// The certificate's subject as an identity; `None` if it is empty (RFC 4945 §3.1.5).
     pub fn subject_id(&self) -> Option<Identity> {
         (self.subject.len() > 2).then(|| Identity::Dn(self.subject.clone()))
     }
 
-    /// The local users that it may belong to: its names and its subject, in lower case.
+    /// The local users that the certificate may belong to: its names and its subject, in lower
+    /// case.
     pub(crate) fn users(&self) -> Vec<String> {
         let subject = self.subject_id();
         let all = self.names.iter().chain(&self.principals).chain(&subject);
@@ -276,8 +280,8 @@ impl Certificate {
         names.collect()
     }
 
-    /// Its further names, such as its common name. They give no user's groups, but it is barred
-    /// with a user of such a name.
+    /// The certificate's other names, such as its common name. These names grant no user's groups,
+    /// but the certificate is refused if a user with such a name is barred.
     pub(crate) fn aliases(&self) -> Vec<String> {
         let (users, subject) = (self.users(), self.subject_id());
         let all = self.names.iter().chain(&self.principals).chain(&subject);
@@ -285,13 +289,13 @@ impl Certificate {
         all.filter(|name| !users.contains(name)).collect()
     }
 
-    /// What people know it by: its subject, or its first name if that is empty.
+    /// The display name: the subject, or the first alternative name if the subject is empty.
     pub fn title(&self) -> Option<Identity> {
         let first = || self.names.iter().chain(&self.principals).next().cloned();
         self.subject_id().or_else(first)
     }
 
-    /// Whether this key signed it.
+    /// Whether this key signed the certificate.
     pub fn is_signed_by(&self, spki: &[u8]) -> bool {
         signed::Signed::parse(&self.der).is_ok_and(|signed| signed.is_by(spki))
     }
@@ -363,7 +367,7 @@ fn distribution_points(certificate: &[u8]) -> Option<Vec<GeneralName>> {
     crl_names(parsed.tbs_certificate()).ok()?
 }
 
-/// The places of the OCSP responders (RFC 5280 §4.2.2.1).
+/// The URIs of the OCSP responders (RFC 5280 §4.2.2.1).
 fn ocsp_responders(tbs: &x509_cert::TbsCertificate) -> Result<Vec<GeneralName>, CertificateError> {
     const OCSP: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.48.1");
     let access = tbs

@@ -43,7 +43,7 @@ impl RevocationData<'_> {
     }
 }
 
-/// Returns the reason why a CRL does not tell a certificate's current status, if it does not.
+/// Returns the reason why a CRL cannot provide a certificate's current status, if any.
 fn flaw(crl: &Crl, of: &Certificate, issuer: &Certificate, now: UnixMillis) -> Option<String> {
     if !crl.is_signed_by(&issuer.spki) {
         return Some("is signed by another key".to_owned());
@@ -173,7 +173,8 @@ impl<'a> RevocationChecker<'a> {
         let is_signed = |crl: &&&Crl| crl.is_signed_by(&issuer.spki);
         let counts = |crl: &&&Crl| current_at.is_none_or(|now| crl.is_current(now));
         let usable = self.crls.iter().filter(counts);
-        // A list for a part of the certificates or reasons can only say that one is revoked.
+        // A CRL that covers only some certificates or reasons can show that a certificate is
+        // revoked, but not that it is good.
         let mut listing = usable.clone().filter(|crl| crl.revokes(certificate));
         let mut about = usable.filter(|crl| crl.covers(certificate));
         if listing.any(|crl| !crl.covers(certificate) && is_signed(&crl)) {
@@ -182,7 +183,7 @@ impl<'a> RevocationChecker<'a> {
         Some(about.find(is_signed)?.revokes(certificate))
     }
 
-    /// Whether a responder has said that the certificate is revoked.
+    /// Whether a responder has reported that the certificate is revoked.
     fn revoked_by_answer(
         &self,
         certificate: &Certificate,

@@ -10,7 +10,7 @@ use x509_cert::{
     spki::AlgorithmIdentifierRef,
 };
 
-/// Signature algorithms that are refused and still met, by OID.
+/// Signature algorithms that are refused but still seen in practice, by OID.
 const REFUSED: [(&str, &str); 5] = [
     ("1.2.840.113549.1.1.4", "MD5"),
     ("1.2.840.113549.1.1.5", "SHA-1"),

@@ -1,8 +1,8 @@
-//! The key by which a peer has signed, and whether other settings would accept that key too.
+//! The key with which a peer signed, and the check whether changed settings still accept that key.
 //!
 //! Validating a path takes hundreds of microseconds, which is too long for every SA after every
-//! change. So a path whose anchor is still trusted, and of which no CRL lists anything, is accepted
-//! as it is. Every other one goes through the checks of a login again.
+//! change. So a path is accepted without validation if its anchor is still trusted and no CRL lists
+//! any of its certificates. Every other path goes through the checks of a login again.
 
 use super::{
     Certificate, CertificateError, Crl, KEY_HASH_LEN, RevocationData,
@@ -35,9 +35,9 @@ pub struct Signer {
 /// The source of a signer's key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum SignerKey {
-    /// The connection lists it (RFC 7670).
+    /// The connection lists the key (RFC 7670).
     Raw(Fingerprint),
-    /// DNS has it (RFC 4025).
+    /// The key is published in DNS (RFC 4025).
     Dns,
     Certified(PeerChain),
 }
@@ -52,22 +52,22 @@ pub struct PeerChain {
     pub(super) anchor: Option<([u8; KEY_HASH_LEN], Fingerprint)>,
     /// The calendar time at which the first certificate expires.
     pub(crate) not_after: UnixMillis,
-    /// The places of CRLs that the certificates name.
+    /// The CRL URIs that the certificates name.
     pub(crate) crl_uris: Vec<String>,
     /// The local users that the peer's certificate may belong to.
     pub(crate) users: Vec<String>,
-    /// Its [further names](Certificate::aliases).
+    /// The certificate's [further names](Certificate::aliases).
     pub(crate) aliases: Vec<String>,
-    /// Whether its connection had a source of revocation data for it, or required one.
+    /// Whether the connection had a source of revocation data for this path, or required one.
     pub(crate) is_revocable: bool,
 }
 
-/// The CRLs that a member has at hand.
+/// The CRLs that a member has available.
 #[derive(Clone, Debug, Default)]
 pub struct KnownCrls {
-    /// Those of [`Policy::held_crls`].
+    /// The CRLs from [`Policy::held_crls`].
     pub held: Vec<Arc<Crl>>,
-    /// Those that it has fetched, by URI, however old they are.
+    /// The CRLs that the member has fetched, by URI, regardless of age.
     pub fetched: BTreeMap<String, Vec<Arc<Crl>>>,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Trust<'a> {
     pub(crate) now: UnixMillis,
 }
 
-/// The fields of a certificate that can be had without parsing it.
+/// The fields of a certificate that can be read without full parsing.
 struct Head<'a> {
     /// Without leading zeros.
     serial: &'a [u8],
@@ -108,7 +108,7 @@ impl<'a> Head<'a> {
 }
 
 impl Signer {
-    /// Its certificates, if it has any.
+    /// The signer's certificates, if it has any.
     pub(crate) fn chain(&self) -> Option<&PeerChain> {
         match &self.key {
             SignerKey::Certified(chain) => Some(chain),
@@ -116,12 +116,12 @@ impl Signer {
         }
     }
 
-    /// Checks the signer against a connection's settings for a round. Neither the end of a
-    /// certificate's validity nor an unknown revocation status counts against it: time alone, or a
-    /// server that is down, ends no tunnel (invariant 10).
+    /// Checks the signer against a connection's settings for a round. An expired certificate or an
+    /// unknown revocation status is not an error here: neither the passing of time nor a server
+    /// outage may close a tunnel (invariant 10).
     ///
     /// # Errors
-    /// If the connection would refuse it.
+    /// If the connection would refuse the signer.
     pub(crate) fn check(
         &self,
         connection: &Connection,
@@ -191,20 +191,21 @@ impl PeerChain {
         }
     }
 
-    /// Whether a CA is its anchor, with the very certificate that the path was validated with.
+    /// Whether a CA is the path's trust anchor, with exactly the certificate that the path was
+    /// validated with.
     pub(super) fn ends_at(&self, authority: &Authority) -> bool {
         self.anchor.is_some_and(|(key_hash, certificate)| {
             authority.key_hash == key_hash && Fingerprint::of(&authority.certificate) == certificate
         })
     }
 
-    /// Whether a CA is its anchor or one of its intermediate CAs.
+    /// Whether a CA is the path's anchor or one of its intermediate CAs.
     pub(super) fn passes(&self, authority: &Authority) -> bool {
         let mut between = self.certificates.iter().skip(1);
         self.ends_at(authority) || between.any(|der| der[..] == authority.certificate[..])
     }
 
-    /// Whether the path holds under these anchors, if that shows without cryptography.
+    /// Whether the path is valid under these anchors, if that can be decided without cryptography.
     fn at_a_glance(&self, trusted: &[&Authority], trust: Trust<'_>) -> Option<bool> {
         let heads = self.certificates.iter().map(|der| Head::of(der));
         let heads: Vec<Head<'_>> = heads.collect::<Option<_>>()?;
@@ -238,7 +239,7 @@ impl PeerChain {
         let all: Vec<&[u8]> = self.certificates.iter().map(|der| &der[..]).collect();
         let (own, sent) = all.split_first().ok_or(CertificateError::Missing)?;
         let own = Certificate::parse(own)?;
-        // A list from a place that is no longer configured does not count for a login either.
+        // A CRL from a URI that is no longer configured does not count for a login either.
         let authorities = || policy.authorities.iter().chain(wanted.anchors(policy));
         let is_named = |uri: &String| {
             self.crl_uris.contains(uri) || authorities().any(|a| a.crl_uris.contains(uri))
@@ -283,7 +284,7 @@ impl Policy {
         all
     }
 
-    /// The places of CRLs that the policy names, some of them more than once.
+    /// The CRL URIs that the policy names, some of them more than once.
     pub(crate) fn crl_uris(&self) -> impl Iterator<Item = &String> {
         self.all_authorities().flat_map(|a| &a.crl_uris)
     }

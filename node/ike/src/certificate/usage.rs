@@ -1,8 +1,8 @@
-//! Extended key usages of a peer's certificate and of the authorities between.
+//! Extended key usages of a peer's certificate and of its intermediate CAs.
 //!
 //! RFC 4945 §5.1.3.12 allows only none at all, ipsecIKE, or any. Few authorities issue such
 //! certificates: those of Windows clients have clientAuth, and those of public authorities
-//! serverAuth. So every purpose that means a host or person who authenticates is accepted, unless
+//! serverAuth. So every purpose that denotes authentication of a host or person is accepted, unless
 //! the connection asks for the RFC's rule.
 
 use super::{Certificate, CertificateError};

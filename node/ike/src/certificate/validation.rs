@@ -31,7 +31,7 @@ impl<T> Owned<T> {
 
 impl<T> Drop for Owned<T> {
     fn drop(&mut self) {
-        // SAFETY: promised to `new`.
+        // SAFETY: guaranteed by the caller of `new`.
         unsafe { (self.1)(self.get()) }
     }
 }
@@ -39,7 +39,7 @@ impl<T> Drop for Owned<T> {
 /// Validates a path from a peer's certificate to a trust anchor.
 ///
 /// # Errors
-/// If it does not hold.
+/// If the path is invalid.
 pub(super) fn validate(path: &[&Certificate]) -> Result<(), CertificateError> {
     let parsed: Option<Vec<_>> = path.iter().map(|c| parse(&c.der)).collect();
     let verdict = parsed.and_then(|parsed| verdict(&parsed));

@@ -46,9 +46,9 @@ pub(crate) mod encoding {
 /// The credentials that a peer presented.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCredentials {
-    /// Its certificates, its own first, in DER.
+    /// The peer's certificates, its own first, in DER.
     pub certificates: Vec<Vec<u8>>,
-    /// Its raw public key, SubjectPublicKeyInfo in DER (RFC 7670 §3).
+    /// The peer's raw public key, SubjectPublicKeyInfo in DER (RFC 7670 §3).
     pub raw_key: Option<Vec<u8>>,
     /// Whether any certificate was sent as hash and URL.
     pub hash_and_url: bool,
@@ -98,7 +98,7 @@ pub struct Verification {
     pub id: Identity,
     /// The credentials that the peer presented.
     pub credentials: PeerCredentials,
-    /// Its AUTH payload.
+    /// The peer's AUTH payload.
     pub signed: PeerSignature,
     /// The octets signed by the AUTH payload (RFC 7296 §2.15).
     pub octets: Vec<u8>,
@@ -118,14 +118,14 @@ pub struct VerifiedIdentity {
     /// The certificate's issuers, up to the trust anchor; empty if the connection pins the
     /// certificate.
     pub issuers: Vec<Certificate>,
-    /// What is kept of all this in the record.
+    /// The data that the SA's record keeps of this verification.
     pub signer: Signer,
 }
 
 /// The key that verifies a peer's signature.
 enum Accepted {
     Uncertified(SignerKey),
-    /// That of this certificate, which has these issuers.
+    /// The key of this certificate, which has these issuers.
     Certified(Box<Certificate>, Vec<Certificate>),
 }
 
@@ -136,7 +136,7 @@ pub struct RevocationSources {
     pub ocsp_queries: Vec<OcspQuery>,
     /// CRL URIs. Not needed if OCSP covers every certificate.
     pub crl_uris: Vec<String>,
-    /// The CRLs that the policy holds. They count whatever OCSP says.
+    /// The CRLs that the policy holds. They apply regardless of OCSP responses.
     pub held_crls: Vec<Arc<Vec<u8>>>,
     /// The certificates whose status is needed.
     pub certificates: Vec<CertificateId>,
@@ -352,7 +352,7 @@ impl Verification {
     }
 
     /// Verifies the signature against the keys that DNS has for the claimed identity (RFC 4025).
-    /// What the peer presented plays no part.
+    /// Credentials that the peer presented are ignored.
     fn by_dns_key(
         &self,
         wanted: &RemoteAuth,
@@ -430,7 +430,7 @@ pub(super) fn check_certificate(
         revocation,
     };
     let issuers = path::verify(certificate, params)?;
-    // Whoever breaks an issuer's key can certify an ML-DSA key of their own.
+    // An attacker who breaks an issuer's key can certify any ML-DSA key.
     if matches!(wanted, RemoteAuth::Pubkey { constraint, .. } if constraint.is_post_quantum())
         && let Some(issuer) = issuers.iter().find(|i| !i.key.is_post_quantum())
     {

@@ -21,7 +21,7 @@ pub enum IkeOpenError {
     /// The message was sealed with another key or modified in transit. Never answered.
     #[error("the integrity check failed")]
     Integrity,
-    /// It is authentic, but its content is malformed.
+    /// The message is authentic, but its content is malformed.
     #[error("the protected payloads are malformed: {0}")]
     Content(#[from] ParseError),
 }
@@ -200,7 +200,7 @@ pub fn open_content(
 /// The payloads of an opened message.
 ///
 /// # Errors
-/// If they are malformed.
+/// If the payloads are malformed.
 pub fn parse_content(first: PayloadType, content: &[u8]) -> Result<Vec<Payload>, ParseError> {
     if first == PayloadType::NONE && content.is_empty() {
         return Ok(Vec::new());

@@ -182,7 +182,7 @@ pub enum SendCert {
 pub struct Authority {
     /// Unique name.
     pub name: String,
-    /// Its certificate in DER.
+    /// The CA's certificate in DER.
     pub certificate: Vec<u8>,
     /// DER of its subject.
     pub subject: Vec<u8>,
@@ -196,7 +196,7 @@ pub struct Authority {
     pub not_after: UnixMillis,
     /// CRL URIs in addition to those in certificates (`http://` or `file:`).
     pub crl_uris: Vec<String>,
-    /// A CRL that it has signed, in DER or PEM. Being part of the policy, it is at every member.
+    /// A CRL signed by this CA, in DER or PEM. It is part of the policy, so every member has it.
     pub crl: Option<Arc<Vec<u8>>>,
     /// OCSP responder URIs in addition to those in certificates (`http://`).
     pub ocsp_uris: Vec<String>,
@@ -226,14 +226,15 @@ impl Authentication {
 }
 
 impl Authority {
-    /// Creates a CA from its certificate. A self-signed one that is no CA vouches only for itself.
+    /// Creates a CA from its certificate. A self-signed certificate that is not a CA is trusted
+    /// only for itself.
     ///
     /// # Errors
-    /// If it is not a CA certificate.
+    /// If the certificate is not a CA certificate.
     pub fn new(name: String, certificate: &Certificate) -> Result<Self, CertificateError> {
         if !(certificate.is_self_issued() || certificate.is_ca && certificate.may_certify) {
             return Err(CertificateError::Issuer(
-                "it may not sign certificates".to_owned(),
+                "the issuer may not sign certificates".to_owned(),
             ));
         }
         Ok(Self {

@@ -29,7 +29,7 @@ pub struct RemoteEap {
     pub server: EapServer,
     /// The accepted users, by their proven identities.
     pub id: IdPattern,
-    /// The user must be in one of these groups, unless there are none.
+    /// The user must be in one of these groups; an empty list admits all users.
     pub groups: Vec<String>,
 }
 
@@ -131,8 +131,8 @@ impl Connection {
             && more.all(|(a, b)| a.id == b.id && a.auth.has_trust_of(&b.auth))
     }
 
-    /// Whether all that came before EAP under `other` holds for this connection too, so that the
-    /// login may decide between them.
+    /// Whether everything negotiated before EAP under `other` is also valid for this connection, so
+    /// that the login may select between the two.
     pub(crate) fn begins_like(&self, other: &Self) -> bool {
         let earlier = self.rounds().1 - 1;
         let is_same = |round| {

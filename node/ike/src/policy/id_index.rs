@@ -1,4 +1,4 @@
-//! Finds the entries of a policy that may be for an identity, without a look at those of others.
+//! An index that finds the policy entries that may match an identity, without scanning all entries.
 
 use super::name_of;
 use crate::identity::{IdPattern, Identity};

@@ -11,17 +11,18 @@ use serde::{Deserialize, Serialize};
 pub struct TunnelInterface {
     /// The device's name.
     pub name: String,
-    /// Its addresses, with their prefix lengths.
+    /// The interface's addresses, with their prefix lengths.
     pub addresses: Vec<IpNet>,
-    /// Its MTU in bytes.
+    /// The interface's MTU in bytes.
     pub mtu: u16,
     /// Networks that are routed into it.
     pub routes: Vec<IpNet>,
     /// Networks that are dropped while there is no better route to them.
     pub blackholes: Vec<IpNet>,
-    /// The routing table of both.
+    /// The routing table for `routes` and `blackholes`.
     pub table: u32,
-    /// Whether packets to both may leave only through tunnels, whatever the routes say.
+    /// Whether packets to `routes` and `blackholes` may leave only through tunnels, regardless of
+    /// the host's routes.
     #[serde(default)]
     pub exclusive: bool,
 }

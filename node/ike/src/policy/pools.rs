@@ -17,7 +17,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-/// A pool of virtual addresses of one family, and what comes with them.
+/// A pool of virtual addresses of one family, and the settings that are sent with them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
     /// Unique name.
@@ -32,10 +32,11 @@ pub struct Pool {
     /// Addresses that only one identity gets. They may be outside the range.
     #[serde(default)]
     pub fixed: BTreeMap<IpAddr, Identity>,
-    /// The identities that it is for. Without these and without groups, it is for everybody.
+    /// The identities that the pool serves. With no identities and no groups, the pool serves all
+    /// peers.
     #[serde(default)]
     pub ids: Vec<IdPattern>,
-    /// The groups of users that it is for.
+    /// The user groups that the pool serves.
     #[serde(default)]
     pub groups: Vec<String>,
     /// The only virtual gateway that leases from it, if there is such a limit.
@@ -43,7 +44,7 @@ pub struct Pool {
     pub gateway: Option<GatewayId>,
     /// DNS servers for the peers.
     pub dns: Vec<IpAddr>,
-    /// DNS servers that encrypt, for the peers that ask for them (RFC 9464).
+    /// Encrypted DNS servers, for the peers that ask for them (RFC 9464).
     #[serde(default)]
     pub encrypted_dns: Vec<EncryptedResolver>,
     /// The domains that those servers are for (RFC 8598).
@@ -52,7 +53,7 @@ pub struct Pool {
     /// NetBIOS name servers.
     #[serde(default)]
     pub nbns: Vec<Ipv4Addr>,
-    /// The prefix length that peers are told for their address.
+    /// The prefix length that is sent to peers with their address.
     #[serde(default)]
     pub prefix_len: Option<u8>,
     /// The networks that peers are told to send through the tunnel (RFC 7296 §3.15.2).
@@ -64,7 +65,7 @@ pub struct Pool {
     /// Whether ARP requests and neighbour solicitations for leased addresses are answered.
     #[serde(default)]
     pub proxy_arp: bool,
-    /// Whether packets from its addresses leave with the member's own.
+    /// Whether packets from the pool's addresses are masqueraded to the member's own address.
     #[serde(default)]
     pub masquerade: bool,
     /// Whether packets between its addresses and those of any pool are dropped.
@@ -78,7 +79,7 @@ pub struct Pool {
 /// The DHCP servers of a pool, which are asked as a relay agent asks them (RFC 2131 §4.1).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DhcpServers {
-    /// Their addresses, or broadcast addresses; never empty.
+    /// The servers' addresses, or broadcast addresses; never empty.
     pub addresses: Vec<Ipv4Addr>,
     /// Our address in the network that they lease from. Defaults to the virtual gateway's inner
     /// address, or else to the address by which the host reaches the first server.
@@ -86,7 +87,7 @@ pub struct DhcpServers {
 }
 
 impl Pool {
-    /// A pool for everybody, whose addresses come from DHCP servers.
+    /// A pool for all peers, whose addresses come from DHCP servers.
     pub fn from_dhcp(name: &str, servers: DhcpServers) -> Self {
         let (first, last) = (Ipv4Addr::BROADCAST.into(), Ipv4Addr::UNSPECIFIED.into());
         Self {
@@ -105,7 +106,7 @@ impl Pool {
         distance.map_or(0, |distance| distance.saturating_add(1))
     }
 
-    /// A pool for everybody, which gives nothing but addresses.
+    /// A pool for all peers, which provides only addresses.
     pub fn new(name: &str, first: IpAddr, last: IpAddr) -> Self {
         Self {
             name: name.to_owned(),
@@ -172,7 +173,7 @@ impl Policy {
         self.pools.iter().find(|pool| pool.has(address))
     }
 
-    /// Whether a pool has firewall rules that go by its peers' addresses.
+    /// Whether a pool has firewall rules that depend on its peers' addresses.
     pub fn has_pool_rules(&self) -> bool {
         self.pools.iter().any(|p| p.isolated || p.masquerade)
     }
@@ -208,22 +209,23 @@ impl Policy {
 /// The inputs that decide a lease besides the peer's identity and its pools.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressTerms {
-    /// The addresses that a RADIUS server has assigned. They yield to anybody's fixed address.
+    /// The addresses that a RADIUS server has assigned. Any peer's fixed address takes precedence.
     pub granted: Vec<IpAddr>,
     /// The addresses that our own configuration keeps for this peer, in order of preference.
     pub fixed: Vec<IpAddr>,
-    /// The addresses within pools that members have, as far as the asking one knows.
+    /// Members' own addresses that lie within pools, as far as the requesting member knows them.
     pub excluded: Vec<IpAddr>,
     /// The user's requesting device ([`Login::device`]).
     pub device: Option<Identity>,
     /// Whether an SA that displaces others displaces those of the user's other devices, too.
     pub across_devices: bool,
-    /// Whether the peer can wait while its other SAs are asked if they still need an address that
-    /// it should get.
+    /// Whether the peer can wait for a liveness check of its other SAs that hold an address that it
+    /// should get.
     pub may_contest: bool,
     /// The lease that a DHCP server has just granted for this peer.
     pub dhcp: Option<DhcpLease>,
-    /// Whether DHCP servers are not to be asked again, so that the peer gets what there is.
+    /// Whether DHCP servers were already tried, so that the peer gets only the addresses that are
+    /// available without them.
     pub has_tried_dhcp: bool,
 }
 
@@ -232,7 +234,7 @@ pub struct AddressTerms {
 pub struct DhcpLease {
     /// The pool whose servers were asked.
     pub pool: String,
-    /// Tells apart the leases that one identity has at a time, counting from 0.
+    /// Distinguishes the leases that one identity has at a time, counting from 0.
     pub slot: u8,
     /// The address.
     pub address: Ipv4Addr,
@@ -248,7 +250,7 @@ pub struct DhcpLease {
     pub is_overdue: bool,
 }
 
-/// An authenticated peer, as far as pools tell peers apart.
+/// The attributes of an authenticated peer that select its pools.
 #[derive(Clone, Copy, Debug)]
 pub struct PoolClient<'a> {
     /// The policy in force.
@@ -257,9 +259,9 @@ pub struct PoolClient<'a> {
     pub connection: &'a Connection,
     /// The virtual gateway that serves it.
     pub gateway: GatewayId,
-    /// Its proven identity.
+    /// The peer's proven identity.
     pub identity: &'a Identity,
-    /// Its login, if it authenticated by EAP.
+    /// The peer's login, if it authenticated by EAP.
     pub login: Option<&'a Login>,
 }
 
@@ -276,13 +278,14 @@ impl<'a> PoolClient<'a> {
         })
     }
 
-    /// The pools of one family that it may lease from, in order: those that RADIUS names, or else
-    /// those of its connection that name it, or else those for everybody.
+    /// The pools of one family that the peer may lease from, in order: the pools that RADIUS names,
+    /// or else the connection's pools that name the peer, or else its pools for all peers.
     pub fn pools(&self, v4: bool) -> Vec<&'a Pool> {
         let of_family = |pool: &&Pool| pool.first.is_ipv4() == v4;
         let granted = self.login.map_or(&[][..], |login| &login.grant.pools);
         let granted = granted.iter().map(|name| self.policy.pool(name));
-        // An unknown pool may have been meant to confine the user, so no other stands in for it.
+        // An unknown pool may have been meant to confine the user, so there is no fallback to
+        // another pool.
         let Some(mut pools) = granted.collect::<Option<Vec<&Pool>>>() else {
             return Vec::new();
         };
@@ -299,7 +302,8 @@ impl<'a> PoolClient<'a> {
         pools
     }
 
-    /// Its own addresses. Those in another gateway's pool are left out, being routed there.
+    /// The peer's fixed addresses. Addresses in another gateway's pool are omitted, because they
+    /// are routed to that gateway.
     pub fn terms(&self) -> AddressTerms {
         let mut terms = AddressTerms::default();
         if let Some(login) = self.login {
@@ -332,7 +336,7 @@ impl<'a> PoolClient<'a> {
         known.or_else(|| self.dhcp_pool_of(address)).or_else(first)
     }
 
-    /// Its first pool with DHCP servers, if an address has no other origin.
+    /// The peer's first pool with DHCP servers, if an address has no other origin.
     pub fn dhcp_pool_of(&self, address: IpAddr) -> Option<&'a Pool> {
         let is_own = self
             .login
@@ -342,7 +346,7 @@ impl<'a> PoolClient<'a> {
         (!is_own && self.policy.pool_of(address).is_none()).then_some(pool)
     }
 
-    /// Whether it could have this address at another gateway, too.
+    /// Whether the peer could have this address at another gateway, too.
     pub fn keeps_address_at(&self, address: IpAddr, gateway: GatewayId) -> bool {
         let there = Self { gateway, ..*self };
         let terms = there.terms();
@@ -353,7 +357,8 @@ impl<'a> PoolClient<'a> {
             || (self.dhcp_pool_of(address)).is_some_and(|pool| pools.contains(&pool))
     }
 
-    /// The DNS servers for a peer with the settings of these pools. Those from RADIUS come instead.
+    /// The DNS servers for a peer with the settings of these pools. DNS servers from RADIUS take
+    /// precedence.
     pub fn dns(&self, pools: &[&Pool]) -> Vec<IpAddr> {
         match self.login.filter(|login| !login.grant.dns.is_empty()) {
             Some(login) => login.grant.dns.clone(),
@@ -361,8 +366,8 @@ impl<'a> PoolClient<'a> {
         }
     }
 
-    /// The encrypted DNS servers of these pools, unless RADIUS names servers: the peer would prefer
-    /// them to those.
+    /// The encrypted DNS servers of these pools. Empty if RADIUS names DNS servers, because the
+    /// peer would prefer the encrypted ones.
     pub fn encrypted_dns<'p>(&self, pools: &[&'p Pool]) -> Vec<&'p EncryptedResolver> {
         if self.login.is_some_and(|login| !login.grant.dns.is_empty()) {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! RADIUS servers, which authenticate users and keep accounts of sessions.
+//! RADIUS servers, for user authentication and session accounting.
 
 use super::{ChildConfig, Connection, Credential, Policy};
 use evergate_eap::EapType;
@@ -7,10 +7,10 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{net::IpAddr, time::Duration};
 
-/// RADIUS servers that stand in for each other.
+/// A failover group of RADIUS servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RadiusGroup {
-    /// Its name.
+    /// The group's name.
     pub name: String,
     /// The servers, the preferred one first.
     pub servers: Vec<RadiusServer>,
@@ -35,7 +35,7 @@ pub struct RadiusGroup {
     pub tries: u32,
     /// The wait for an answer within a login, during which a person may be asked to confirm it.
     pub conversation_timeout: Duration,
-    /// The time during which a silent server is asked last, if Status-Server cannot tell.
+    /// The time for which an unresponsive server is tried last, if Status-Server is not available.
     pub dead_time: Duration,
     /// Whether the servers answer Status-Server (RFC 5997).
     pub status_server: bool,
@@ -43,26 +43,26 @@ pub struct RadiusGroup {
     pub nas_identifier: String,
     /// The cluster's NAS address. Without one it is the address that the peer has connected to.
     pub nas_address: Option<IpAddr>,
-    /// Whether the sessions of the users whom it accepts are accounted.
+    /// Whether accounting is enabled for the sessions of users that this group accepts.
     pub accounting: bool,
-    /// Whether a new cluster says that it has no sessions (Accounting-On, RFC 2866 §5.1).
+    /// Whether a new cluster reports that it has no sessions (Accounting-On, RFC 2866 §5.1).
     pub accounting_on: bool,
     /// The time between interim updates, whatever the server asks for; zero means none.
     pub interim_interval: Option<Duration>,
-    /// Set if its sessions may be ended and changed from outside.
+    /// Set if Disconnect and CoA requests may end and change the group's sessions.
     pub dae: Option<DynamicAuthorization>,
 }
 
 /// One server of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RadiusServer {
-    /// Its address in canonical form, or its host name.
+    /// The server's address in canonical form, or its host name.
     pub host: String,
-    /// Its port for authentication.
+    /// The server's port for authentication.
     pub auth_port: u16,
-    /// Its port for accounting.
+    /// The server's port for accounting.
     pub acct_port: u16,
-    /// The secret that it shares with us; `None` if TLS makes one unnecessary.
+    /// The secret that the server shares with us; `None` if TLS makes one unnecessary.
     pub secret: Option<Secret>,
 }
 

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// Maximum number of connections whose copies are looked for on behalf of an unauthenticated peer.
+/// Maximum number of connections that are searched for copies on behalf of an unauthenticated peer.
 const MAX_COMPARED: usize = 8;
 
 /// The policy that assigns a connection's new peers to a gateway.
@@ -25,8 +25,8 @@ pub enum RedirectPolicy {
 }
 
 impl Policy {
-    /// Whether the connections for these addresses differ in where their peers belong, so that only
-    /// IKE_AUTH can tell.
+    /// Whether the connections for these addresses differ in their redirect targets, so that the
+    /// target is known only in IKE_AUTH.
     pub fn redirects_by_identity(&self, ends: Endpoints) -> bool {
         let mut all = self.candidates(ends.local, ends.remote);
         let first = all.next();

@@ -1,4 +1,4 @@
-//! Keeps a change of the policy from taking back a revocation (invariant 11).
+//! Prevents a policy change from undoing a revocation (invariant 11).
 
 use super::{Authority, Policy};
 use crate::certificate::Crl;
@@ -17,7 +17,7 @@ impl Authority {
         Crl::parse(self.crl.as_ref()?).ok()
     }
 
-    /// Its CRL, if that revokes anything.
+    /// The CA's CRL, if that revokes anything.
     fn revocations(&self) -> Option<Crl> {
         self.parsed_crl()
             .filter(|crl| crl.entries().next().is_some())

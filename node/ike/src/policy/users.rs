@@ -1,4 +1,4 @@
-//! The users that the cluster knows itself, and the names by which a peer is one of them.
+//! The cluster's local users, and the names by which a peer is matched to a user.
 
 use super::{Connection, Pool};
 use crate::{
@@ -19,7 +19,7 @@ pub struct User {
     pub groups: Vec<String>,
     /// Fixed virtual addresses, at most one per family.
     pub addresses: Vec<IpAddr>,
-    /// Whether the user may not log in, nor stay connected.
+    /// Whether the user is barred from logging in and from staying connected.
     pub disabled: bool,
 }
 
@@ -116,8 +116,8 @@ pub fn names_in(id: &Identity) -> Vec<String> {
     names
 }
 
-/// The user for whose sake a peer may neither log in nor stay, however it has authenticated: the
-/// first among all its names that `is_barred`.
+/// The user whose status bars a peer from logging in and staying connected, regardless of
+/// authentication method: the first of the peer's names that `is_barred`.
 ///
 /// `id` is the peer's proven identity. A RADIUS server takes `DOMAIN\carol` and `carol@realm` for
 /// `carol`, so these count as that user too.

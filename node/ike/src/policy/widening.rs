@@ -1,4 +1,4 @@
-//! Finds the users to whom taking something away would give more.
+//! Finds users who would gain access through a change that removes something.
 //!
 //! A login gets the first connection that admits its user. A user who loses that connection, by
 //! losing a group or because the connection changes, gets a later one, perhaps with more networks.
@@ -14,11 +14,11 @@ type Entrance<'a> = (&'a Connection, &'a RemoteEap);
 /// The effect of a change on the connections that a local user gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessShift<'a> {
-    /// The user gets no network that it did not have.
+    /// The user gains access to no new network.
     Harmless,
-    /// A connection that is for certain users admits this one, and did not before.
+    /// A restricted connection admits this user, and did not before.
     Granted,
-    /// The user loses a connection, and falls to one with other networks.
+    /// The user loses a connection, and falls through to a connection with other networks.
     Widened {
         /// The name of the connection that the user loses.
         lost: &'a str,
@@ -34,17 +34,17 @@ pub struct AccessChange<'a> {
     after: Vec<Entrance<'a>>,
     /// The rules of admission that only one of the policies has.
     changed: Vec<&'a RemoteEap>,
-    /// Connections for certain users that no longer keep their logins from one for everybody.
+    /// Restricted connections whose logins can now reach an unrestricted connection.
     bypasses: Vec<Bypass<'a>>,
 }
 
-/// Logins that a restricted connection took before a change, and that may now pass it by: by their
+/// Logins that a restricted connection took before a change, and that may now bypass it: by their
 /// method, their addresses or the identity that they ask for, or because of a new order.
 #[derive(Debug)]
 struct Bypass<'a> {
     restricted: Entrance<'a>,
     method: EapMethod,
-    /// The name of the connection for everybody that they reach.
+    /// The name of the unrestricted connection that these logins reach.
     general: &'a str,
 }
 
@@ -121,7 +121,8 @@ impl<'a> AccessChange<'a> {
                 return AccessShift::Widened { lost, instead };
             }
         }
-        // A connection that an earlier one hides is no grant: the user would get that one.
+        // A connection that is shadowed by an earlier one grants nothing: the user would get the
+        // earlier one.
         let is_reached = |(index, entrance): (usize, &Entrance<'_>)| {
             let mut methods = entrance.1.server.methods().iter();
             is_granted(entrance) && methods.any(|method| is_chosen(&after, index, *method))
@@ -133,8 +134,8 @@ impl<'a> AccessChange<'a> {
     }
 }
 
-/// The ways past a restricted connection to other networks that a change of that connection, or of
-/// the order, opens. A connection that is gone is not looked at.
+/// The bypasses of a restricted connection to other networks that result from a change of that
+/// connection or of the order. Removed connections are not considered.
 fn bypasses<'a>(before: &[Entrance<'a>], after: &[Entrance<'a>]) -> Vec<Bypass<'a>> {
     let mut found = Vec::new();
     let general = (before.iter().enumerate()).filter(|(_, e)| !is_restricted(e.1));
@@ -204,7 +205,7 @@ fn shadows((c, eap): Entrance<'_>, later: &Connection, method: EapMethod) -> boo
 }
 
 impl Connection {
-    /// Whether its peers reach all that the peers of `other` do.
+    /// Whether this connection's peers reach all networks that the peers of `other` reach.
     pub fn has_networks_of(&self, other: &Self) -> bool {
         let ours = || self.children.iter().flat_map(|child| &child.local_ts);
         let mut theirs = other.children.iter().flat_map(|child| &child.local_ts);

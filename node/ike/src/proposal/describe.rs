@@ -71,7 +71,7 @@ impl Offered for EspProposal {
     }
 }
 
-/// Whether proposals that do not match would, if neither end named a key exchange.
+/// Whether mismatched proposals would match if neither end listed a key exchange.
 pub(crate) fn differ_in_key_exchange_only(theirs: &[wire::Proposal], ours: &impl Offered) -> bool {
     use TransformType as Type;
     let agree = |a: &wire::Proposal, b: &wire::Proposal, kind| {

@@ -423,7 +423,7 @@ fn accepted<'a, P>(
     Some((ParsedProposal::read(proposal, protocol)?, ours))
 }
 
-/// The first of ours that is among theirs.
+/// The first of our values that the peer also offers.
 fn first_in<T: Copy + PartialEq>(ours: &[T], theirs: &[T]) -> Option<T> {
     ours.iter().copied().find(|item| theirs.contains(item))
 }

@@ -22,8 +22,8 @@ pub struct ChildRecord {
     pub key_out: Secret,
     /// Tunnel or transport mode.
     pub mode: Mode,
-    /// Its tunnel interface. Kept here because its selectors may be everything, and must not be
-    /// routed into the tunnel when the policy no longer has its child.
+    /// The Child SA's tunnel interface. Stored here because the selectors may cover all addresses,
+    /// and must not be routed into the tunnel after the child is removed from the policy.
     pub interface: Option<InterfaceId>,
     /// Local traffic selectors.
     pub local_ts: Vec<TrafficSelector>,
@@ -35,16 +35,16 @@ pub struct ChildRecord {
     pub rekey_at: Option<UnixMillis>,
     /// The end of its lifetime, if any.
     pub expires_at: Option<UnixMillis>,
-    /// Its end, if one was decided. See [`Self::end`].
+    /// The Child SA's deadline, if one was set. See [`Self::end`].
     pub deadline: Option<Deadline>,
     /// Whether we initiated the exchange that made it.
     pub initiated: bool,
     /// The lower of its two nonces (RFC 7296 §2.8.1). Set only if a rekey created it, since only
     /// rekeys can collide.
     pub lowest_nonce: Vec<u8>,
-    /// Our inbound SPI of the Child SA that it replaces, while that one exists.
+    /// Our inbound SPI of the Child SA that this one replaces, while the old SA exists.
     pub replaces: Option<u32>,
-    /// Its place among per-CPU Child SAs, if both ends agreed on those.
+    /// The Child SA's place among per-CPU Child SAs, if both ends agreed on those.
     pub per_cpu: Option<PerCpu>,
     /// The lifecycle state.
     pub state: ChildState,
@@ -65,7 +65,7 @@ pub enum ChildState {
     Standby,
     /// Sends and receives.
     Live,
-    /// Was replaced: receives, no longer sends, will be deleted.
+    /// Replaced by a rekey: receives, no longer sends, and will be deleted.
     Replaced,
 }
 

@@ -1,7 +1,7 @@
 //! Messages that a record keeps as they were sent.
 //!
-//! They are most of a record's size. The functions here encode each datagram as one string of
-//! bytes; serde's default would encode it byte by byte, to the same result.
+//! These messages make up most of a record's size. The functions here encode each datagram as one
+//! string of bytes; serde's default would encode it byte by byte, to the same result.
 
 use serde::{Deserialize, Deserializer, Serializer};
 use serde_bytes::{ByteBuf, Bytes};

@@ -1,4 +1,4 @@
-//! Deadlines: the committed times at which SAs end, whatever their peers do (invariant 11).
+//! Deadlines: the committed times at which SAs end, regardless of peer behaviour (invariant 11).
 
 use super::{ChildRecord, CloseReason, Established};
 use evergate_model::UnixMillis;
@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 evergate_catalog::limits! {
-    /// Time from our Delete to the last packet of the SA. It holds whatever the peer does, and the
-    /// Delete is still retransmitted afterwards; the SA of a peer that answers is gone sooner.
+    /// Time from our Delete to the last packet of the SA. This limit applies regardless of peer
+    /// behaviour, and the Delete is still retransmitted afterwards. If the peer answers, the SA is
+    /// removed sooner.
     pub const DELETE_TIMEOUT: Duration = Duration::from_secs(1);
 
     /// How long a replaced SA is kept if the peer does not acknowledge its Delete. The peer may use
@@ -49,7 +50,8 @@ impl Deadline {
         other.filter(|other| other.at <= self.at).unwrap_or(self)
     }
 
-    /// Whether the Child SA that a rekey creates gets it too. It does not if only the keys end.
+    /// Whether a Child SA created by a rekey inherits this deadline. A deadline that only limits
+    /// the keys is not inherited.
     pub fn is_inherited(self) -> bool {
         !matches!(self.reason, CloseReason::Expired | CloseReason::Rekeyed)
     }
@@ -60,7 +62,7 @@ fn earlier(one: Option<Deadline>, other: Option<Deadline>) -> Option<Deadline> {
 }
 
 impl ChildRecord {
-    /// Its own end: what was decided, or else the end of its lifetime (RFC 7296 §2.8).
+    /// The Child SA's own end: its deadline, or else the end of its lifetime (RFC 7296 §2.8).
     pub fn end(&self) -> Option<Deadline> {
         let expiry = |at| Deadline::after_delete(at, CloseReason::Expired);
         earlier(self.deadline, self.expires_at.map(expiry))
@@ -68,7 +70,7 @@ impl ChildRecord {
 }
 
 impl Established {
-    /// The end of the IKE SA: what was decided, or else the end of its lifetime.
+    /// The end of the IKE SA: its deadline, or else the end of its lifetime.
     pub fn end(&self) -> Option<Deadline> {
         let expiry = |at| match self.replaced_by {
             Some(_) => Deadline::after_delete(at + REPLACED_LINGER, CloseReason::Rekeyed),

@@ -9,7 +9,8 @@ use std::net::IpAddr;
 pub struct DnsSettings {
     /// The servers, in order of preference.
     pub servers: Vec<IpAddr>,
-    /// Servers that encrypt (RFC 9464), in order of preference. They come before the others.
+    /// Encrypted DNS servers (RFC 9464), in order of preference. They are preferred to the plain
+    /// servers.
     pub encrypted: Vec<EncryptedResolver>,
     /// The domains that they resolve (RFC 8598); all, if there is none. Each is a valid host name,
     /// so it is safe in a command line.

@@ -6,16 +6,16 @@ use evergate_eap::{EapType, Peer, Server};
 use evergate_model::Secret;
 use serde::{Deserialize, Serialize};
 
-/// An initiator's login, as its responder knows it.
+/// The responder's state of an initiator's login.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginProgress {
     /// The initiator's ID payload, which its final AUTH covers.
     pub id_i: Identification,
-    /// Our identity, which ours covers.
+    /// Our identity, which our final AUTH covers.
     pub local_id: Identity,
     /// The stage of the login: the input that we wait for.
     pub stage: LoginStage,
-    /// The number of times that the conversation has begun anew.
+    /// The number of times that the conversation has restarted.
     pub restarts: u8,
 }
 
@@ -51,11 +51,11 @@ pub struct Relayed {
     pub group: String,
     /// The name that the peer claims.
     pub name: String,
-    /// Whether it has sent that name in ISO 8859-1, and not in UTF-8.
+    /// Whether the peer has sent that name in ISO 8859-1, and not in UTF-8.
     pub is_latin1: bool,
     /// Whether the method has used that name without its domain or realm.
     pub is_shortened: bool,
-    /// The state that the relay needs to go on, opaque here.
+    /// The state that the relay needs to continue, opaque here.
     pub state: Vec<u8>,
     /// The identifier and type of the last request.
     pub request: (u8, EapType),
@@ -65,7 +65,7 @@ pub struct Relayed {
     pub responses: u8,
 }
 
-/// A user who has proved to be that user, and whom a connection admits.
+/// An authenticated user whom a connection admits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProvenUser {
     /// The connection.

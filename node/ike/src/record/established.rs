@@ -25,7 +25,7 @@ pub struct Established {
     pub remote_id: Identity,
     /// The peer's login, if it authenticated by EAP. `remote_id` is then the user's identity.
     pub login: Option<Box<Login>>,
-    /// What the peer has proved. Unchanged by rekeys.
+    /// The credentials that the peer has proved. Unchanged by rekeys.
     pub proof: Arc<Proof>,
     /// Whether the peer sent INITIAL_CONTACT when it authenticated (RFC 7296 §2.4).
     pub initial_contact: bool,
@@ -44,13 +44,13 @@ pub struct Established {
     pub successor: Option<SaId>,
     /// Rekey time, if any.
     pub rekey_at: Option<UnixMillis>,
-    /// The time when the peer will have earned all IKE rekeys that it has made; limits their rate.
+    /// The time at which the rate limiter has recovered from all of the peer's IKE rekeys.
     pub rekeys_paid_at: UnixMillis,
     /// The end of its lifetime, if any.
     pub expires_at: Option<UnixMillis>,
-    /// Its end, if one was decided. Rekeys pass it on. See [`Self::end`].
+    /// The IKE SA's deadline, if one was set. Rekeys pass it on. See [`Self::end`].
     pub deadline: Option<Deadline>,
-    /// The time by which it must have a Child SA again, after its only one was refused or
+    /// The time by which the IKE SA must have a Child SA again, after its only one was refused or
     /// withdrawn.
     pub child_due: Option<UnixMillis>,
     /// Our inbound SPIs of Child SAs that reached their deadline before the peer had answered a
@@ -76,7 +76,7 @@ pub struct Established {
     pub mobike: Option<Box<Mobike>>,
     /// Tokens for quick crash detection (RFC 6290).
     pub qcd: QcdState,
-    /// Its Child SAs.
+    /// The SA's Child SAs.
     pub children: Vec<ChildRecord>,
     /// The peer's CREATE_CHILD_SA exchanges that await IKE_FOLLOWUP_KE. Only the newest are kept,
     /// up to the window size.
@@ -86,9 +86,9 @@ pub struct Established {
     pub collision: Option<Box<CollidingRekey>>,
     /// The IKE SA that replaced this one, which then only awaits deletion.
     pub replaced_by: Option<SaId>,
-    /// The time when it was set up from a ticket (RFC 5723), if it was. Unchanged by rekeys.
+    /// The time when the SA was resumed from a ticket (RFC 5723), if any. Unchanged by rekeys.
     pub resumed: Option<UnixMillis>,
-    /// Its own ticket, if it has or may get one.
+    /// The SA's own ticket, if it has or may get one.
     pub resumption: Option<Box<Resumable>>,
 }
 
@@ -97,7 +97,7 @@ pub struct Established {
 pub struct SyncRequest {
     /// The nonce, which the response echoes.
     pub nonce: [u8; 4],
-    /// The Message ID that it announced; the next one must announce a higher one.
+    /// The Message ID that the request announced; the next request must announce a higher one.
     pub send: u32,
     /// The whole message.
     pub datagram: Vec<u8>,
@@ -106,9 +106,9 @@ pub struct SyncRequest {
 /// A Message ID synchronisation that the peer asked for, and our answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncAnswer {
-    /// Its nonce.
+    /// The request's nonce.
     pub nonce: [u8; 4],
-    /// The Message ID that it announced.
+    /// The Message ID that the request announced.
     pub send: u32,
     /// Our encoded response.
     pub datagram: Vec<u8>,

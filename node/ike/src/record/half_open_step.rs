@@ -1,6 +1,7 @@
 //! The change that one exchange makes to a half-open SA, and the bytes that such changes may take.
 //!
-//! Most of the record is the first messages, which the peer may have padded. They are written once.
+//! Most of the record is the first messages, which the peer may have padded. Those messages are
+//! written to the log only once.
 
 use super::{AuthRounds, HalfOpen, InboundWindow, Intermediates, LoginStage, Path, Phase, Record};
 use crate::crypto::IkeKeys;
@@ -23,15 +24,17 @@ evergate_catalog::limits! {
     const MAX_EXCHANGES_FOR_PEER: u32 = 28;
 }
 
-/// Bytes of our own messages from which the exchanges are not limited that far. Our certificates
-/// are post-quantum ones then, and the peer's need as many fragments.
+/// Size in bytes of our own messages above which the stricter limit on exchanges no longer applies.
+/// That size indicates post-quantum certificates, and the peer's certificates then need as many
+/// fragments.
 const LONG_CHAINS: usize = 16_000;
 
-/// The least that an exchange counts besides its response: what a relayed one takes.
+/// The minimum number of bytes charged for an exchange besides its response: the size of a relayed
+/// exchange.
 const LEAST_PER_EXCHANGE: usize = 240;
 
-/// Length from which a response is taken for a fragment of certificates, so that its exchange is
-/// ours and not the peer's.
+/// Length from which a response is assumed to be a fragment of our certificates, so that its
+/// exchange is charged to us instead of the peer.
 const LONG_RESPONSE: usize = 900;
 
 /// Bytes that the log adds to a command: the entry, its sealing and its checksum.
@@ -40,9 +43,9 @@ const ENTRY_OVERHEAD: usize = 128;
 /// The bytes that were written to the log for a half-open SA.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// All of them.
+    /// The total number of bytes.
     pub all: usize,
-    /// Those of our responses, and of the exchanges that our certificates need.
+    /// The bytes of our responses, and of the exchanges that our certificates need.
     pub ours: usize,
 }
 
@@ -51,7 +54,7 @@ pub struct Written {
 pub struct HalfOpenStep {
     /// The SA.
     pub sa: SaId,
-    /// Its gateway.
+    /// The half-open SA's gateway.
     pub gateway: GatewayId,
     /// The new revision.
     pub revision: u64,
@@ -163,7 +166,7 @@ impl Record {
 }
 
 impl HalfOpen {
-    /// Whether the login has used up its bytes. A user who is proven may finish.
+    /// Whether the login has used up its bytes. An authenticated user may still finish.
     pub(crate) fn has_written_enough(&self) -> bool {
         let Written { all, ours } = self.written;
         let stage = self.rounds.login.as_ref().map(|login| &login.stage);

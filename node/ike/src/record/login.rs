@@ -14,8 +14,8 @@ use std::{
 pub struct Login {
     /// The name that the method has proved.
     pub user: String,
-    /// The identity in the peer's IDi payload. Nothing has proved it, so it grants nothing; it only
-    /// tells the devices of one user apart.
+    /// The identity in the peer's IDi payload. This identity is unauthenticated, so it grants
+    /// nothing; it only distinguishes the devices of one user.
     pub device: Identity,
     /// The RADIUS server group that has accepted the user; `None` for a local user.
     pub radius: Option<String>,
@@ -28,19 +28,20 @@ pub struct Login {
     pub grant: Entitlements,
 }
 
-/// What tells the devices of one user apart.
+/// The attributes that distinguish the devices of one user.
 #[derive(Clone, Copy, Debug)]
 pub struct Device<'a> {
-    /// The identity that it claims ([`Login::device`]); `None` for a peer without a login.
+    /// The identity that the device claims ([`Login::device`]); `None` for a peer without a login.
     pub claimed: Option<&'a Identity>,
-    /// Its outer address and port.
+    /// The device's outer address and port.
     pub source: SocketAddr,
 }
 
 impl Device<'_> {
     /// Whether both are known to be one device. An address as identity is mostly a private one: it
     /// changes with the network, and recurs behind other NATs. So it counts only together with the
-    /// outer address, and the same outer port tells more. Peers without a login are all alike.
+    /// outer address, and an equal outer port is stronger evidence. Peers without a login all count
+    /// as the same device.
     pub fn is_same(self, other: Self) -> bool {
         match (self.claimed, other.claimed) {
             (Some(Identity::Address(one)), Some(Identity::Address(another))) => {

@@ -37,15 +37,15 @@ impl Phase {
 /// The reason why an IKE SA ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloseReason {
-    /// The peer deleted it.
+    /// The peer deleted the SA.
     DeletedByPeer,
-    /// We deleted it.
+    /// We deleted the SA.
     DeletedByUs,
     /// The peer did not answer.
     PeerSilent,
     /// The peer proved that it no longer has the SA (RFC 6290).
     PeerLostState,
-    /// A rekey replaced it.
+    /// A rekey replaced the SA.
     Rekeyed,
     /// The peer authenticated again and no longer needs this SA.
     Displaced,
@@ -53,13 +53,13 @@ pub enum CloseReason {
     Reauthenticated,
     /// The client left for another gateway (RFC 5685).
     Redirected,
-    /// Its lifetime ended.
+    /// The IKE SA's lifetime ended.
     Expired,
-    /// Setting it up failed.
+    /// The setup failed.
     SetupFailed,
-    /// The policy no longer admits it.
+    /// The policy no longer admits the SA.
     Withdrawn,
-    /// It was left without a Child SA.
+    /// The IKE SA was left without a Child SA.
     Childless,
 }
 
@@ -75,9 +75,9 @@ impl CloseReason {
 pub struct Tombstone {
     /// Suite and keys, kept to verify retransmitted requests before answering them.
     pub protection: Option<(IkeSuite, IkeKeys)>,
-    /// The reason why it ended.
+    /// The reason why the SA ended.
     pub reason: CloseReason,
-    /// The time when it is discarded.
+    /// The time when the tombstone is discarded.
     pub expires_at: UnixMillis,
 }
 

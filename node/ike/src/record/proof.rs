@@ -16,7 +16,7 @@ use std::net::IpAddr;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proof {
     /// Our address and the peer's at the authentication or resumption. `None` if we initiated to an
-    /// address that is not the connection's, as after a redirect.
+    /// address that the connection does not list, as after a redirect.
     pub(crate) ends: Option<(IpAddr, IpAddr)>,
     /// The suite at that time, which a rekey may change.
     pub(crate) suite: Option<IkeSuite>,
@@ -47,7 +47,7 @@ impl UsedPpk {
 /// One credential of a peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProvenCredential {
-    /// Its round, from 0.
+    /// The credential's round, from 0.
     pub(crate) round: usize,
     /// Our identity and the peer's in that round; `None` for those of the IKE SA, and with EAP.
     pub(crate) identities: Option<Box<(Identity, Identity)>>,
@@ -65,7 +65,7 @@ pub(crate) enum Evidence {
     Tls(Box<Signer>),
     /// By the password of a local user.
     Password,
-    /// To the RADIUS servers that its login names, by this method.
+    /// By RADIUS, with this EAP method. The login names the server group.
     Radius(EapType),
 }
 
@@ -111,7 +111,7 @@ impl Proof {
         self.note(round, None, evidence);
     }
 
-    /// Drops what an IKE SA with these identities holds anyway.
+    /// Drops data that an IKE SA with these identities already stores.
     pub(crate) fn compact(&mut self, of_sa: (&Identity, &Identity)) {
         for credential in &mut self.credentials {
             credential
@@ -129,7 +129,7 @@ impl Proof {
         })
     }
 
-    /// The places of CRLs that the peer's certificates name.
+    /// The CRL URIs that the peer's certificates name.
     pub fn crl_uris(&self) -> impl Iterator<Item = &String> {
         self.chains().flat_map(|(_, chain)| &chain.crl_uris)
     }

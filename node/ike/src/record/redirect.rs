@@ -19,7 +19,7 @@ pub struct RedirectState {
 /// The redirect support that a client announces in its first message (RFC 5685 §3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RedirectSupport {
-    /// Nothing, so it must not be redirected.
+    /// No announcement, so the client must not be redirected.
     #[default]
     None,
     /// REDIRECT_SUPPORTED.
@@ -33,7 +33,7 @@ pub enum RedirectSupport {
 pub enum RedirectStage {
     /// As gateway: we redirected the peer in IKE_AUTH, so the SA only awaits its deletion.
     TurnedAway,
-    /// As gateway: we asked the peer to leave. It is served until it does.
+    /// As gateway: we asked the peer to leave. The peer is served until it leaves.
     Sent {
         /// The other gateway.
         to: GatewayIdentity,
@@ -51,9 +51,9 @@ pub enum RedirectStage {
 pub struct RedirectTrail {
     /// The configured gateway, whose credentials still apply (RFC 5685 §3).
     pub origin: IpAddr,
-    /// The gateway that sent the last one.
+    /// The gateway that sent the last redirect.
     pub from: IpAddr,
-    /// The times of the recent ones, to detect loops (RFC 5685 §7).
+    /// The times of the recent redirects, to detect loops (RFC 5685 §7).
     pub times: Vec<UnixMillis>,
 }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// An unanswered request, as first sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRequest {
-    /// Its Message ID.
+    /// The request's Message ID.
     pub id: u32,
     /// The whole message; a successor sends the same bytes.
     #[serde(with = "super::datagrams")]
@@ -25,7 +25,7 @@ pub struct PendingRequest {
 pub enum RequestKind {
     /// IKE_SA_INIT or IKE_AUTH: the phase has the rest.
     Connect,
-    /// An empty INFORMATIONAL: liveness, or the probe after a takeover.
+    /// An empty INFORMATIONAL: a liveness check (DPD), or the probe after a takeover.
     Liveness,
     /// CREATE_CHILD_SA for a new Child SA, or one that replaces another.
     CreateChild(ChildOffer),
@@ -144,7 +144,7 @@ pub struct AgreedIke {
     pub remote_spi: u64,
     /// The suite.
     pub suite: IkeSuite,
-    /// Its tokens for quick crash detection.
+    /// The SA's tokens for quick crash detection.
     pub qcd: QcdState,
     /// The nonce of the exchange's initiator.
     pub nonce_i: Vec<u8>,
@@ -203,7 +203,7 @@ impl RequestKind {
         self.child_spi().is_some()
     }
 
-    /// Whether it rekeys the IKE SA.
+    /// Whether the request rekeys the IKE SA.
     pub fn is_ike_rekey(&self) -> bool {
         match self {
             Self::RekeyIke(_) => true,
@@ -212,7 +212,7 @@ impl RequestKind {
         }
     }
 
-    /// Whether it blocks an IKE rekey by the peer while pending (RFC 7296 §2.25.2).
+    /// Whether the request blocks an IKE rekey by the peer while pending (RFC 7296 §2.25.2).
     pub fn forbids_ike_rekey(&self) -> bool {
         match self {
             Self::CreateChild(_) | Self::DeleteChildren(_) | Self::DeleteIke => true,

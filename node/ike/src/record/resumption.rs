@@ -11,7 +11,7 @@ use std::{net::IpAddr, sync::Arc};
 pub struct Resumable {
     /// The basis of its authentication.
     pub basis: AuthBasis,
-    /// Its ticket.
+    /// The SA's ticket.
     pub ticket: TicketState,
 }
 
@@ -27,14 +27,14 @@ pub struct AuthBasis {
 /// The ticket of an IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TicketState {
-    /// There is none for the current keys. A client asks for one.
+    /// There is no ticket for the current keys. A client requests one.
     Missing,
-    /// We are the gateway, and have issued one.
+    /// We are the gateway, and have issued a ticket.
     Issued {
         /// Expiry time.
         expires_at: UnixMillis,
     },
-    /// We are the client, and hold one.
+    /// We are the client, and hold a ticket.
     Held {
         /// The ticket.
         ticket: Box<HeldTicket>,
@@ -57,9 +57,9 @@ pub struct SavedSession {
     pub remote_id: Identity,
     /// The peer's login, if it authenticated by EAP.
     pub login: Option<Box<Login>>,
-    /// Its suite.
+    /// The SA's suite.
     pub suite: IkeSuite,
-    /// Its SK_d.
+    /// The SA's SK_d.
     pub key: Secret,
     /// The time of the last full authentication.
     pub authenticated: UnixMillis,
@@ -67,7 +67,8 @@ pub struct SavedSession {
     pub full_transcript: bool,
     /// The basis of that authentication.
     pub basis: AuthBasis,
-    /// What the peer proved in it. Empty in a ticket, for which certificates are too long.
+    /// The credentials that the peer proved in that authentication. Empty in a ticket, because
+    /// certificates are too long for one.
     pub proof: Arc<Proof>,
     /// The client's virtual addresses.
     pub addresses: Vec<IpAddr>,
@@ -114,7 +115,7 @@ impl Record {
         }
     }
 
-    /// Whether this is an attempt that the connection's ticket outlasts.
+    /// Whether the connection's ticket is kept after this setup attempt.
     pub fn keeps_ticket(&self) -> bool {
         matches!(&self.phase, Phase::InitSent(sent) if sent.keeps_ticket)
     }

@@ -25,7 +25,8 @@ pub struct InitSent {
     pub silent: Vec<(IpAddr, IpAddr)>,
     /// The input to key derivation.
     pub opening: Opening,
-    /// Whether the connection's ticket outlasts this attempt, because only silence has met it.
+    /// Whether the connection's ticket is kept after this attempt, because the peer never answered
+    /// the ticket.
     pub keeps_ticket: bool,
     /// Our nonce.
     pub nonce: Vec<u8>,
@@ -105,12 +106,12 @@ pub struct Intermediates {
 /// The progress of a post-quantum pre-shared key in IKE_INTERMEDIATE (RFC 9867 §3.1).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IntermediatePpk {
-    /// It was not agreed on, or the ends have no key in common.
+    /// A PPK was not negotiated, or the ends have no key in common.
     #[default]
     Unused,
     /// The initiator is going to offer its keys, in notifies of this type.
     Agreed(NotifyType),
-    /// The keys derive from one.
+    /// The keys are derived from a PPK.
     Mixed,
 }
 
@@ -132,7 +133,7 @@ pub struct Intermediate {
 pub struct AuthParams {
     /// The child to set up with the SA, by name.
     pub child: String,
-    /// Whether to say that this is our only IKE SA with the peer (INITIAL_CONTACT).
+    /// Whether to announce that this is our only IKE SA with the peer (INITIAL_CONTACT).
     pub initial_contact: bool,
     /// Whether to omit the Child SA (RFC 6023).
     pub childless: bool,
@@ -145,9 +146,9 @@ pub struct HalfOpen {
     pub negotiated: Negotiated,
     /// Authentication progress of both ends.
     pub rounds: AuthRounds,
-    /// The time when it is discarded.
+    /// The time when the half-open SA is discarded.
     pub expires_at: UnixMillis,
-    /// Its cost to the log so far.
+    /// The bytes written to the log for this SA so far.
     pub written: Written,
 }
 
@@ -171,7 +172,7 @@ pub struct AuthRounds {
     pub theirs_follow: bool,
     /// The peer's latest identity; `None` before the first exchange.
     pub remote_id: Option<Identity>,
-    /// What the peer has proved so far.
+    /// The credentials that the peer has proved so far.
     pub proof: Proof,
     /// Responder only: payloads of the first request, processed after the last round. Stored as the
     /// first payload type and the encoded chain.

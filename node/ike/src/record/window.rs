@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// A response cached for retransmission.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CachedResponse {
-    /// Its Message ID.
+    /// The request's Message ID.
     pub id: u32,
     /// The response.
     #[serde(with = "super::datagrams")]

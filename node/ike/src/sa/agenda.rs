@@ -68,7 +68,7 @@ impl AgendaItem {
         }
     }
 
-    /// Whether the SA would live on just as well without it.
+    /// Whether the SA works equally well without this action.
     fn is_optional(&self, runtime: &SaRuntime) -> bool {
         let mut commands = runtime.commands.waiting.iter();
         match self {
@@ -145,7 +145,7 @@ fn retain_startable<P>(
         return;
     }
     if runtime.message_ids.uncertain {
-        // Whatever is due, an empty request comes first.
+        // An empty request takes priority over all other due requests.
         wanted.retain(|_| outbound.admits(&RequestScope::Empty));
         return;
     }
@@ -237,7 +237,7 @@ fn child_deletions<P>(
             AgendaItem::DeleteChildren(replaced),
         ));
     }
-    // Those that end together, as per-CPU SAs do, share a Delete.
+    // Child SAs that end together, as per-CPU SAs do, share a Delete.
     let mut ending: BTreeMap<UnixMillis, Vec<u32>> = BTreeMap::new();
     let ends = there().filter_map(|c| Some((c.end()?.delete_at()?, c.spi_in)));
     let owed = (e.owed_deletes.iter()).filter(|spi| !deleting.contains(spi));
@@ -247,7 +247,7 @@ fn child_deletions<P>(
     due.extend((ending.into_iter()).map(|(at, spis)| (at, AgendaItem::DeleteChildren(spis))));
 }
 
-/// Adds what replaces or renews the IKE SA.
+/// Adds the actions that replace or renew the IKE SA.
 fn ike_renewals<P>(
     due: &mut Vec<(UnixMillis, AgendaItem)>,
     e: &Established,
@@ -278,7 +278,7 @@ fn ike_renewals<P>(
     }
 }
 
-/// Adds the rekeys of Child SAs, and the further ones that their children need.
+/// Adds Child SA rekeys, and requests for the additional Child SAs that their children need.
 fn child_renewals(
     due: &mut Vec<(UnixMillis, AgendaItem)>,
     e: &Established,
@@ -417,9 +417,9 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Whether request `id` serves only a redirect, replay counter synchronisation or a further
-    /// CPU, and holds up nothing else. Without it we would not have noticed that the peer is away,
-    /// so it must not end the SA (invariant 10).
+    /// Whether request `id` serves only a redirect, replay counter synchronisation or another
+    /// per-CPU SA, and blocks nothing else. Without this request we would not have noticed that the
+    /// peer is unreachable, so its timeout must not close the SA (invariant 10).
     pub(super) fn is_optional(&self, id: u32) -> bool {
         let record = &self.record;
         let serves_option = match record.outbound.get(id).map(|p| &p.task) {

@@ -1,7 +1,7 @@
 //! The negotiation of IP-TFS (RFC 9347 §5.1).
 //!
 //! A Child SA is in IP-TFS mode if both ends are configured for it, and otherwise an ordinary
-//! tunnel. A paced child promises to hide its traffic, so it has IP-TFS or no Child SA at all.
+//! tunnel. A paced child must hide its traffic pattern, so it gets either IP-TFS or no Child SA.
 
 use super::{
     Failure,
@@ -14,7 +14,7 @@ use crate::{
 };
 use evergate_model::{IptfsSettings, Mode};
 
-/// The requirement flag of an end that cannot reassemble (RFC 9347 §6.1.4). The other one asks for
+/// The requirement flag of an end that cannot reassemble (RFC 9347 §6.1.4). The other flag asks for
 /// congestion information, which we do not send.
 const DONT_FRAGMENT: u8 = 0x01;
 
@@ -23,7 +23,8 @@ pub(super) fn payload() -> Payload {
     notify(NotifyType::USE_AGGFRAG, vec![0])
 }
 
-/// Makes a tunnel one of IP-TFS if the child and the peer's request or response say so.
+/// Selects IP-TFS instead of tunnel mode if both the child's configuration and the peer's message
+/// ask for it.
 ///
 /// # Errors
 /// If the child is paced and the peer does not agree to IP-TFS.
@@ -59,7 +60,7 @@ pub(super) fn agreed(
     let is_granted = find_notify(payloads, NotifyType::USE_AGGFRAG).is_some();
     match (is_granted, offer.aggfrag && mode.is_iptfs()) {
         (true, false) => Err(Failure::Invalid(
-            "it has IP-TFS, which was not asked for or comes with an unsupported requirement",
+            "the response selects IP-TFS, which was not asked for or comes with an unsupported requirement",
         )),
         _ => Ok(mode),
     }
@@ -89,7 +90,7 @@ impl<P> StepContext<'_, '_, P> {
     }
 
     /// Notes that a new Child SA was refused, and returns whether to ask again without IP-TFS.
-    /// strongSwan agrees to it before it finds that its kernel has none, and then refuses.
+    /// strongSwan agrees to IP-TFS before it finds that its kernel lacks support, and then refuses.
     pub(super) fn gives_up_aggfrag(&mut self, offer: &ChildOffer, error: NotifyType) -> bool {
         let policy = self.env.policy;
         let connection = policy.connection(&self.record.connection);

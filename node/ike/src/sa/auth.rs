@@ -1,8 +1,8 @@
 //! IKE_AUTH as responder (RFC 7296 §1.2, §2.15, §2.21.2), and code shared by both roles.
 //!
 //! A request may take several steps. Peer verification, signing and virtual address allocation are
-//! delegated to the caller ([`super::Question`]) while the request waits in the session. Nothing is
-//! committed meanwhile, so a successor starts over from the peer's retransmission.
+//! delegated to the caller ([`super::Question`]) while the request waits in the SA's runtime state.
+//! Nothing is committed meanwhile, so a successor starts over from the peer's retransmission.
 
 mod barred;
 mod contact;
@@ -132,7 +132,8 @@ impl<'e> StepContext<'_, 'e> {
         }
     }
 
-    /// Continues with a verified peer. After its last round, asks where it belongs if that is open.
+    /// Continues with a verified peer. After its last round, asks the caller whether to redirect
+    /// the peer, if that is undecided.
     pub(super) fn proceed(&mut self, verified: VerifiedRequest) {
         let VerifiedRequest { request, peer } = &verified;
         let (login, proof) = (request.login.as_deref(), &request.rounds.proof);

@@ -116,7 +116,7 @@ impl<'e> StepContext<'_, 'e> {
 
     fn own_auth_as_initiator(&mut self, config: &Connection) -> Result<OwnAuth, Failure> {
         let Phase::AuthSent(state) = &self.record.phase else {
-            return Err(Failure::Invalid("not about to authenticate"));
+            return Err(Failure::Invalid("the IKE SA is not ready to send IKE_AUTH"));
         };
         if !state.rounds.ours() {
             return Ok(OwnAuth::Ready(Vec::new()));
@@ -171,7 +171,7 @@ impl<'e> StepContext<'_, 'e> {
         negotiated: &Negotiated,
     ) -> Result<Auth, Failure> {
         let Phase::AuthSent(state) = &self.record.phase else {
-            return Err(Failure::Invalid("not about to authenticate"));
+            return Err(Failure::Invalid("the IKE SA is not ready to send IKE_AUTH"));
         };
         let pattern = config.remote_id_in(state.rounds.current());
         let expected = expected_identity(pattern, self.record.configured_remote(config));
@@ -304,7 +304,7 @@ impl<'e> StepContext<'_, 'e> {
             payloads.extend(self.first_round_payloads(config, child, &state, several));
         }
         if let Phase::AuthSent(sent) = &mut self.record.phase {
-            // A login stays our turn until its last exchange.
+            // During a login, our round lasts until its last exchange.
             sent.rounds.ours_follow = ours_follow || logs_in;
         }
         let id = state.rounds.message_id(&state.negotiated);

@@ -18,8 +18,8 @@ use evergate_model::selector::{SelectorTemplate, TrafficSelector, gains_types, n
 use std::net::IpAddr;
 
 impl<P> StepContext<'_, '_, P> {
-    /// The remote selectors of a child, for a peer with these addresses. In a mesh they are only
-    /// its own: the other hosts of those networks are other peers.
+    /// The remote selectors of a child, for a peer with these addresses. In a mesh these cover only
+    /// the peer's own addresses: the other hosts of those networks are other peers.
     pub(super) fn remote_templates(
         &self,
         config: &ChildConfig,
@@ -136,7 +136,7 @@ impl EstablishedContext<'_, '_> {
         let is_moving = path.remote.ip() != shown.remote.ip();
         match refused.notify.kind {
             NotifyType::TS_UNACCEPTABLE if is_moving => {
-                let why = "its new address is still being checked";
+                let why = "the peer's new address is still being checked";
                 Refused::new(NotifyType::TEMPORARY_FAILURE, Failure::Busy(why))
             }
             _ => refused,
@@ -171,8 +171,8 @@ impl EstablishedContext<'_, '_> {
     }
 }
 
-/// Whether a child's selectors, as the peer has narrowed them, may make a Child SA: neither side is
-/// empty, and they pass no message type that the child's do not.
+/// Whether a child's selectors, as the peer has narrowed them, are usable for a Child SA: neither
+/// side is empty, and they allow only message types that the configured selectors allow.
 pub(super) fn are_usable(
     config: &ChildConfig,
     local: &[TrafficSelector],

@@ -128,12 +128,13 @@ impl<'e> EstablishedContext<'_, 'e> {
         }
         let children = est.children.iter();
         let selectors: usize = children.map(|c| c.local_ts.len() + c.remote_ts.len()).sum();
-        // What was granted must be renewable, and a rekey has both Child SAs for a while.
+        // Granted Child SAs must remain rekeyable, and during a rekey both Child SAs exist for a
+        // while.
         let room = find_notify(payloads, NotifyType::REKEY_SA).map_or(1, |_| 2);
         if est.children.len() >= room * MAX_CHILDREN || selectors >= room * MAX_ALL_SELECTORS {
             return Err(Refused::new(
                 NotifyType::NO_ADDITIONAL_SAS,
-                Failure::Invalid("it has too many Child SAs"),
+                Failure::Invalid("the peer has too many Child SAs"),
             ));
         }
         let replaced = find_notify(payloads, NotifyType::REKEY_SA)
@@ -179,7 +180,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             // drop it.
             if self.record.outbound.tasks().any(RequestKind::makes_child) {
                 let failure =
-                    Failure::Busy("it wants to rekey a Child SA that we may not know yet");
+                    Failure::Busy("the peer wants to rekey a Child SA that we may not know yet");
                 return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
             }
             let failure = Failure::UNKNOWN_CHILD;
@@ -190,7 +191,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         };
         let is_ending = child.state == ChildState::Replaced || child.deadline.is_some();
         if is_ending || deleting.contains(&child.spi_in) {
-            let failure = Failure::Busy("it wants to rekey a Child SA that is being deleted");
+            let failure = Failure::Busy("the peer wants to rekey a Child SA that is being deleted");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
         Ok((child.spi_in, child.name.clone()))
@@ -432,7 +433,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             return Err(Refused::with_data(
                 NotifyType::INVALID_KE_PAYLOAD,
                 wanted,
-                Failure::Invalid("its KE payload uses a different group"),
+                Failure::Invalid("the KE payload uses a different group"),
             ));
         };
         let (data, shared) = group

@@ -193,7 +193,8 @@ impl EstablishedContext<'_, '_> {
                 }
             }
         }
-        // A final refusal ends the series, unless it is that of the limit itself.
+        // A final refusal ends the series of retries, unless the refusal comes from the retry limit
+        // itself.
         if self.may_retry() && error.kind != NotifyType::TEMPORARY_FAILURE {
             self.runtime.rekey.refusals = 0;
         }
@@ -265,7 +266,7 @@ impl EstablishedContext<'_, '_> {
         let remote_ts = self.accept_selectors(&offer, &local_ts, remote_ts)?;
         if !are_usable(config, &local_ts, &remote_ts) {
             return Err(Failure::Invalid(
-                "its selectors name message types that the child does not allow",
+                "the selectors name message types that the child does not allow",
             ));
         }
         let per_cpu = offer.replaces.is_none() && per_cpu::is_agreed(config, payloads);
@@ -363,7 +364,7 @@ impl EstablishedContext<'_, '_> {
             }
             _ => {
                 return Err(Failure::Invalid(
-                    "its KE payload does not match the negotiated group",
+                    "the KE payload does not match the negotiated group",
                 ));
             }
         };

@@ -10,7 +10,8 @@ use std::time::Duration;
 /// The time in which an IKE SA must get a Child SA after its only one was refused or withdrawn.
 const TIME_FOR_CHILD: Duration = Duration::from_secs(10);
 
-/// The time at which an IKE SA is deleted for lack of a Child SA, unless one is being created.
+/// The time at which an IKE SA is deleted for lack of a Child SA, unless a Child SA is being
+/// created.
 pub(super) fn deletion_time<'a>(
     e: &Established,
     mut pending: impl Iterator<Item = &'a RequestKind>,
@@ -21,7 +22,8 @@ pub(super) fn deletion_time<'a>(
 }
 
 impl EstablishedContext<'_, '_> {
-    /// Starts that time, if the IKE SA has no Child SA. Further refusals do not prolong it.
+    /// Starts the timer for getting a Child SA, if the IKE SA has none. Further refusals do not
+    /// extend the timer.
     pub(super) fn expect_child(&mut self) {
         let e = &mut self.record.phase;
         if e.children.is_empty() && e.child_due.is_none() {
@@ -30,7 +32,7 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Deletes the IKE SA if that time is over.
+    /// Deletes the IKE SA if that timer has expired.
     pub(super) fn end_if_childless(&mut self) {
         let now = self.env.now;
         let due = deletion_time(&self.record.phase, self.record.outbound.tasks());

@@ -43,7 +43,8 @@ pub(super) fn request_in(payloads: &[Payload]) -> Option<&Configuration> {
     })
 }
 
-/// The question for the addresses that a peer asks for, unless there can be none for it.
+/// The question for the addresses that a peer asks for, unless no address is available to that
+/// peer.
 pub(super) fn question(
     client: &PoolClient<'_>,
     payloads: &[Payload],
@@ -80,7 +81,7 @@ pub(super) fn question(
     })
 }
 
-/// The failure of a peer that has an address of its own, and was given only these.
+/// The failure to report if a peer has a fixed address but was given only these addresses.
 pub(super) fn displacement(client: &PoolClient<'_>, given: &[IpAddr]) -> Option<Failure> {
     let terms = client.terms();
     let own = || terms.granted.iter().chain(&terms.fixed);
@@ -146,7 +147,7 @@ pub(super) fn reply(
     }
 }
 
-/// An address with the extent of its link.
+/// An address attribute, with the prefix length of its link.
 fn of_address(address: IpAddr, prefix_len: Option<u8>) -> Vec<CfgAttribute> {
     match address {
         IpAddr::V4(a) => {

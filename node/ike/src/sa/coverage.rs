@@ -2,8 +2,9 @@
 //!
 //! Many peers take one pair of networks for each Child SA, and narrow a longer offer to one of its
 //! pairs. Each remaining pair is then asked for by itself, once, and those that stay without a
-//! Child SA are reported together. A pair that the peer has granted in part counts as served: which
-//! other parts it has cannot be guessed, so only [packets](super::flow) ask for them.
+//! Child SA are reported together. A pair that the peer has granted in part counts as served: the
+//! other parts that the peer would grant cannot be guessed, so only [packets](super::flow) ask for
+//! them.
 
 use super::{
     Failure, SaCommand,
@@ -48,7 +49,7 @@ impl SelectorPair {
     }
 }
 
-/// The pairs of a child that is up, of which no Child SA carries any part.
+/// The selector pairs of an established child that no Child SA covers, even in part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MissingPairs {
     /// The name of the child.
@@ -151,7 +152,7 @@ struct ChildCoverage {
     name: String,
     /// The pairs that were asked for, the latest last.
     asked: Vec<SelectorPair>,
-    /// Whether more are to be asked for, or the rest to be reported.
+    /// Whether more pairs are to be requested, or the remaining pairs reported.
     is_due: bool,
 }
 
@@ -171,7 +172,7 @@ impl Coverage {
         (offer.replaces.is_none() && child.asked.last() == Some(&pair)).then_some(pair)
     }
 
-    /// Ends the work, and returns the commands with which another IKE SA goes on.
+    /// Stops requesting pairs, and returns the commands with which another IKE SA continues.
     pub(super) fn hand_over(&mut self) -> Vec<SaCommand> {
         let due = self.0.drain(..).filter(|c| c.is_due);
         due.map(|c| SaCommand::CompleteChild(c.name)).collect()
@@ -192,8 +193,8 @@ impl Coverage {
 }
 
 impl EstablishedContext<'_, '_> {
-    /// Handles the command to create a child. One that is up in part is completed instead, since
-    /// the same offer would only be narrowed to the same pair again.
+    /// Handles the command to create a child. A child that is partly established is completed
+    /// instead, since the same offer would only be narrowed to the same pair again.
     pub(super) fn create_child(&mut self, name: &str) {
         if self.runtime.has_flow(name) || self.missing_pairs(name).is_none() {
             return self.start_child(name, None);
@@ -254,7 +255,7 @@ impl EstablishedContext<'_, '_> {
 
     fn missing_pairs(&self, name: &str) -> Option<MissingPairs> {
         let connection = self.env.policy.connection(&self.record.connection)?;
-        // What a host of a mesh does not carry belongs to other hosts.
+        // In a mesh, the pairs that one host does not carry belong to other hosts.
         let config = connection.child(name).filter(|c| !connection.is_mesh(c))?;
         MissingPairs::of(config, &[&*self.record.phase])
     }

@@ -31,7 +31,7 @@ const MAX_LISTED: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mismatch {
     /// The offer of an IKE_SA_INIT request. Anyone can send these at any rate, so it is described
-    /// only when somebody asks.
+    /// only on demand.
     FirstOffer(Vec<wire::Proposal>),
     /// Both sides, in the words of the configuration.
     Described {
@@ -70,7 +70,7 @@ impl Mismatch {
         })
     }
 
-    /// Describes both sides, which met between these endpoints.
+    /// Describes both sides of a mismatch between these endpoints.
     fn diagnose(&self, policy: &Policy, ends: Endpoints) -> Diagnosis {
         match self {
             Self::FirstOffer(offer) => {
@@ -190,7 +190,7 @@ failure_reasons! {
     OwnCredentials = "own_credentials",
     /// No virtual address could be assigned.
     NoAddress = "no_address",
-    /// The peer has an IKE SA already.
+    /// The peer already has an IKE SA.
     NotUnique = "not_unique",
     /// A resumption ticket cannot be used.
     Ticket = "ticket",
@@ -361,7 +361,7 @@ impl Failure {
             Self::Rounds => "configure the same rounds on both ends",
             Self::NoAddress(_) => "enlarge the pool, or have the peer ask for a virtual address",
             Self::OwnAddressInUse { .. } => {
-                "`ctl leases` shows who has it; a user's further devices need a pool in the connection"
+                "`ctl leases` shows who has the address; a user's further devices need a pool in the connection"
             }
             Self::PeerRefused(NotifyType::NO_PROPOSAL_CHOSEN) => {
                 "compare with the peer's proposals, and check that it expects our address"
@@ -370,7 +370,9 @@ impl Failure {
                 "the peer's log says why: compare the identities, then the key or certificate"
             }
             Self::PeerRefused(_) => "the peer's log says why",
-            Self::Silent => "check that the peer runs, and that UDP 500 and 4500 reach it and us",
+            Self::Silent => {
+                "check that the peer runs, and that UDP 500 and 4500 are open both ways"
+            }
             _ => return None,
         })
     }
@@ -414,7 +416,9 @@ fn certificate_advice(error: &CertificateError) -> &'static str {
         CertificateError::NotPinned | CertificateError::NotNamedKey => {
             "update remote.certs or remote.pubkeys"
         }
-        CertificateError::Algorithm(_) => "have it issued again with SHA-256 or better",
+        CertificateError::Algorithm(_) => {
+            "have the certificate issued again with SHA-256 or better"
+        }
         CertificateError::Scheme | CertificateError::ClassicalIssuer(_) => "widen remote.auth",
         CertificateError::Auth => "check that the peer's private key belongs to its certificate",
         CertificateError::Dns(error) => dns_key_advice(error),

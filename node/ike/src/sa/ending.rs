@@ -2,7 +2,7 @@
 //!
 //! Every decision to end an SA becomes a deadline in its record, which rekeys pass on and a
 //! successor finds. The agenda sends the Delete when it can. The deadline is enforced before any
-//! input is looked at, so no message and no pending request delays it. A Delete that is unanswered
+//! input is processed, so no message and no pending request delays it. A Delete that is unanswered
 //! then, or unsent, is still delivered: by the IKE SA for a Child SA, and by the tombstone for an
 //! IKE SA.
 
@@ -62,8 +62,8 @@ impl Displaced {
     }
 }
 
-/// The time for which a Child SA that is removed `now` still receives, if its packets must stop at
-/// `last_packet`.
+/// The time for which a Child SA that is removed `now` still accepts inbound packets, if its
+/// traffic must stop at `last_packet`.
 pub(super) fn inbound_grace(last_packet: Option<UnixMillis>, now: UnixMillis) -> Duration {
     last_packet.map_or(INBOUND_GRACE, |at| at.since(now).min(INBOUND_GRACE))
 }
@@ -92,7 +92,7 @@ impl EstablishedContext<'_, '_> {
     }
 
     /// Gives a Child SA a deadline, together with its per-CPU SAs and, if the deadline is
-    /// inherited, those that replace them.
+    /// inherited, their replacements.
     pub(super) fn end_child(&mut self, spi_in: u32, deadline: Deadline) {
         let named = per_cpu::with_dependants(&self.record.phase, spi_in);
         let is_heir = |c: &ChildRecord| c.replaces.is_some_and(|old| named.contains(&old));
@@ -146,7 +146,7 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Ends what has reached its deadline.
+    /// Ends the SAs that have reached their deadline.
     pub(super) fn enforce_deadlines(&mut self) {
         let now = self.env.now;
         let is_over = |end: &Deadline| end.at <= now;
@@ -181,8 +181,9 @@ impl EstablishedContext<'_, '_> {
         self.send_farewell(oldest.and_then(|p| repeats.get(&p.id).copied()));
     }
 
-    /// The requests that the peer must answer to learn of the end: those in flight, which hold the
-    /// window (RFC 7296 §2.3), and then the Delete. No response creates anything any more.
+    /// The requests that the peer must answer to learn of the end: the requests in flight, which
+    /// occupy the window (RFC 7296 §2.3), and then the Delete. Their responses no longer create any
+    /// SA.
     fn farewell(&mut self) -> Vec<PendingRequest> {
         // A predecessor may have used the next Message ID for an empty request.
         if self.runtime.message_ids.uncertain && self.record.outbound.admits(&RequestScope::Empty) {
@@ -221,7 +222,7 @@ impl<P> StepContext<'_, '_, P> {
 }
 
 impl StepContext<'_, '_> {
-    /// Goes on to a tombstone's next request after a response.
+    /// Advances to a tombstone's next request after a response.
     pub(super) fn farewell_answered(&mut self, id: u32) {
         self.complete(id);
         self.commit();

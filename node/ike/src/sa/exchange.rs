@@ -156,7 +156,7 @@ impl EstablishedContext<'_, '_> {
         let handler = match exchange {
             ExchangeType::INFORMATIONAL => Self::informational,
             ExchangeType::CREATE_CHILD_SA if self.record.redirect.is_turned_away() => {
-                let failure = Failure::Invalid("it uses an IKE SA that was redirected");
+                let failure = Failure::Invalid("the peer uses an IKE SA that was redirected");
                 let refused = Refused::new(NotifyType::NO_ADDITIONAL_SAS, failure);
                 return self.refuse(exchange, id, refused);
             }
@@ -371,7 +371,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         }
     }
 
-    /// Drops an IKE_AUTH request without responding. A rejected peer may give up for good
+    /// Drops an IKE_AUTH request without responding. A rejected peer may give up permanently
     /// regardless of the cause, as strongSwan does; an unanswered one retransmits and is served
     /// once the problem clears.
     pub(super) fn stay_silent(&mut self, failure: Failure) {
@@ -417,7 +417,8 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         let now = self.env.now;
         let times = self.env.policy.retransmit;
         let last = times.tries + 2;
-        // Each path of a search begins the schedule anew, so the search has a limit of its own.
+        // Each path of a search restarts the retransmission schedule, so the search has its own
+        // time limit.
         let limit = (self.runtime.roaming.as_ref()).and_then(|r| r.search_ends_at());
         let sent = match limit {
             Some(limit) if limit <= now => last + 1,

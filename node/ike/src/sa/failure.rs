@@ -40,7 +40,7 @@ pub enum Failure {
         remote: IpAddr,
         /// The peer's identity.
         id: Box<Identity>,
-        /// The identity that it wants us to have, if it named one.
+        /// The identity that the peer expects of us, if it named one.
         asked: Option<Box<Identity>>,
     },
     /// There is no pre-shared key for the pair of identities.
@@ -101,7 +101,8 @@ pub enum Failure {
         "a post-quantum pre-shared key is missing: it is required, or the peer named one that is not known"
     )]
     UnknownPpk,
-    /// The peer offers a post-quantum pre-shared key by the identity of this one, but has another.
+    /// The peer offers a post-quantum pre-shared key with this key's identity, but with a different
+    /// secret.
     #[error("the peer's post-quantum pre-shared key differs from ppks.{0}, and cannot be used")]
     PpkDiffers(String),
     /// The connection requires downgrade prevention, which the peer did not announce.
@@ -125,10 +126,12 @@ pub enum Failure {
     #[error("the peer does not grant all networks: {0}")]
     Uncovered(Box<MissingPairs>),
     /// The peer's selectors have a security label (RFC 9478), of which this is the beginning.
-    #[error("its traffic selectors have the security label \"{0}\", and labels are not supported")]
+    #[error(
+        "the peer's traffic selectors have the security label \"{0}\", and labels are not supported"
+    )]
     SecurityLabel(String),
     /// The peer requested traffic for another party's address.
-    #[error("it requests traffic for {0}, which is not its own address")]
+    #[error("the peer requests traffic for {0}, which is not its own address")]
     NotItsOwn(IpAddr),
     /// The peer already has an IKE SA and may have only one.
     #[error("the peer has an IKE SA already, which is kept")]
@@ -145,7 +148,7 @@ pub enum Failure {
     /// No virtual address is left, or none is configured.
     #[error("no virtual address for {0}")]
     NoAddress(Identity),
-    /// The address that is kept for a peer is not free.
+    /// The peer's fixed address is in use.
     #[error("{id} does not get its own address {address}, which is in use")]
     OwnAddressInUse {
         /// The peer's identity.
@@ -159,7 +162,8 @@ pub enum Failure {
     /// A Windows client sent this Win32 error code.
     #[error("the peer reports Windows error {0}")]
     Windows(u32),
-    /// The peer's request collides with what we are doing, and may be repeated (RFC 7296 §2.25).
+    /// The peer's request collides with an exchange in progress, and may be repeated (RFC 7296
+    /// §2.25).
     #[error("the peer has to ask again: {0}")]
     Busy(&'static str),
     /// The peer sent something malformed or out of place.
@@ -225,7 +229,7 @@ pub enum Failure {
 impl Failure {
     /// The peer's rekey names a Child SA that we have deleted, or never had.
     pub(super) const UNKNOWN_CHILD: Self =
-        Self::Invalid("it wants to rekey a Child SA that does not exist");
+        Self::Invalid("the peer wants to rekey a Child SA that does not exist");
 
     /// Whether one end rekeyed a Child SA that the other had already replaced or deleted. This is
     /// an ordinary collision, which both ends resolve by themselves (RFC 7296 §2.25.1).

@@ -101,7 +101,7 @@ impl SaRuntime {
         let (Some(at_local), Some(at_remote)) = (at_local, at_remote) else {
             return (local, remote);
         };
-        // strongSwan weighs a network that it has exactly above the packet's own selectors, so the
+        // strongSwan ranks an exactly matching network above the packet's own selectors, so the
         // packet's network must come before the others, too.
         local[..=at_local].rotate_right(1);
         remote[..=at_remote].rotate_right(1);
@@ -205,7 +205,7 @@ impl EstablishedContext<'_, '_> {
     }
 }
 
-/// Whether a Child SA carries all that another does.
+/// Whether a Child SA covers all traffic of another.
 fn carries_all(one: &ChildRecord, other: &ChildRecord) -> bool {
     covers(&one.local_ts, &other.local_ts) && covers(&one.remote_ts, &other.remote_ts)
 }

@@ -94,7 +94,7 @@ impl EstablishedContext<'_, '_> {
         let known = known.map(|at| Box::new(waiting.remove(at)));
         let Some((mut follow_up, group)) = known.and_then(|f| f.next_exchange().map(|g| (f, g)))
         else {
-            let failure = Failure::Busy("the key exchange that it continues is not known");
+            let failure = Failure::Busy("IKE_FOLLOWUP_KE continues an unknown key exchange");
             return Err(Refused::new(NotifyType::STATE_NOT_FOUND, failure));
         };
         self.refuse_if_busy(&follow_up.goal)?;
@@ -189,7 +189,7 @@ impl EstablishedContext<'_, '_> {
                 .finish_as_initiator(&follow_up)
                 .map_err(|failure| (follow_up, failure)),
             _ => {
-                let failure = Failure::Invalid("its key exchanges are not those that were agreed");
+                let failure = Failure::Invalid("the key exchanges differ from the negotiated ones");
                 Err((follow_up, failure))
             }
         }
@@ -220,7 +220,7 @@ impl EstablishedContext<'_, '_> {
                 && per_cpu::joined_by(&self.record.phase, goal).is_none()
             {
                 self.ask_again(&goal.name, goal.replaces, wait);
-                // A collision is no failure (RFC 7296 §2.25).
+                // A collision is not a failure (RFC 7296 §2.25).
                 if error.kind == NotifyType::TEMPORARY_FAILURE {
                     return;
                 }

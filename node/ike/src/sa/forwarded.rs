@@ -30,9 +30,10 @@ impl EstablishedContext<'_, '_> {
             && connection.is_none_or(|c| c.covers(local.ip(), remote.ip()))
     }
 
-    /// Whether our requests go unanswered only because they cannot leave until the peer sends
-    /// something. An idle peer would have answered them but for the takeover, so they must not end
-    /// the SA (invariant 10), unless it has expired or is to be deleted anyway.
+    /// Whether our requests are unanswered only because the load balancer cannot deliver them until
+    /// the peer sends something. Without the takeover an idle peer would have answered, so these
+    /// requests must not close the SA (invariant 10), unless the SA has expired or is to be deleted
+    /// anyway.
     pub(super) fn waits_for_peer(&self) -> bool {
         let (runtime, now) = (&*self.runtime, self.env.now);
         let is_delete = |task: &RequestKind| *task == RequestKind::DeleteIke;

@@ -110,7 +110,9 @@ impl Reassembly {
             return Err(Failure::Invalid("the reassembled message is too long"));
         }
         if self.0.len() >= MAX_PARTIAL && !self.0.contains_key(&name) {
-            return Err(Failure::Invalid("too many of its messages are incomplete"));
+            return Err(Failure::Invalid(
+                "too many fragmented messages are incomplete",
+            ));
         }
         let partial = self.0.entry(name).or_insert_with(|| PartialMessage {
             total,

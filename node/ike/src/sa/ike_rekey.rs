@@ -65,11 +65,11 @@ impl EstablishedContext<'_, '_> {
         let ending = est.replaced_by.is_some() || est.successor.is_some();
         if busy || ending || est.collision.is_some() {
             let failure =
-                Failure::Busy("it rekeys the IKE SA while another exchange is in progress");
+                Failure::Busy("the peer rekeys the IKE SA while another exchange is in progress");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
         if self.record.phase.rekeys_paid_at.since(self.env.now) > REKEY_COST * (REKEY_BURST - 1) {
-            let failure = Failure::Invalid("it rekeys the IKE SA too often");
+            let failure = Failure::Invalid("the peer rekeys the IKE SA too often");
             return Err(Refused::new(NotifyType::TEMPORARY_FAILURE, failure));
         }
         let offered = only!(payloads, Sa).map_err(Refused::syntax)?;
@@ -91,7 +91,7 @@ impl EstablishedContext<'_, '_> {
             })?;
         let group = chosen.suite.group;
         if group.id() != ke.group {
-            let failure = Failure::Invalid("its KE payload uses a different group");
+            let failure = Failure::Invalid("the KE payload uses a different group");
             return Err(Refused::with_data(
                 NotifyType::INVALID_KE_PAYLOAD,
                 group.id().to_be_bytes().to_vec(),
@@ -276,7 +276,7 @@ impl EstablishedContext<'_, '_> {
         let remote_spi = ike_spi(&chosen.peer_spi).ok_or(Failure::Invalid("invalid IKE SA SPI"))?;
         if chosen.suite.group != offer.key.group() || ke.group != chosen.suite.group.id() {
             return Err(Failure::Invalid(
-                "its KE payload does not match the negotiated group",
+                "the KE payload does not match the negotiated group",
             ));
         }
         let shared = offer.key.agree(&ke.data)?;

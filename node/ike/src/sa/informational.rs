@@ -1,5 +1,5 @@
-//! INFORMATIONAL exchanges: liveness, deletions, notifications (RFC 7296 §1.4, §1.4.1, §2.4,
-//! §2.25.1).
+//! INFORMATIONAL exchanges: liveness checks (DPD), deletions, notifications (RFC 7296 §1.4, §1.4.1,
+//! §2.4, §2.25.1).
 
 use super::{Failure, context::EstablishedContext};
 use crate::{
@@ -182,7 +182,7 @@ impl EstablishedContext<'_, '_> {
         self.commit();
     }
 
-    /// Sends a liveness check. It changes nothing, so it need not be committed first.
+    /// Sends a liveness check (DPD). The check changes nothing, so it need not be committed first.
     pub(super) fn check_liveness(&mut self) {
         self.request(ExchangeType::INFORMATIONAL, &[], RequestKind::Liveness);
         self.commit_lazily();

@@ -362,12 +362,12 @@ impl StepContext<'_, '_> {
         };
         if has_cookie && has_group {
             return self.ignore(Failure::Invalid(
-                "it asks for a cookie or group that the request already has",
+                "the peer asks for a cookie or group that the request already has",
             ));
         }
         if init.restarts >= MAX_RESTARTS {
             return self.give_up(Failure::Invalid(
-                "it keeps asking for a new IKE_SA_INIT request",
+                "the peer keeps asking for a new IKE_SA_INIT request",
             ));
         }
         init.restarts += 1;
@@ -511,13 +511,13 @@ impl StepContext<'_, '_> {
         Ok((negotiated, intent))
     }
 
-    /// Moves to the NAT traversal port if a NAT or MOBIKE calls for it.
+    /// Moves to the NAT-T port if a NAT or MOBIKE calls for it.
     fn float_ports(&mut self, config: &Connection, payloads: &[Payload]) {
-        // If the peer may support MOBIKE, switch to the NAT traversal port even without a NAT (RFC
-        // 4555 §3.3).
+        // If the peer may support MOBIKE, switch to the NAT-T port even without a NAT (RFC 4555
+        // §3.3).
         let may_move = config.mobike && nat::supported(payloads);
         if !self.record.path.transport.is_tcp() && (self.record.path.encapsulated() || may_move) {
-            // From here on both ends use the NAT traversal port (RFC 7296 §2.23).
+            // From here on both ends use the NAT-T port (RFC 7296 §2.23).
             self.record.path.local.set_port(self.env.nat_port);
             if self.record.path.remote.port() == 500 {
                 self.record.path.remote.set_port(4500);

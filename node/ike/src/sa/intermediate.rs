@@ -37,7 +37,7 @@ type Opened = Result<Vec<Payload>, ParseError>;
 /// A request, which may have to wait for our part of its key exchange.
 #[derive(Debug)]
 pub(super) struct PendingIntermediate {
-    /// Its Message ID.
+    /// The request's Message ID.
     id: u32,
     /// The request's octets covered by AUTH.
     octets: Vec<u8>,
@@ -88,7 +88,7 @@ impl Negotiated {
         self.intermediates.done as usize + 1 >= self.suite.additional.methods().count()
     }
 
-    /// Whether the initiator may have another exchange that is no key exchange.
+    /// Whether the initiator may have another exchange without a key exchange.
     fn allows_extra_exchange(&self) -> bool {
         let all = self.suite.additional.methods().count() + MAX_EXTRA_EXCHANGES;
         (self.intermediates.done as usize) < all
@@ -419,7 +419,7 @@ impl StepContext<'_, '_> {
         let mut negotiated = state.negotiated.clone();
         negotiated.intermediates.peer_methods = methods::of_peer(&negotiated, payloads);
         if negotiated.next_is_last() {
-            // Neither is asked for twice, whatever the response has.
+            // Neither is requested twice, regardless of the response.
             negotiated.intermediates.ppk = IntermediatePpk::Unused;
             negotiated.intermediates.methods_follow = false;
         }

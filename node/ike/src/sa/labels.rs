@@ -1,8 +1,8 @@
 //! Security labels in traffic selectors (RFC 9478), which are refused.
 //!
-//! A label promises that only traffic of one security context uses the Child SA. A gateway forwards
-//! packets that have no context, so it cannot keep that promise, and leaving the label out would
-//! grant an SA that the peer did not ask for.
+//! A label requires that only traffic of one security context uses the Child SA. A gateway forwards
+//! packets that have no context, so it cannot enforce this, and omitting the label would grant an
+//! SA that the peer did not ask for.
 
 use super::Failure;
 use crate::wire::Payload;

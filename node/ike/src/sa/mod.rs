@@ -146,7 +146,7 @@ pub enum Input<'a> {
     Datagram {
         /// The bytes.
         bytes: &'a [u8],
-        /// Its addresses and transport.
+        /// The datagram's addresses and transport.
         ends: Endpoints,
     },
     /// The deadline from [`IkeSa::next_timeout`] has passed.
@@ -199,8 +199,8 @@ pub enum Input<'a> {
 pub struct Assignment {
     /// At most one of each family.
     pub addresses: Vec<IpAddr>,
-    /// Set if one is from a DHCP server: the DNS servers that it has named. They count if no others
-    /// are configured.
+    /// Set if an address is from a DHCP server: the DNS servers that the DHCP server named. They
+    /// are used if no others are configured.
     pub dhcp: Option<Vec<IpAddr>>,
 }
 
@@ -220,8 +220,8 @@ pub struct NoAddress;
 /// A command to an IKE SA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SaCommand {
-    /// Set up a Child SA, or the missing ones of a child that is up in part. An IKE SA that we are
-    /// still setting up retransmits at once, and creates the child when it is established.
+    /// Set up a Child SA, or the missing ones of a child that is partly established. An IKE SA that
+    /// we are still setting up retransmits at once, and creates the child when it is established.
     CreateChild(String),
     /// Set up a Child SA for a triggering packet. An IKE SA still being set up for that child
     /// records the flow.
@@ -260,8 +260,8 @@ pub enum SaCommand {
     /// Check liveness at short notice, because the same user waits for this SA's virtual address.
     /// The SA ends unless its peer answers within [`PROOF_OF_LIFE`].
     ProveAlive,
-    /// Send a liveness check now. Its answer shows that the peer has our first Child SA, which then
-    /// no longer leaves sending to older ones.
+    /// Send a liveness check now. The answer shows that the peer has our first Child SA, which then
+    /// takes over sending from older Child SAs.
     ConfirmChild,
     /// Reject this new IKE SA because the existing one is alive.
     NotUnique,
@@ -317,8 +317,8 @@ pub enum Effect {
         path: Path,
         /// Name of the connection.
         connection: String,
-        /// Whether this step has created the Child SA. Any other is only updated: a second
-        /// installation would repeat its sequence numbers.
+        /// Whether this step has created the Child SA. An existing Child SA is only updated: a
+        /// second installation would repeat its sequence numbers.
         is_new: bool,
     },
     /// Remove a Child SA from the data plane; inbound packets still in flight are accepted for
@@ -336,7 +336,8 @@ pub enum Effect {
         /// The minimum number to skip.
         delta: u64,
     },
-    /// The peer sends only above this edge now. Refuse the rest, once packets in flight are in.
+    /// The peer now sends only sequence numbers above this edge. Reject lower ones, once packets in
+    /// flight have arrived.
     RaiseReplayEdge(ReplayEdge),
     /// The outer addresses of the Child SAs changed.
     MoveChildren {
@@ -443,7 +444,7 @@ pub enum IkeEvent {
     },
     /// A Child SA was established.
     ChildEstablished {
-        /// Its name.
+        /// The Child SA's name.
         name: String,
         /// Our SPI.
         spi_in: u32,
@@ -454,7 +455,7 @@ pub enum IkeEvent {
     },
     /// A Child SA ended.
     ChildClosed {
-        /// Its name.
+        /// The Child SA's name.
         name: String,
         /// Our SPI.
         spi_in: u32,
@@ -480,7 +481,7 @@ pub enum IkeEvent {
     },
     /// We answered a request with TEMPORARY_FAILURE, which is normal (RFC 7296 §2.25).
     Postponed {
-        /// What the request collides with.
+        /// The exchange that the request collides with.
         why: &'static str,
     },
     /// We redirected the peer.
@@ -523,7 +524,7 @@ pub enum IkeEvent {
         /// The new IKE SA.
         by: SaId,
     },
-    /// A silent gateway answers again, so a new IKE SA presents our ticket.
+    /// A gateway that was unresponsive answers again, so a new IKE SA presents our ticket.
     Resuming {
         /// The new IKE SA.
         by: SaId,
@@ -562,7 +563,7 @@ pub enum IkeEvent {
 pub enum Timer {
     /// A request of ours was not answered.
     Retransmit,
-    /// The peer was silent.
+    /// A liveness check (DPD) is due.
     Liveness,
     /// A NAT mapping must be kept open.
     Keepalive,

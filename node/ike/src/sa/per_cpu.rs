@@ -5,8 +5,8 @@
 //! are each end's own, and a rekey keeps them.
 //!
 //! An end asks for as many SAs as it has CPUs, at once rather than when a CPU first sends, so that
-//! no flow changes its SA later. What is missing follows from the record, so a successor with more
-//! CPUs asks for the rest, and one with fewer only receives on them.
+//! no flow changes its SA later. The missing SAs are derived from the record, so a successor with
+//! more CPUs asks for the rest, and one with fewer only receives on them.
 
 use super::{
     Failure,
@@ -25,7 +25,7 @@ use evergate_model::{
 };
 use std::time::Duration;
 
-/// Child SAs of an IKE SA at which no group grows, so that other children find room.
+/// Number of Child SAs in an IKE SA at which groups stop growing, to leave room for other children.
 const CROWDED: usize = MAX_CHILDREN / 2;
 
 /// Time for which the original responder leaves a group to the initiator after it last grew. Each
@@ -143,7 +143,7 @@ impl EstablishedContext<'_, '_> {
         }
         let cpu = group_of(e, &config.name, sides).and_then(|group| next_cpu(e, group));
         if cpu.is_some_and(|cpu| cpu >= config.max_per_cpu_sas || e.children.len() >= CROWDED) {
-            let failure = Failure::Invalid("it asks for too many per-CPU Child SAs");
+            let failure = Failure::Invalid("the peer asks for too many per-CPU Child SAs");
             return Err(Refused::new(NotifyType::TS_MAX_QUEUE, failure));
         }
         Ok(true)
@@ -170,7 +170,7 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Handles the refusal of a further SA for a group, whose traffic the fallback SA goes on to
+    /// Handles the refusal of a further SA for a group, whose traffic the fallback SA continues to
     /// carry. Unless the group is declined, the agenda asks again.
     pub(super) fn cpu_refused(&mut self, group: u64, offer: &ChildOffer, error: &Notify) {
         let may_retry = self.may_retry();
@@ -197,7 +197,7 @@ impl EstablishedContext<'_, '_> {
         let joined = group_of(e, &offer.name, sides).filter(|_| per_cpu);
         match enlarged_by(e, offer) {
             Some(group) if joined != Some(group) => Err(Failure::Invalid(
-                "its further per-CPU Child SA is not like the first",
+                "an additional per-CPU Child SA differs from the first",
             )),
             _ => Ok(()),
         }
@@ -212,7 +212,7 @@ impl EstablishedContext<'_, '_> {
 
     // ---- both ends ----
 
-    /// The place of a new Child SA.
+    /// The group and CPU of a new Child SA.
     pub(super) fn place_per_cpu(
         &mut self,
         name: &str,
@@ -232,8 +232,8 @@ impl EstablishedContext<'_, '_> {
         Some(PerCpu { group, cpu })
     }
 
-    /// Notes the end of a Child SA. One without a replacement is not asked for again: the peer may
-    /// be deleting the whole group, one SA after the other.
+    /// Notes the end of a Child SA. A Child SA without a replacement is not requested again: the
+    /// peer may be deleting the whole group, one SA after the other.
     pub(super) fn left_group(&mut self, place: Option<PerCpu>) {
         let is_vacant = |_: &PerCpu| self.record.children().iter().all(|c| c.per_cpu != place);
         if let Some(place) = place.filter(is_vacant) {

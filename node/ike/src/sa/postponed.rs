@@ -25,7 +25,7 @@ evergate_catalog::limits! {
     const PATIENCE: Duration = Duration::from_secs(2);
 }
 
-/// What an SA has put off since commits became impossible.
+/// The work that an SA has deferred since commits became impossible.
 #[derive(Debug)]
 pub(super) struct Postponed {
     /// The time of the first request that needed a commit.
@@ -43,7 +43,7 @@ fn is_nat_check(payload: &Payload) -> bool {
 }
 
 /// Whether an INFORMATIONAL request with this payload may be refused. Peers take any response to
-/// such a request for success, so a change of address, for one, must stay unanswered.
+/// such a request for success, so an address update, for example, must stay unanswered.
 fn may_be_refused(payload: &Payload) -> bool {
     match payload {
         Payload::Delete(Delete::Child { .. }) => true,

@@ -1,7 +1,8 @@
 //! Quick crash detection (RFC 6290), as token maker and token taker.
 //!
 //! Each end gives the other a token under the SA's protection. An end that has lost the SA computes
-//! the token again and sends it in the clear ([`super::stray`]), which ends the SA at its peer.
+//! the token again and sends it in the clear ([`super::unknown_spi`]), which ends the SA at its
+//! peer.
 
 use super::{
     Failure,
@@ -99,9 +100,9 @@ impl<P> StepContext<'_, '_, P> {
 }
 
 impl StepContext<'_, '_> {
-    /// Whether this is a tombstone that keeps a returning peer from its token, which is sent only
-    /// for an SA without a record. That of a displaced SA is meant to: two devices with one
-    /// identity would otherwise displace each other without pause.
+    /// Whether this is a tombstone that prevents a returning peer from getting its token, which is
+    /// sent only for an SA without a record. For a displaced SA this is intended: two devices with
+    /// one identity would otherwise displace each other continuously.
     pub(super) fn withholds_token(&self) -> bool {
         matches!(&self.record.phase, Phase::Closed(c) if c.reason == CloseReason::PeerSilent)
             && self.own_token().is_some()
@@ -151,10 +152,10 @@ impl EstablishedContext<'_, '_> {
         let is_proof = |token: &[u8]| stored.is_some_and(|s| s.expose().ct_eq(token).into());
         if !tokens(payloads).any(is_proof) || self.crash_detection() == CrashDetection::No {
             return self.ignore(Failure::Invalid(
-                "it has neither protection nor a valid QCD token",
+                "the message has neither protection nor a valid QCD token",
             ));
         }
-        // The token says nothing about an SA that the peer has replaced this one with.
+        // The token does not apply to an SA with which the peer has replaced this one.
         self.adopt_colliding_rekey();
         let is_deleting = self
             .record

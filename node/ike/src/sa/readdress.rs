@@ -15,10 +15,10 @@ use crate::{
 use evergate_model::selector::TrafficSelector;
 use std::{net::IpAddr, time::Duration};
 
-/// The time in which a Delete is the peer's answer to a Child SA's selectors.
+/// The time within which a Delete counts as the peer's rejection of a Child SA's selectors.
 const REJECTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The address of one family that a request proposes as all of its own end, if it is just one.
+/// The address of one family that a request proposes for the peer's side, if there is exactly one.
 pub(super) fn proposed_address(payloads: &[Payload], v4: bool) -> Option<IpAddr> {
     payloads.iter().find_map(|payload| match payload {
         Payload::TsI(selectors) => only_host(selectors, v4),
@@ -35,8 +35,8 @@ fn only_host(selectors: &[TrafficSelector], v4: bool) -> Option<IpAddr> {
 }
 
 impl EstablishedContext<'_, '_> {
-    /// The peer's proposed selectors with its virtual addresses in place of those that it cannot
-    /// have; `None` if there are no such, or the request is a rekey.
+    /// The peer's proposed selectors with its virtual addresses in place of the addresses that it
+    /// may not use; `None` if there are no such addresses, or the request is a rekey.
     pub(super) fn readdressed(
         &mut self,
         proposed: &[TrafficSelector],
@@ -62,8 +62,8 @@ impl EstablishedContext<'_, '_> {
         changed
     }
 
-    /// Notes a Child SA that the peer has asked for. It takes the place of one with the same
-    /// selectors whose rekey the peer has answered with others.
+    /// Records a Child SA that the peer has requested. The new SA replaces a Child SA with the same
+    /// selectors whose rekey the peer answered with different selectors.
     pub(super) fn note_accepted(
         &mut self,
         spi_in: u32,
@@ -87,7 +87,8 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Asks for a Child SA like one that the peer has just deleted, if that had such selectors.
+    /// Requests a Child SA like one that the peer has just deleted, if we had substituted the
+    /// peer's virtual address in its selectors.
     pub(super) fn offer_if_rejected(&mut self, deleted: &ChildRecord) {
         let marked = &mut self.runtime.setup.readdressed;
         if marked.take_if(|spi| *spi == deleted.spi_in).is_some()

@@ -1,4 +1,4 @@
-//! Continuous authorization: judges an established SA as if its peer were logging in now, with the
+//! Continuous authorization: checks an established SA as if its peer were logging in now, with the
 //! credentials that it has [proved](Proof) (invariant 11).
 //!
 //! The rules are those of IKE_AUTH, with these exceptions, for which a tunnel that works is not
@@ -35,44 +35,45 @@ use std::{
 /// The reason why an SA has lost its access.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Withdrawal {
-    /// Its connection was removed or renamed.
-    #[error("its connection is not configured")]
+    /// The SA's connection was removed or renamed.
+    #[error("the SA's connection is not configured")]
     NoConnection,
-    /// An earlier connection, of this name, takes its peer.
-    #[error("its peer now belongs to connection {0:?}")]
+    /// An earlier connection, with this name, now matches the peer.
+    #[error("the peer now belongs to connection {0:?}")]
     OtherConnection(String),
-    /// Its outer addresses are not those of its connection.
-    #[error("its connection is not for its addresses")]
+    /// The SA's outer addresses do not match its connection.
+    #[error("the connection does not allow the SA's addresses")]
     Addresses,
-    /// Its connection does not accept the peer's identity.
-    #[error("its connection does not accept its identity")]
+    /// The SA's connection does not accept the peer's identity.
+    #[error("the connection does not accept the peer's identity")]
     Identity,
-    /// Its connection requires another method, server or number of rounds.
-    #[error("its connection requires another authentication")]
+    /// The SA's connection requires another method, server or number of rounds.
+    #[error("the connection requires another authentication")]
     Method,
-    /// The pre-shared key for its identities is not the one that the peer has.
-    #[error("its pre-shared key was removed or changed")]
+    /// The pre-shared key for the SA's identities differs from the key that the peer used.
+    #[error("the pre-shared key was removed or changed")]
     Psk,
-    /// Its post-quantum pre-shared key is gone, or it has none and needs one.
-    #[error("its PPK was removed or changed, or its connection requires one")]
+    /// The SA's post-quantum pre-shared key was removed, or the SA has none and now needs one.
+    #[error("the PPK was removed or changed, or the connection requires one")]
     Ppk,
     /// The peer's certificate or public key is not accepted.
-    #[error("its certificate or key is not accepted: {0}")]
+    #[error("the peer's certificate or key is not accepted: {0}")]
     Certificate(CertificateError),
-    /// A user of one of its names is barred, or has lost the password that it logged in with.
-    #[error("its user was removed, disabled or suspended, or has no password any more")]
+    /// A user matching one of the peer's names is barred, or no longer has the password used for
+    /// the login.
+    #[error("the user was removed, disabled or suspended, or has no password any more")]
     User,
-    /// The `eap_id` or the `groups` of its connection exclude its user.
-    #[error("its connection does not admit its user")]
+    /// The connection's `eap_id` or `groups` exclude the user.
+    #[error("the connection does not admit the user")]
     NotAdmitted,
     /// The peer would not get this virtual address.
-    #[error("the address {0} is not for its peer")]
+    #[error("the peer may no longer use the virtual address {0}")]
     VirtualAddress(IpAddr),
     /// The child of this name was removed or renamed.
-    #[error("its child {0:?} is not configured")]
+    #[error("the child {0:?} is not configured")]
     NoChild(String),
     /// A Child SA carries traffic that the child of this name does not allow its peer.
-    #[error("it carries traffic that its child {0:?} does not allow")]
+    #[error("the Child SA carries traffic that its child {0:?} does not allow")]
     Selectors(String),
 }
 
@@ -88,7 +89,7 @@ pub struct Loss {
 /// Finds the local user of a name.
 pub type Users<'a> = &'a dyn Fn(&str) -> Option<User>;
 
-/// Judges established SAs by one policy and one set of CRLs.
+/// Checks established SAs against one policy and one set of CRLs.
 #[derive(Debug)]
 pub struct Judge {
     policy: Arc<Policy>,
@@ -96,8 +97,8 @@ pub struct Judge {
     /// The position of each connection, by name.
     positions: BTreeMap<String, usize>,
     /// The connections by the peer's first identity, all secrets by their identities, and those
-    /// with one identity, which may be ours. With a connection and a secret for each site, a look
-    /// at all of them for each SA would take minutes.
+    /// with one identity, which may be ours. With a connection and a secret for each site, scanning
+    /// all of them for each SA would take minutes.
     connections: IdIndex,
     secrets: IdIndex,
     own_secrets: IdIndex,
@@ -105,12 +106,12 @@ pub struct Judge {
     crl_uris: BTreeSet<String>,
 }
 
-/// An SA under judgement.
+/// An SA that is being checked.
 struct Case<'a> {
     record: &'a Record,
     sa: &'a Established,
     proof: &'a Proof,
-    /// Its login, with what its user is entitled to now.
+    /// The SA's login, with the user's current entitlements.
     login: Option<&'a Login>,
     trust: Trust<'a>,
 }
@@ -142,18 +143,18 @@ impl Judge {
         }
     }
 
-    /// The policy that it judges by.
+    /// The policy that SAs are checked against.
     pub fn policy(&self) -> &Arc<Policy> {
         &self.policy
     }
 
-    /// The places of CRLs that its policy names.
+    /// The CRL URIs that the policy names.
     pub fn crl_uris(&self) -> &BTreeSet<String> {
         &self.crl_uris
     }
 
-    /// What a record loses: nothing, its IKE SA, or some of its Child SAs. `now` is the calendar
-    /// time. An SA that is not established, or was replaced, has nothing to lose.
+    /// The SAs of a record that must end: none, the IKE SA, or some of its Child SAs. `now` is the
+    /// calendar time. The result is empty for an SA that is not established or was replaced.
     pub fn losses(&self, record: &Record, users: Users<'_>, now: UnixMillis) -> Vec<Loss> {
         let Some(sa) = record.identities().and(record.phase.established()) else {
             return Vec::new();
@@ -223,7 +224,7 @@ impl Judge {
     }
 }
 
-/// The login that the SA's user would get now. What a RADIUS server has granted stays.
+/// The login that the SA's user would get now. Entitlements granted by a RADIUS server are kept.
 fn present_login(sa: &Established, users: Users<'_>) -> Result<Option<Login>, Withdrawal> {
     let is_barred = |name: &str| users(name).is_some_and(|user| user.disabled);
     if barred_user(&sa.remote_id, sa.login.as_deref(), &sa.proof, is_barred).is_some() {
@@ -273,9 +274,9 @@ impl Case<'_> {
         (self.login_of(proven)).map_or(self.identities(proven).1, |login| &login.device)
     }
 
-    /// Whether the SA's own connection is for its outer addresses. A peer that moves by MOBIKE is
-    /// held to the connection's addresses, so its present ones count. Any other may have been
-    /// followed to an address that is not the connection's.
+    /// Whether the SA's own connection allows its outer addresses. A MOBIKE peer is restricted to
+    /// the connection's addresses, so its current addresses count. For any other peer, we may have
+    /// followed a NAT to an address outside the connection.
     fn is_covered_by(&self, own: &Connection) -> bool {
         let path = self.record.path;
         let is_held = self.sa.mobike.is_some() && !self.sa.initiated && !path.transport.is_tcp();
@@ -320,7 +321,7 @@ impl Case<'_> {
         let runs = |method| server.is_some_and(|s| s.methods().contains(&method));
         let (is_accepted, signer) = match &proven.evidence {
             Evidence::Psk(_) => (*wanted == RemoteAuth::Psk, None),
-            // A responder that may leave its proof to EAP-TLS may also sign (RFC 5998 §3).
+            // A responder that may authenticate by EAP-TLS alone may also sign (RFC 5998 §3).
             Evidence::Signature(signer) => (server.is_none() || self.sa.initiated, Some(signer)),
             Evidence::Tls(signer) => (runs(EapMethod::Tls), Some(signer)),
             Evidence::Password => (runs(EapMethod::Mschapv2), None),

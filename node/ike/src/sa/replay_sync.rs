@@ -1,7 +1,8 @@
 //! Replay counter synchronisation (RFC 6311 §5.2, §6.4), as the cluster and as its peer.
 //!
 //! A successor does not know which ESP packets arrived after the last report of a replay edge. It
-//! asks the peer to skip sequence numbers, and then refuses all that the peer has left behind.
+//! asks the peer to skip sequence numbers, and then rejects all sequence numbers below the new
+//! edge.
 
 use super::{
     Effect, Failure, IkeEvent,
@@ -41,7 +42,7 @@ impl EstablishedContext<'_, '_> {
         let delta = match (has(false), has(true)) {
             (true, false) => DELTA.to_be_bytes().to_vec(),
             (false, true) => u64::from(DELTA).to_be_bytes().to_vec(),
-            // No width fits a mix (§6.4).
+            // No delta width fits a mix of ESN and non-ESN Child SAs (§6.4).
             _ => return,
         };
         self.request(

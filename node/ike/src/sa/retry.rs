@@ -3,8 +3,7 @@
 //!
 //! Two ends that rekey the IKE SA and a Child SA at once refuse each other, and RFC 7296 names no
 //! winner. Here the IKE rekey yields: it waits longer than any Child SA does, and twice as long
-//! each time. All repetitions in a row count towards one limit, beyond which the answer is a
-//! refusal like any other.
+//! each time. All consecutive retries count towards one limit, beyond which a refusal is final.
 
 use super::context::{EstablishedContext, find_error, find_notify};
 use crate::{

@@ -1,4 +1,4 @@
-//! An IKE SA on the member that serves it: the record plus local session state.
+//! An IKE SA on the member that serves it: the record plus local runtime state.
 
 use super::{
     Env, Failure, Input, SaCommand, Step, Timer, auth::PendingAuth, context::StepContext,
@@ -25,7 +25,8 @@ evergate_catalog::limits! {
     const MAX_QUEUED_COMMANDS: usize = 32;
 }
 
-/// Silence after which we check the liveness of a peer that we are sending packets to.
+/// Time without inbound traffic after which we send a liveness check (DPD) to a peer that we are
+/// sending packets to.
 pub const SILENCE: Duration = Duration::from_secs(20);
 
 /// The time for which a peer may leave a request unanswered, and send nothing else, before it
@@ -90,7 +91,8 @@ pub(super) struct SaRuntime {
     pub(super) probe_due: bool,
     /// Whether the answer to a liveness check lets the first Child SA send.
     pub(super) confirms_child: bool,
-    /// Whether our last message could not leave, because the load balancer has no way to the peer.
+    /// Whether our last message could not leave, because the load balancer has no mapping for the
+    /// peer.
     pub(super) unreachable: bool,
     pub(super) requests: InFlightRequests,
     pub(super) message_ids: MessageIds,
@@ -108,7 +110,7 @@ pub(super) struct SaRuntime {
     /// Children whose pairs of networks are asked for one by one.
     pub(super) coverage: super::coverage::Coverage,
     pub(super) per_cpu: super::per_cpu::PerCpuState,
-    /// What was put off while nothing could be committed.
+    /// The work that was deferred while nothing could be committed.
     pub(super) postponed: Option<Box<super::postponed::Postponed>>,
     /// Local roaming state.
     pub(super) roaming: Option<Box<super::mobike::Roaming>>,
@@ -163,8 +165,7 @@ pub(super) struct CommandQueue {
 pub(super) struct Pacing {
     /// Earliest time for automatic actions, set when the peer asks us to wait.
     pub(super) not_before: Option<UnixMillis>,
-    /// Child SAs that were replaced are not deleted before this: see
-    /// [`super::start_next_exchange::OVERLAP`].
+    /// Child SAs that were replaced are not deleted before this: see `agenda::OVERLAP`.
     pub(super) overlaps_until: UnixMillis,
     /// The next time to poll the other IKE SA of a reauthentication.
     pub(super) poll_at: UnixMillis,
@@ -174,7 +175,7 @@ pub(super) struct Pacing {
     pub(super) keepalive_at: Option<UnixMillis>,
 }
 
-/// Rekey state: the SAs that are due, and lessons from the peer's refusals.
+/// Rekey state: the SAs that are due, and state derived from the peer's refusals.
 #[derive(Debug)]
 pub(super) struct RekeyState {
     /// SAs that reached their volume limit: Child SAs by inbound SPI, `None` for the IKE SA.
@@ -236,7 +237,8 @@ pub(super) struct RetransmitState {
     pub(super) at: UnixMillis,
 }
 
-/// One IKE SA on the member that serves it: its record, and the session that only this member has.
+/// One IKE SA on the member that serves it: its record, and the runtime state that only this member
+/// has.
 #[derive(Debug)]
 pub struct IkeSa {
     record: Arc<Record>,
@@ -273,7 +275,7 @@ impl IkeSa {
             message_ids: MessageIds {
                 committed: record.outbound.accounted(),
                 blocked_until: None,
-                // Its predecessor may have sent an empty request if it was allowed to.
+                // The predecessor may have sent an empty request if it was allowed to.
                 uncertain: (established && record.outbound.admits(&RequestScope::Empty))
                     || super::sync::was_interrupted(&record),
                 optional_probe: None,
@@ -479,8 +481,8 @@ impl IkeSa {
         self.runtime.probe_due = matches!(self.record.phase, Phase::Established(_));
     }
 
-    /// Reports outbound traffic with no inbound traffic. Triggers a liveness check if IKE has been
-    /// silent too (RFC 7296 §2.4).
+    /// Reports outbound traffic with no inbound traffic. Triggers a liveness check (DPD) if no IKE
+    /// message has arrived either (RFC 7296 §2.4).
     pub fn check_liveness_if_silent(&mut self, now: UnixMillis) {
         self.runtime.probe_due |= self.runtime.heard + SILENCE <= now;
     }

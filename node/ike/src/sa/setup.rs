@@ -247,8 +247,8 @@ impl StepContext<'_, '_> {
         self.effects.push(Effect::Forget);
     }
 
-    /// Adds a child to our attempt. Whoever asks expects the peer to be there now, so an unanswered
-    /// first message gets its full schedule again.
+    /// Adds a child to our attempt. The requester expects the peer to be reachable now, so an
+    /// unanswered first message gets its full retransmission schedule again.
     fn join_attempt(&mut self, name: String) {
         if matches!(self.record.phase, Phase::InitSent(_)) {
             self.make_retransmits_due();

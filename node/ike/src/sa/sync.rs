@@ -5,7 +5,8 @@
 //! SAs. strongSwan announces support, but silently drops the SA when it cannot respond, which
 //! happens with an AEAD or while its own request is pending. We therefore ask at most once per
 //! epoch, only while no request of this epoch has been answered, right after one of our responses,
-//! and only if our requests are known to arrive: silence alone says nothing about Message IDs.
+//! and only if our requests are known to arrive: a missing response alone does not show that
+//! Message IDs are out of sync.
 
 use super::{
     Failure, SaCommand,
@@ -333,7 +334,7 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Has an abandoned request made again, if the record does not call for it anyway.
+    /// Requeues an abandoned request, unless it is derived from the record anyway.
     pub(super) fn want_again(&mut self, task: RequestKind) {
         let again = match task {
             // Outstanding MOBIKE updates, ticket requests and Deletes of Child SAs are derived

@@ -104,7 +104,7 @@ impl EstablishedContext<'_, '_> {
                     Failure::NoSelectors(Mismatch::selectors((ours, theirs), offered))
                 }),
             (false, true) => Err(Failure::Invalid(
-                "it has transport mode, which was not asked for",
+                "the response selects transport mode, which was not asked for",
             )),
         }
     }

@@ -1,9 +1,9 @@
 //! Undoing a rekey of the IKE SA whose result the peer does not have (invariant 10).
 //!
 //! A rekey that was [refused without a commit](super::postponed) can still be carried out: its own
-//! commit succeeds late, or somebody replays the request to a successor. The peer goes on with the
-//! old SA, and asks again (RFC 7296 §2.25). The old SA then takes its Child SAs back, in one change
-//! of both records.
+//! commit succeeds late, or an attacker replays the request to a successor. The peer continues with
+//! the old SA, and asks again (RFC 7296 §2.25). The old SA then takes its Child SAs back, in one
+//! change of both records.
 
 use super::{IkeEvent, context::EstablishedContext, ike_rekey::REPLACED_TIMEOUT};
 use crate::record::{
@@ -43,7 +43,7 @@ impl EstablishedContext<'_, '_> {
             self.want_again(task.clone());
         }
         self.discard(unused.clone());
-        let why = "it does not have the IKE SA from its last rekey";
+        let why = "the peer does not have the IKE SA from its last rekey";
         self.report(IkeEvent::Postponed { why });
         self.commit();
     }

@@ -1,8 +1,8 @@
-//! Contests between two IKE SAs of a peer: for its one place under
-//! [`Unique::Keep`](crate::policy::Unique), or for a virtual address.
+//! Conflicts between two IKE SAs of a peer: over the single SA allowed by
+//! [`Unique::Keep`](crate::policy::Unique), or over a virtual address.
 //!
 //! The existing SA is kept only if its peer passes a liveness check. Meanwhile the new request goes
-//! unanswered: a rejected peer may give up for good, as strongSwan does, while an unanswered one
+//! unanswered: a rejected peer may give up permanently, as strongSwan does, while an unanswered one
 //! retransmits. A peer that crashed and returns from another address is thus admitted as soon as
 //! the old SA proves dead.
 
@@ -27,10 +27,10 @@ evergate_catalog::limits! {
 /// The time in which a peer must answer to keep a virtual address that its user waits for.
 pub const PROOF_OF_LIFE: Duration = Duration::from_secs(2);
 
-/// The time after which a check that has no request under way looks again.
+/// The polling interval of a liveness check that has no request in flight.
 const UNTIL_ASKED: Duration = Duration::from_millis(30);
 
-/// The number of transmissions in either time.
+/// The number of transmissions within either timeout.
 const TRANSMISSIONS: u32 = 4;
 
 /// A liveness check that decides whether a new IKE SA replaces this one.
@@ -40,7 +40,7 @@ pub(super) struct Contest {
     by: Option<SaId>,
     /// Start of the check. Any later message from the peer proves liveness.
     since: UnixMillis,
-    /// The time that the peer has.
+    /// The time within which the peer must answer.
     limit: Duration,
     /// The number of transmissions so far.
     sent: u32,
@@ -113,7 +113,7 @@ impl EstablishedContext<'_, '_> {
         }
         if contest.next_at <= self.env.now {
             if contest.sent == TRANSMISSIONS {
-                // A device that only sleeps learns of the end from the Delete.
+                // A device that is only asleep learns from the Delete that the SA has ended.
                 return self.end_ike(Deadline {
                     is_silent: contest.by.is_some(),
                     ..Displaced::Forgotten.deadline(self.env.now)

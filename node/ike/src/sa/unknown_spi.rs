@@ -25,7 +25,7 @@ impl StrayRequest {
         (has_spis && !message.header.is_response && message.protected.is_some()).then_some(request)
     }
 
-    /// Its SPIs, beginning with the one that it claims to be ours.
+    /// The request's SPIs, beginning with the one that it claims to be ours.
     pub fn spis(&self) -> [SaId; 2] {
         let (initiator, responder) = (SaId(self.0.initiator_spi), SaId(self.0.responder_spi));
         match self.0.from_initiator {
@@ -34,8 +34,9 @@ impl StrayRequest {
         }
     }
 
-    /// INVALID_IKE_SPI from the address `local`, with one QCD token for each secret. Whoever reads
-    /// it can end the SA, so the caller must know that no member has it (RFC 6290 §9.2).
+    /// INVALID_IKE_SPI from the address `local`, with one QCD token for each secret. Anyone who
+    /// reads the token can close the SA, so the caller must know that no member has the SA
+    /// (RFC 6290 §9.2).
     pub fn answer(&self, local: IpAddr, secrets: &[Secret]) -> Vec<u8> {
         let [ours, theirs] = self.spis();
         let mut payloads = vec![notify(NotifyType::INVALID_IKE_SPI, Vec::new())];
@@ -48,7 +49,7 @@ impl StrayRequest {
 pub fn answer_other_version(bytes: &[u8]) -> Option<Vec<u8>> {
     let (major, header) = Header::parse_any_version(bytes).ok()?;
     if major == 1 {
-        // The source may be forged, so the answer is never the longer one.
+        // The source may be forged, so the answer is never longer than the request.
         return refuse_ikev1(&header).filter(|answer| answer.len() <= bytes.len());
     }
     (major > 2 && !header.is_response).then(|| {

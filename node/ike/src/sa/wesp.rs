@@ -1,6 +1,6 @@
 //! The negotiation of Wrapped ESP (RFC 5840 §2.3).
 //!
-//! Each exchange decides anew by the policy, so a rekey follows a changed one.
+//! Each exchange negotiates WESP from the current policy, so a rekey applies a policy change.
 
 use super::{
     Failure,
@@ -33,7 +33,9 @@ pub(super) fn granted(config: &ChildConfig, request: &[Payload]) -> Result<bool,
 /// Whether the Child SA that we requested is wrapped.
 pub(super) fn agreed(config: &ChildConfig, response: &[Payload]) -> Result<bool, Failure> {
     if config.wesp == Wesp::No && has_notify(response) {
-        return Err(Failure::Invalid("it has WESP, which was not asked for"));
+        return Err(Failure::Invalid(
+            "the response selects WESP, which was not asked for",
+        ));
     }
     granted(config, response)
 }

@@ -25,7 +25,7 @@ impl MlDsa {
     /// All parameter sets, the weakest first.
     pub const ALL: [Self; 3] = [Self::P44, Self::P65, Self::P87];
 
-    /// Its name in the configuration and on the command line.
+    /// The parameter set's name in the configuration and on the command line.
     pub fn keyword(self) -> &'static str {
         match self {
             Self::P44 => "mldsa44",

@@ -55,7 +55,7 @@ impl Hash {
     /// All hashes that we announce.
     pub const ALL: [Self; 4] = [Self::Sha256, Self::Sha384, Self::Sha512, Self::Identity];
 
-    /// Its IANA number.
+    /// The hash's IANA number.
     pub fn id(self) -> u16 {
         match self {
             Self::Sha256 => 2,
@@ -164,7 +164,8 @@ impl fmt::Display for KeyKind {
 pub enum Scheme {
     /// RSASSA-PKCS1-v1_5.
     RsaPkcs1(Hash),
-    /// RSASSA-PSS: MGF1 with the same hash. Our salt is as long as its output; any is accepted.
+    /// RSASSA-PSS: MGF1 with the same hash. Our salt is as long as the hash output; any salt length
+    /// is accepted.
     RsaPss(Hash),
     /// ECDSA on any curve.
     Ecdsa(Hash),
@@ -183,13 +184,13 @@ impl Scheme {
         identifier::parse(identifier)
     }
 
-    /// Its AlgorithmIdentifier in DER.
+    /// The scheme's AlgorithmIdentifier in DER.
     #[cfg(test)]
     pub(crate) fn identifier(self) -> Vec<u8> {
         identifier::of(self)
     }
 
-    /// Its hash; `None` for SHA-1, which is neither announced nor configured.
+    /// The scheme's hash; `None` for SHA-1, which is neither announced nor configured.
     pub fn hash(self) -> Option<Hash> {
         match self {
             Self::RsaPkcs1(hash) | Self::RsaPss(hash) | Self::Ecdsa(hash) => Some(hash),
@@ -272,7 +273,7 @@ impl Scheme {
     }
 }
 
-/// Verifies what webpki has no algorithm for.
+/// Verifies RSA with SHA-1, for which webpki has no algorithm.
 fn verify_rsa_sha1(spki: &[u8], message: &[u8], signature: &[u8]) -> bool {
     let key = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, spki);
     KeyKind::of(spki) == Some(KeyKind::Rsa) && key.verify(message, signature).is_ok()
@@ -368,10 +369,10 @@ pub struct PeerSignature {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
     /// The AlgorithmIdentifier is missing, truncated or unsupported.
-    #[error("its signature algorithm is not one that is accepted")]
+    #[error("the signature algorithm is not accepted")]
     Algorithm,
     /// The signature is too long or malformed.
-    #[error("its signature is malformed")]
+    #[error("the signature is malformed")]
     Form,
 }
 

@@ -35,15 +35,16 @@ pub struct EncryptedResolver {
     pub priority: u16,
     /// The name in its certificate (the authentication domain name).
     pub name: String,
-    /// Its addresses; never empty.
+    /// The resolver's addresses; never empty.
     pub addresses: Vec<IpAddr>,
-    /// Its protocols, by their ALPN identifiers: `dot`, `h2`, `h3`, `doq`.
+    /// The resolver's protocols, by their ALPN identifiers: `dot`, `h2`, `h3`, `doq`.
     pub alpn: Vec<String>,
-    /// Its port, unless that is the protocol's usual one.
+    /// The resolver's port, unless that is the protocol's usual one.
     pub port: Option<u16>,
     /// The URI template of DNS over HTTPS, such as `/dns-query{?dns}`.
     pub doh_path: Option<String>,
-    /// The hash of the public key that its certificate must have, whoever issued that.
+    /// The hash of the public key that the resolver's certificate must have, regardless of the
+    /// issuer.
     pub spki_sha256: Option<[u8; 32]>,
 }
 
@@ -186,7 +187,8 @@ impl EncryptedResolver {
         let mut c = Cursor::new(value, 0);
         match key {
             key::MANDATORY => {
-                // A resolver is of no use if it depends on what we do not know (RFC 9460 §8).
+                // A resolver is of no use if it requires a parameter that we do not support
+                // (RFC 9460 §8).
                 let known = [key::ALPN, key::PORT, key::DOH_PATH].map(u16::to_be_bytes);
                 let is_known = |key: &[u8]| known.iter().any(|known| known[..] == *key);
                 return value.chunks(2).all(is_known).then_some(());

@@ -51,9 +51,9 @@ pub enum Payload {
     Eap(Vec<u8>),
     /// A payload of a type that we do not know, without the critical bit (with it, parsing fails).
     Unknown {
-        /// Its type.
+        /// The payload's type.
         kind: PayloadType,
-        /// Its body.
+        /// The payload's body.
         data: Vec<u8>,
     },
 }
@@ -73,7 +73,7 @@ pub struct LabeledSelectors {
 /// A proposal (RFC 7296 §3.3.1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// Its number, from 1.
+    /// The proposal's number, from 1.
     pub number: u8,
     /// The protocol that it is for.
     pub protocol: Protocol,

@@ -11,9 +11,9 @@ const FQDN: u8 = 3;
 /// The gateway that a redirect names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GatewayIdentity {
-    /// Its address.
+    /// The gateway's address.
     Address(IpAddr),
-    /// Its host name, which the client resolves.
+    /// The gateway's host name, which the client resolves.
     Name(String),
 }
 

@@ -40,8 +40,8 @@ const MAX_RESPONDERS: usize = 4;
 evergate_catalog::limits! {
     /// Clock skew allowed for an OCSP responder. Clocks may be unsynchronised.
     const SKEW: Duration = Duration::from_secs(300);
-    /// Validity of an OCSP response with no next update time. Its responder always has newer
-    /// information.
+    /// Validity of an OCSP response with no next update time. Such a response means that newer
+    /// information is always available.
     const MAX_AGE: Duration = Duration::from_secs(3600);
 }
 
@@ -49,28 +49,28 @@ evergate_catalog::limits! {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OcspError {
     /// Not an OCSP response, or not of the basic type.
-    #[error("it is not a basic OCSP response: {0}")]
+    #[error("the answer is not a basic OCSP response: {0}")]
     Malformed(String),
     /// The responder returned an error status.
     #[error("the responder refuses: {0}")]
     Refused(&'static str),
     /// The response covers only other certificates.
-    #[error("it is not about that certificate")]
+    #[error("the OCSP response does not cover the certificate")]
     Other,
     /// The responder does not know the certificate.
     #[error("the responder does not know the certificate")]
     Unknown,
     /// The nonce does not match the request.
-    #[error("its nonce does not match")]
+    #[error("the OCSP response's nonce does not match")]
     Nonce,
     /// The response has expired or is not valid yet.
-    #[error("it is too old, or not valid yet")]
+    #[error("the OCSP response is too old, or not valid yet")]
     Time,
     /// The signer is not an authorized responder.
-    #[error("it is signed neither by the issuer nor by a delegated responder")]
+    #[error("the OCSP response is signed neither by the issuer nor by a delegated responder")]
     Responder,
     /// The signature is wrong.
-    #[error("its signature is not valid")]
+    #[error("the OCSP response's signature is not valid")]
     Signature,
 }
 
@@ -132,7 +132,7 @@ pub struct OcspQuery {
 pub struct OcspStatus {
     /// The certificate's identifier.
     pub id: CertificateId,
-    /// Whether it was revoked; else it is good.
+    /// Whether the certificate was revoked; otherwise its status is good.
     pub revoked: bool,
     /// The time at which the status must be refreshed.
     pub until: UnixMillis,
@@ -292,7 +292,7 @@ fn bad(error: impl std::fmt::Display) -> OcspError {
 
 fn basic(response: &[u8]) -> Result<BasicResponse, OcspError> {
     if response.len() > MAX_OCSP_RESPONSE {
-        return Err(bad("it is too long"));
+        return Err(bad("the answer is too long"));
     }
     let response = OcspResponse::from_der(response).map_err(bad)?;
     let refused = match response.status {

@@ -1,4 +1,4 @@
-//! Keeps out users who are disabled or were removed, whichever way they authenticate.
+//! Rejects users who are disabled or were removed, regardless of authentication method.
 
 use crate::{
     eap::LoginFailure,

@@ -1,4 +1,4 @@
-//! Whether a peer says that it has no other IKE SA with us.
+//! Detection of INITIAL_CONTACT: a peer's claim that it has no other IKE SA with us.
 
 use super::AuthRequest;
 use crate::{
@@ -12,8 +12,9 @@ const WINDOWS_INITIAL_CONTACT: [u8; 16] =
     0x2624_4d38_eddb_61b3_172a_36e3_d0cf_b819_u128.to_be_bytes();
 
 impl AuthRequest {
-    /// Whether it has INITIAL_CONTACT (RFC 7296 §2.4). Windows' way to say so counts only with a
-    /// login, where it speaks for one device and not for all that share a certificate.
+    /// Whether the request has INITIAL_CONTACT (RFC 7296 §2.4). The Windows vendor ID counts only
+    /// with a login, where it applies to one device instead of all devices that share a
+    /// certificate.
     pub(super) fn is_initial_contact(&self) -> bool {
         find_notify(self.first(), NotifyType::INITIAL_CONTACT).is_some()
             || self.login.is_some() && says_as_windows(&self.ppk_keys.negotiated.init_request)

@@ -125,7 +125,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
         proof: &Proof,
         payloads: &[Payload],
     ) -> EstablishedContext<'t, 'e> {
-        // Resuming a session does not make its authentication any younger.
+        // Resuming a session does not reset its authentication time.
         let resumes = negotiated.resumes.as_ref();
         let resumed = resumes.map(|_| self.env.now);
         let authenticated = resumes.map_or(self.env.now, |session| session.authenticated);
@@ -344,7 +344,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             (true, Childless::Never) => Err(Refused::syntax("no SA payload")),
             (true, _) => Ok(Vec::new()),
             (false, Childless::Force) => {
-                let failure = Failure::Invalid("it asks for a Child SA in IKE_AUTH");
+                let failure = Failure::Invalid("the peer asks for a Child SA in IKE_AUTH");
                 Err(Refused::new(NotifyType::NO_ADDITIONAL_SAS, failure))
             }
             (false, _) => {

@@ -1,5 +1,5 @@
-//! Announced authentication methods (RFC 9593): each end says which signatures it accepts, so that
-//! a peer with several certificates presents one that fits.
+//! Announced authentication methods (RFC 9593): each end announces which signatures it accepts, so
+//! that a peer with several certificates presents one that fits.
 
 use crate::{
     policy::{Connection, RemoteAuth},

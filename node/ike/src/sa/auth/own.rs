@@ -79,7 +79,7 @@ pub(in crate::sa) fn announced_hashes(init: &[u8]) -> Option<Vec<Hash>> {
 }
 
 /// The credentials that the peer may be able to verify, the preferred one first, each with its
-/// method. Announcements are only advice: if none fits, the peer gets to judge.
+/// method. Announcements are only advice: if none fits, the peer decides.
 fn verifiable<'c>(
     credentials: &'c [Credential],
     constraint: &Constraint,

@@ -1,5 +1,5 @@
 //! Wait states of IKE_AUTH and IKE_INTERMEDIATE. Each holds the data known so far and is consumed
-//! by the caller's answer. They live only in the session, so the exchange restarts after a
+//! by the caller's answer. Wait states are not replicated, so the exchange restarts after a
 //! takeover.
 
 use super::{
@@ -32,7 +32,7 @@ pub(in crate::sa) enum PendingAuth {
     Exchanging(PendingIntermediate),
     /// The IKE_AUTH of a resumed session awaits the status of the peer's certificates.
     Revalidating(VerifiedRequest),
-    /// The response to ours does.
+    /// The response to our IKE_AUTH awaits the status of the peer's certificates.
     RevalidatingResponse(Vec<Payload>),
     /// The peer's IKE_AUTH awaits peer verification.
     Verifying(Box<AuthRequest>),
@@ -86,7 +86,7 @@ type LeaseResult = Result<crate::sa::Assignment, NoAddress>;
 /// An IKE_AUTH request of the peer.
 #[derive(Debug)]
 pub(in crate::sa) struct AuthRequest {
-    /// Its Message ID.
+    /// The request's Message ID.
     pub(in crate::sa) id: u32,
     /// Authentication progress when the request arrived.
     pub(in crate::sa) rounds: AuthRounds,
@@ -105,7 +105,7 @@ pub(in crate::sa) struct AuthRequest {
     pub(in crate::sa) redirect: Option<AuthRedirect>,
 }
 
-/// The way to redirect a peer whose identity decides where it belongs.
+/// The way to redirect a peer based on its identity.
 #[derive(Debug)]
 pub(in crate::sa) enum AuthRedirect {
     /// In the IKE_AUTH response, in place of addresses and Child SA (RFC 5685 §6).
@@ -214,7 +214,7 @@ impl StepContext<'_, '_> {
         }
     }
 
-    /// Continues with a verified request, now that it is known where its peer belongs.
+    /// Continues with a verified request, once the redirect decision is known.
     fn placed(&mut self, mut verified: VerifiedRequest, to: Option<GatewayIdentity>) {
         let connection = self.env.policy.connection(&verified.peer.connection);
         verified.request.redirect = to.map(match connection.is_some_and(|c| c.redirect_in_auth) {

@@ -1,7 +1,7 @@
 //! Post-quantum pre-shared keys in IKE_INTERMEDIATE (RFC 9867 §3.1).
 //!
-//! RFC 8784 leaves the encryption of the first IKE SA as it is, so whoever breaks the key exchange
-//! reads identities and selectors. Here all keys are renewed before IKE_AUTH.
+//! RFC 8784 leaves the encryption of the first IKE SA as it is, so an attacker who breaks the key
+//! exchange can read identities and selectors. Here all keys are renewed before IKE_AUTH.
 
 use super::ppk::FIXED;
 use crate::{
@@ -34,7 +34,7 @@ impl Negotiated {
         self.intermediates.ppk == IntermediatePpk::Mixed
     }
 
-    /// Shows that the sender has a PPK, so that a wrong one is found out before it is used.
+    /// Proves that the sender has a PPK, so that a mismatch is detected before the PPK is used.
     fn confirmation(&self, ppk: &Secret, (spi_i, spi_r): (u64, u64)) -> Vec<u8> {
         let spis = [spi_i, spi_r].map(u64::to_be_bytes);
         let parts: [&[u8]; 3] = [&self.nonce_i, &self.nonce_r, spis.as_flattened()];
@@ -124,7 +124,9 @@ impl<'e> StepContext<'_, 'e> {
             return Ok(None);
         };
         if named.data != ppk_id(offer) {
-            return Err(Failure::Invalid("it selects a PPK that was not offered"));
+            return Err(Failure::Invalid(
+                "the response selects a PPK that was not offered",
+            ));
         }
         // The policy may have changed since the request.
         match negotiated.offered(offer, self.env.policy, self.spis()) {
@@ -134,7 +136,8 @@ impl<'e> StepContext<'_, 'e> {
     }
 
     /// Selects the first PPK of a request that we have too, and returns it with the notify that
-    /// says so. Without one, the SA goes on if any connection does not require it.
+    /// confirms it. Without a common PPK, setup continues if at least one connection does not
+    /// require one.
     pub(in crate::sa) fn select_ppk(
         &mut self,
         negotiated: &Negotiated,

@@ -23,7 +23,7 @@ impl EstablishedContext<'_, '_> {
         let returned = find_notify(payloads, NotifyType::COOKIE2);
         if let Some(cookie) = &asked.cookie {
             let same = returned.is_some_and(|n| bool::from(n.data.ct_eq(cookie)));
-            // A refusal may come without it.
+            // A refusal may omit COOKIE2.
             if !same && (returned.is_some() || refused.is_none()) {
                 self.fail(match returned {
                     Some(_) => Failure::Cookie2,

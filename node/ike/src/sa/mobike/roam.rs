@@ -39,7 +39,7 @@ pub(in crate::sa) struct Roaming {
     tried: Vec<CandidatePath>,
     /// The path whose update the peer has just refused.
     refused: Option<CandidatePath>,
-    /// The search that began when the peer fell silent.
+    /// The path search that began when the peer stopped answering.
     search: Option<Search>,
     /// The address pairs available at that time. If they change, all paths are tried again.
     pairs: Vec<(IpAddr, IpAddr)>,
@@ -51,7 +51,7 @@ pub(in crate::sa) struct Roaming {
 /// A search for a path on which the peer answers.
 #[derive(Clone, Copy, Debug)]
 struct Search {
-    /// The peer's address when it began.
+    /// The peer's address when the search began.
     origin: IpAddr,
     /// The time after which no further path is tried.
     returns_at: UnixMillis,
@@ -124,7 +124,7 @@ impl Roaming {
     /// Notes that the peer has refused the update for this path.
     pub(super) fn was_refused(&mut self, path: &Path) {
         self.refused = Some(CandidatePath::of(path));
-        // The peer is not silent, and the next request has a time limit of its own.
+        // The peer is responding, and the next request has its own time limit.
         self.answered();
     }
 
@@ -134,7 +134,7 @@ impl Roaming {
     }
 
     /// Notes the address pairs that are available. Their order depends on the path in use, so only
-    /// other pairs are a change of the network.
+    /// a different set of pairs counts as a network change.
     fn note_pairs(&mut self, pairs: &[(IpAddr, IpAddr)]) {
         let are_same =
             self.pairs.len() == pairs.len() && pairs.iter().all(|pair| self.pairs.contains(pair));
@@ -144,8 +144,8 @@ impl Roaming {
         self.pairs = pairs.to_vec();
     }
 
-    /// The path to use in place of `current`: one that has not failed, or else the one to wait on.
-    /// That leads to the address where the search began, over TCP if that is allowed.
+    /// The path to use in place of `current`: one that has not failed, or else the fallback path.
+    /// The fallback path leads to the address where the search began, over TCP if that is allowed.
     fn next_path(
         &self,
         all: &[CandidatePath],
@@ -233,7 +233,7 @@ impl EstablishedContext<'_, '_> {
         };
         let is_refused = roaming.refused.take() == Some(current);
         let Some(next) = roaming.next_path(&all, current, now).filter(|_| !stays) else {
-            // The peer would answer liveness checks here, and send its ESP elsewhere for ever.
+            // The peer would answer liveness checks here, and send its ESP elsewhere indefinitely.
             if is_refused {
                 self.end_ike(Deadline::after_delete(now, CloseReason::PeerSilent));
             }

@@ -112,7 +112,7 @@ impl Record {
         init.others.retain(|pair| !pairs.contains(pair));
         init.others.splice(..0, others.iter().copied());
         init.others.truncate(MAX_OTHERS);
-        // A new nonce makes the redirect worthless for a replay.
+        // A new nonce prevents a replay of the redirect.
         init.nonce = nonce(env.rng);
         init.cookie = None;
         init.restarts = 0;
@@ -148,7 +148,8 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         address != local.ip() && address != remote.ip() && !self.env.addresses.contains(&address)
     }
 
-    /// The way to a gateway if our present address can reach it. Otherwise asks the caller.
+    /// Returns the address pair for a gateway if our current address can reach it. Otherwise asks
+    /// the caller.
     fn locate(&mut self, to: &GatewayIdentity) -> Option<AddressPairs> {
         let local = self.record.path.local.ip();
         if let GatewayIdentity::Address(remote) = to

@@ -15,12 +15,12 @@ use evergate_model::UnixMillis;
 use std::time::Duration;
 
 evergate_catalog::limits! {
-    /// Time between two redirects of one IKE SA. It is not redirected again meanwhile, because it
-    /// might set up an IKE SA for each.
+    /// Time between two redirects of one IKE SA. The peer is not redirected again meanwhile,
+    /// because it might set up an IKE SA for each redirect.
     const TIME_TO_LEAVE: Duration = Duration::from_secs(30);
 }
 
-/// The time that a client has to delete an IKE SA which was turned away in IKE_AUTH. The SA carries
+/// The time that a client has to delete an IKE SA which was redirected in IKE_AUTH. The SA carries
 /// nothing, and Libreswan never deletes it.
 const TIME_TO_DELETE: Duration = Duration::from_secs(10);
 
@@ -62,7 +62,7 @@ impl<P: AnyPhase> Record<P> {
     /// Checks that the established peer may be redirected now.
     ///
     /// # Errors
-    /// If it may not.
+    /// If the peer may not be redirected.
     pub fn check_redirectable(&self, now: UnixMillis) -> Result<(), NotRedirectable> {
         if self.phase.established().is_some_and(|e| e.initiated) {
             Err(NotRedirectable::Initiated)
@@ -75,7 +75,7 @@ impl<P: AnyPhase> Record<P> {
         }
     }
 
-    /// Whether we have just redirected the peer, or it has yet to hear of it.
+    /// Whether we have just redirected the peer, or the redirect has yet to reach the peer.
     pub(in crate::sa) fn is_peer_leaving(&self, now: UnixMillis) -> bool {
         let sent = self.redirect.sent();
         self.redirect.is_turned_away()
@@ -85,11 +85,11 @@ impl<P: AnyPhase> Record<P> {
 }
 
 impl StepContext<'_, '_> {
-    /// Whether it is still open where a peer belongs that has authenticated for this connection.
+    /// Whether a peer that has authenticated for this connection may still have to be redirected.
     pub(in crate::sa) fn may_belong_elsewhere(&self, connection: &Connection) -> bool {
         let (policy, ends) = (self.env.policy, self.record.path.ends());
         let redirects = connection.redirect != RedirectPolicy::No;
-        // A gateway may be drained, whatever the connection says.
+        // A gateway may be drained, regardless of the connection's redirect policy.
         self.record.redirect.support == RedirectSupport::Announced
             && (redirects && policy.redirects_by_identity(ends) || policy.serves_by_identity(ends))
     }

@@ -30,19 +30,19 @@ impl RedirectPlace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRedirect {
     /// We did not announce support, or are not the original initiator.
-    #[error("we did not offer to follow one")]
+    #[error("we did not announce support for redirects")]
     Unasked,
-    /// It is malformed, or names what no gateway can be.
-    #[error("it names no gateway")]
+    /// The redirect is malformed, or names an invalid gateway identity.
+    #[error("the redirect names no gateway")]
     Malformed,
-    /// Its nonce is not ours, or it has one where none belongs.
-    #[error("its nonce is wrong")]
+    /// The redirect's nonce does not match ours, or a nonce is present where none is allowed.
+    #[error("the redirect's nonce is wrong")]
     Nonce,
-    /// It names this host or its own sender.
-    #[error("it leads to ourselves or back to its sender")]
+    /// The redirect names this host or its own sender.
+    #[error("the redirect points to this host or back to its sender")]
     Circular,
     /// The limit of RFC 5685 §7 is reached.
-    #[error("there were too many in a row")]
+    #[error("there were too many redirects in a row")]
     Loop,
     /// The name does not resolve, or there is no route.
     #[error("the other gateway has no address that we can use")]

@@ -1,4 +1,5 @@
-//! The client's part: getting tickets, presenting them, and doing without (RFC 5723 §4.2, §4.3).
+//! The client's part: getting tickets, presenting them, and falling back to a full handshake
+//! (RFC 5723 §4.2, §4.3).
 
 use crate::{
     crypto::NoncesAndSpis,
@@ -85,8 +86,9 @@ impl StepContext<'_, '_> {
         Ok(())
     }
 
-    /// Presents the ticket one last time when a silent gateway answers IKE_SA_INIT: it may have
-    /// been unreachable. The ticket is unused until it establishes an SA (RFC 5723 §4.3.1).
+    /// Presents the ticket one last time when a gateway that did not answer the ticket answers
+    /// IKE_SA_INIT: the gateway may have been unreachable. The ticket is unused until it
+    /// establishes an SA (RFC 5723 §4.3.1).
     pub(in crate::sa) fn return_to_ticket(&mut self, config: &Connection) -> bool {
         if !self.record.keeps_ticket() || self.record.resumes().is_some() {
             return false;
@@ -108,7 +110,7 @@ impl StepContext<'_, '_> {
             Phase::InitSent(sent) => {
                 pairs.extend(sent.others.iter().chain(&sent.silent));
                 if is_silent {
-                    // Nobody has answered, so return to the preferred address.
+                    // No address has answered, so return to the preferred one.
                     pairs.rotate_left(1);
                 }
                 (&*sent.child, sent.initial_contact)

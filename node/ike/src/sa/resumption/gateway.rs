@@ -21,8 +21,8 @@ evergate_catalog::limits! {
     const MAX_ISSUED_TICKET: usize = 960;
 }
 
-/// Opens and checks the ticket of an IKE_SESSION_RESUME request. Whatever can be refused is refused
-/// here, because clients answer TICKET_NACK with a full handshake.
+/// Opens and checks the ticket of an IKE_SESSION_RESUME request. All possible checks happen here,
+/// because clients answer TICKET_NACK with a full handshake.
 pub(in crate::sa) fn accept_ticket<'p>(
     ticket: &[u8],
     payloads: &[Payload],
@@ -49,8 +49,9 @@ pub(in crate::sa) fn accept_ticket<'p>(
     Ok((session, connection))
 }
 
-/// Whether a full handshake would give the session's peer to `other`, as far as that shows without
-/// its certificates: `other` has the issuer's trust settings, or names this very peer.
+/// Whether a full handshake would give the session's peer to `other`, as far as that can be decided
+/// without the peer's certificates: `other` has the issuer's trust settings, or names this very
+/// peer.
 fn would_take_peer(other: &Connection, issuer: &Connection, session: &SavedSession) -> bool {
     if other.rounds().1 != issuer.rounds().1 {
         return false;
@@ -85,7 +86,7 @@ impl EstablishedContext<'_, '_> {
 
     /// A ticket, preceded by its lifetime (RFC 5723 §7.1). All tickets of one SA count as one.
     fn issue_ticket(&mut self) -> Option<Vec<u8>> {
-        // Only its RADIUS server can tell whether a user is still welcome.
+        // Only the RADIUS server can decide whether a user is still authorized.
         let login = self.record.phase.login.as_ref();
         if self.record.phase.initiated || login.is_some_and(|login| login.radius.is_some()) {
             return None;

@@ -42,26 +42,26 @@ evergate_catalog::limits! {
 /// The reason why a ticket cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
-    /// None of our keys opens it.
-    #[error("it is damaged, or from another cluster or generation")]
+    /// None of our ticket keys decrypts the ticket.
+    #[error("the ticket is damaged, or from another cluster or generation")]
     Invalid,
-    /// It, or a certificate behind it, has expired.
-    #[error("it has expired")]
+    /// The ticket, or a certificate that it is based on, has expired.
+    #[error("the ticket has expired")]
     Expired,
-    /// It was used or withdrawn.
-    #[error("it was used, or its IKE SA was rekeyed or deleted")]
+    /// The ticket was used or withdrawn.
+    #[error("the ticket was used, or its IKE SA was rekeyed or deleted")]
     Spent,
     /// The settings that the peer authenticated under have changed.
-    #[error("its connection, secrets, CAs or user have changed")]
+    #[error("the ticket's connection, secrets, CAs or user have changed")]
     Outdated,
-    /// Its connection is for other addresses, or another one comes first for this peer.
-    #[error("its connection is not the one for this peer at these addresses")]
+    /// The ticket's connection is for other addresses, or another one comes first for this peer.
+    #[error("the ticket's connection is not the one for this peer at these addresses")]
     OtherConnection,
     /// ESP might be sent without the encapsulation that it needs.
     #[error("there may be a NAT, and the peer omits NAT detection")]
     NatUnknown,
     /// IKE_AUTH names other identities than the ticket.
-    #[error("it was issued for other identities")]
+    #[error("the ticket was issued for other identities")]
     Identity,
 }
 
@@ -80,7 +80,8 @@ impl SavedSession {
         let has_changed = |login: &Login| {
             login.account != env.tickets.user(&login.user).as_ref().map(User::digest)
         };
-        // The proof of a ticket that we have issued is not in the ticket.
+        // For a ticket that we issued, the proof is stored in the replicated state instead of the
+        // ticket.
         let (login, issued) = (self.login.as_deref(), env.tickets.issued(self.sa));
         let proof = issued.as_ref().unwrap_or(&self.proof);
         let admitted = env.check_user(&self.remote_id, login, proof);

@@ -15,8 +15,8 @@ pub trait TicketStore {
     /// The key with this serial number, if it is still valid.
     fn key(&self, serial: u64) -> Option<Secret>;
 
-    /// What the peer has proved for the ticket that we issued for an SA; `None` if the ticket was
-    /// used or withdrawn.
+    /// The credentials that the peer has proved for the ticket that we issued for an SA; `None` if
+    /// the ticket was used or withdrawn.
     fn issued(&self, sa: SaId) -> Option<Arc<Proof>>;
 
     /// The ticket that is left of an interrupted IKE SA of this connection.

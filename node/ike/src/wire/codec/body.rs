@@ -12,7 +12,7 @@ use crate::wire::{
 const MIN_EAP_LEN: usize = 4;
 
 impl Payload {
-    /// Its type.
+    /// The payload's type.
     pub fn kind(&self) -> PayloadType {
         match self {
             Self::Sa(_) => PayloadType::SA,

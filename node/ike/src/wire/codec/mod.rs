@@ -20,7 +20,7 @@ impl<'a> Message<'a> {
     /// Parses a whole datagram, without a non-ESP marker.
     ///
     /// # Errors
-    /// If it is anything but exactly one message.
+    /// If the datagram is not exactly one well-formed message.
     pub fn parse(datagram: &'a [u8]) -> Result<Self, ParseError> {
         let RawHeader {
             header,
@@ -114,7 +114,7 @@ pub fn emit_chain(payloads: &[Payload]) -> (PayloadType, Vec<u8>) {
 /// start of `bytes`.
 ///
 /// # Errors
-/// If it is malformed.
+/// If the chain is malformed.
 pub fn parse_chain(first: PayloadType, bytes: &[u8]) -> Result<Vec<Payload>, ParseError> {
     let mut payloads = Vec::new();
     let mut cursor = Cursor::new(bytes, 0);

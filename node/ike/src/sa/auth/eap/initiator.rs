@@ -117,7 +117,7 @@ impl<'e> StepContext<'_, 'e> {
         }
     }
 
-    /// Goes on with a response whose question is answered.
+    /// Continues processing a response once the caller has answered its question.
     pub(in crate::sa) fn own_login_answered(
         &mut self,
         mut login: PendingOwnLogin,

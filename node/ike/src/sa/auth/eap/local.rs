@@ -27,7 +27,8 @@ pub(super) enum LocalWait {
     Tls,
     /// The entry of the user that this certificate names.
     User(TlsTurn, TlsEvidence),
-    /// The verdict on the certificate. The user's admission is known, and held back until then.
+    /// The verdict on the certificate. The result of the user's admission is already known, and is
+    /// withheld until then.
     Certificate(TlsTurn, Result<Box<(Identity, Login)>, LoginFailure>),
 }
 
@@ -111,7 +112,7 @@ impl<'e> StepContext<'_, 'e> {
         }
     }
 
-    /// Goes on with the method.
+    /// Continues the method once the caller has answered.
     pub(super) fn local_answered(
         &mut self,
         exchange: &mut LoginExchange,
@@ -194,7 +195,8 @@ impl<'e> StepContext<'_, 'e> {
     }
 
     /// Asks whether the certificate proves the claimed name to a connection that admits its user.
-    /// It is verified even if there is none, so that a forged one tells nothing about users.
+    /// The certificate is verified even if there is no such connection, so that a forged
+    /// certificate reveals nothing about users.
     fn verify_user(
         &self,
         claimed: &str,
@@ -206,7 +208,7 @@ impl<'e> StepContext<'_, 'e> {
         let id = user_identity(claimed);
         let (user, entry) = match (found, &id) {
             (Some((user, entry)), _) => (user, Some(entry)),
-            // An entry that is made later, to disable the user, must be found.
+            // An entry that is added later to disable the user must still be found.
             (None, Identity::Dn(_)) => {
                 let first = users_of(claimed, &evidence)?.into_iter().nth(1);
                 let first = first.filter(|name| is_login_name(name));

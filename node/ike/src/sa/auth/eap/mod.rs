@@ -1,8 +1,8 @@
 //! EAP in IKE_AUTH (RFC 7296 §2.16, RFC 5998).
 //!
 //! An initiator asks for EAP by omitting AUTH in its last round. The exchanges that follow are
-//! committed like any other, so a successor goes on with the conversation. In the last one both
-//! ends send an AUTH payload that is keyed with the MSK.
+//! committed like any other, so a successor continues the conversation. In the last one both ends
+//! send an AUTH payload that is keyed with the MSK.
 
 mod initiator;
 mod local;
@@ -91,7 +91,7 @@ fn is_same_auth(given: &Auth, expected: &Auth) -> bool {
 }
 
 /// The question whether a TLS handshake proves `id`. Its signature takes the place of AUTH, so the
-/// certificate is judged exactly as one in IKE.
+/// certificate is verified exactly like one in IKE.
 fn tls_verification(
     id: Identity,
     evidence: TlsEvidence,
@@ -133,7 +133,8 @@ impl StepContext<'_, '_> {
         Ok(())
     }
 
-    /// The question for the TLS session, unless a predecessor has taken that with it.
+    /// The question for the TLS session, unless that session was lost with the member that served
+    /// the SA before.
     fn tls_step(&self, exchange: u32, data: &[u8]) -> Result<Question, LoginFailure> {
         let tls = self.runtime.setup.tls.clone();
         Ok(question(EapQuestion::Tls(TlsStep {

@@ -1,7 +1,7 @@
 //! A responder as pass-through authenticator (RFC 3748 §2.3): a RADIUS server runs the method.
 //!
-//! Only the methods that the server group lists pass, in either direction. We decline any other in
-//! the peer's place, and take it out of the peer's Nak.
+//! Only the methods that the server group lists pass, in either direction. We decline any other
+//! method on the peer's behalf, and remove it from the peer's Nak.
 
 use super::{
     latin1, question,
@@ -29,8 +29,8 @@ evergate_catalog::limits! {
 /// Number of a peer's proposed methods that an error names.
 const MAX_NAMED_METHODS: usize = 8;
 
-/// The MSK of the keys in an Access-Accept. Those of MSCHAPv2 make half of one, and peers fill it
-/// up with zeros.
+/// The MSK of the keys in an Access-Accept. The keys of MSCHAPv2 fill only half of an MSK, and
+/// peers pad it with zeros.
 fn padded(keys: &Secret) -> Secret {
     let mut msk = vec![0; keys.len().max(MSK_LEN)];
     msk[..keys.len()].copy_from_slice(keys.expose());
@@ -38,9 +38,9 @@ fn padded(keys: &Secret) -> Secret {
 }
 
 impl Relayed {
-    /// The packet for the server that a peer's response becomes, and its cost. The response must
-    /// have the request's type or be a Nak (RFC 3748 §4.1), or else the server might read it as
-    /// another method than we do.
+    /// Converts a peer's response into the packet for the server, and returns its cost. The
+    /// response must have the request's type or be a Nak (RFC 3748 §4.1), or else the server might
+    /// read it as another method than we do.
     fn pass(
         &mut self,
         response: Packet<'_>,
@@ -54,7 +54,7 @@ impl Relayed {
             {
                 return Ok((listed_nak(id, data, listed)?, GuessCost::default()));
             }
-            _ => return Err(EapError::OutOfOrder("it does not answer our request").into()),
+            _ => return Err(EapError::OutOfOrder("the packet does not answer our request").into()),
         };
         let named = match kind {
             EapType::IDENTITY => Some((data, data.to_vec())),
@@ -73,7 +73,7 @@ impl Relayed {
         Ok((Packet::Response(id, kind, data).to_bytes(), cost))
     }
 
-    /// The server may accept without saying whom, so no packet may name another user. A server that
+    /// An Access-Accept need not name the user, so no packet may name another user. A server that
     /// returns the name that it has verified may be given the name without its domain or realm.
     fn check_name(&mut self, given: &str, may_shorten: bool) -> Result<(), LoginFailure> {
         if is_same_name(given, &self.name) {
@@ -132,7 +132,7 @@ fn listed_nak(id: u8, wanted: &[u8], listed: &[EapType]) -> Result<Vec<u8>, Logi
 }
 
 impl<'e> StepContext<'_, 'e> {
-    /// Tells the server group whom the peer claims to be.
+    /// Sends the peer's claimed identity to the server group.
     pub(super) fn begin_relay(
         &self,
         exchange: &mut LoginExchange,
@@ -157,7 +157,7 @@ impl<'e> StepContext<'_, 'e> {
         next
     }
 
-    /// Passes a response on.
+    /// Relays the peer's response to the server.
     pub(super) fn relay_response(
         &self,
         relayed: &mut Relayed,
@@ -218,7 +218,8 @@ impl<'e> StepContext<'_, 'e> {
         Ok(self.ask_server(relayed, (nak, GuessCost::default()), Wait::OwnNak))
     }
 
-    /// Goes on with the server's answer, which is to a Nak of our own if we have declined.
+    /// Continues with the server's answer. If we declined a method, the answer refers to our own
+    /// Nak.
     pub(super) fn relay_answered(
         &mut self,
         exchange: &mut LoginExchange,

@@ -1,7 +1,7 @@
-//! The exchanges of a login as responder, whoever runs the method.
+//! The exchanges of a login as responder, for both local and relayed methods.
 //!
-//! The connection stays open until the method has proved a user: only then do `eap_id` and `groups`
-//! choose one. What a peer merely claims decides nothing but the server that hears it.
+//! The connection is not selected until the method has authenticated a user: only then do `eap_id`
+//! and `groups` select one. The peer's claimed identity selects only the EAP server.
 
 use super::{
     MAX_EAP_EXCHANGES, claimed_name, is_same_auth, latin1, local::LocalWait, login_failure,
@@ -53,12 +53,12 @@ pub(super) struct LoginExchange {
 #[derive(Debug)]
 pub(in crate::sa) struct PendingLogin(LoginExchange, Wait);
 
-/// The input that it waits for.
+/// The input that the request waits for.
 #[derive(Debug)]
 pub(super) enum Wait {
     Local(LocalWait),
     Relay,
-    /// The server's answer to a Nak that we have sent in the peer's place.
+    /// The server's answer to a Nak that we have sent on the peer's behalf.
     OwnNak,
 }
 
@@ -79,7 +79,7 @@ impl Next {
 pub(super) type Candidate<'e> = (&'e Connection, &'e RemoteEap);
 
 impl LoginStage {
-    /// The name that the peer claims, once it has.
+    /// The name that the peer claims, if it has sent one.
     fn name(&self) -> Option<&str> {
         match self {
             Self::Identifying(_) => None,
@@ -120,8 +120,8 @@ impl Connection {
 }
 
 impl<'e> StepContext<'_, 'e> {
-    /// Responds to the request that omits AUTH: with our own authentication, and the question who
-    /// the user is. IDi does not tell, since Windows puts its address there.
+    /// Responds to the request that omits AUTH: with our own authentication and an EAP identity
+    /// request. IDi does not identify the user, since Windows puts its address there.
     pub(in crate::sa) fn begin_login(
         &mut self,
         request: &AuthRequest,
@@ -228,7 +228,7 @@ impl<'e> StepContext<'_, 'e> {
         }
     }
 
-    /// Goes on with a request whose question is answered.
+    /// Continues processing a request once the caller has answered its question.
     pub(in crate::sa) fn login_answered(&mut self, pending: PendingLogin, answer: AuthInput) {
         let PendingLogin(mut exchange, wait) = pending;
         let next = match (wait, answer) {
@@ -258,8 +258,8 @@ impl<'e> StepContext<'_, 'e> {
             Err(why) if why.is_temporary() => {
                 return self.stay_silent(login_failure(stage.name(), why));
             }
-            // An error notify would end the attempt for good. Asked for its identity again, a peer
-            // starts the method over at once.
+            // An error notify would end the attempt permanently. A new identity request makes the
+            // peer restart the method immediately.
             Err(why @ LoginFailure::Interrupted) => {
                 self.fail(login_failure(stage.name(), why));
                 let (server, packet) = Server::start(stage.request_id().wrapping_add(1));
@@ -309,8 +309,8 @@ impl<'e> StepContext<'_, 'e> {
         all.filter(fits).collect()
     }
 
-    /// The candidates for a claimed name. One that none of them accepts is heard all the same, so
-    /// that the peer does not learn which names there are.
+    /// The candidates for a claimed name. The conversation continues even if no candidate accepts
+    /// the name, so that the peer cannot learn which names exist.
     fn candidates_for(&self, name: &str) -> Vec<Candidate<'e>> {
         let mut all = self.candidates();
         let accepts = |(_, eap): &Candidate<'_>| {
@@ -342,7 +342,7 @@ impl<'e> StepContext<'_, 'e> {
         }))
     }
 
-    /// Records how the user was proved.
+    /// Records how the user was authenticated.
     pub(super) fn note_eap(&mut self, evidence: Evidence) {
         if let Phase::HalfOpen(half) = &mut self.record.phase {
             half.rounds.proof.note_eap(half.rounds.current(), evidence);
