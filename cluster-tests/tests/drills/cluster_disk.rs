@@ -130,7 +130,10 @@ fn a_disk_that_cannot_be_written_is_said_at_the_start() -> Result<()> {
     );
     // A disk without room is waited for.
     trio.members[other].spawn(&[(DISK, "size=4k,mode=0700")])?;
-    trio.doctor_says(other, &["disk: it has not started", "waiting for room"])?;
+    trio.doctor_says(
+        other,
+        &["disk: it has not started", "waiting for free space"],
+    )?;
     let pid = trio.members[other].process()?.pid().to_string();
     let state = trio.members[other]
         .dir()

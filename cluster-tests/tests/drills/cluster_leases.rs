@@ -57,7 +57,7 @@ fn only_the_threads_of_leases_run_in_real_time_and_a_member_without_the_right_sa
         let text = crowd.members[0].ctl(&["doctor"])?;
         let lacks = [
             "the threads that keep leases have no real-time",
-            "its memory is not locked",
+            "the member's memory is not locked",
         ];
         let is_told = |lack: &&str| text.contains(&format!("warning: m3: lease: {lack}"));
         ensure!(lacks.iter().all(is_told), "{text}");
@@ -77,7 +77,7 @@ fn only_the_threads_of_leases_run_in_real_time_and_a_member_without_the_right_sa
     let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
     let is_locked = locked.context("no VmLck")?.trim() != "0 kB";
     ensure!(
-        is_locked != log.contains("its memory is not locked"),
+        is_locked != log.contains("memory is not locked"),
         "{status}"
     );
     crowd.lab.passed();

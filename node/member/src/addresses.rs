@@ -26,7 +26,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 /// The table of the dead-man switch.
 const TABLE: &str = "evergate";
 
-/// Time that a start waits for the tables of an earlier process.
+/// How long a starting member waits for the nftables tables of an earlier process to be released.
 const HELD: Duration = Duration::from_secs(1);
 
 /// The addresses of the virtual gateways that this process serves.
@@ -35,7 +35,7 @@ struct KernelAddressManager {
     announcer: Arc<Announcer>,
     translation: Translation,
     gateway_links: GatewayLinks,
-    /// Ends the task that repeats the announcements, by gateway.
+    /// Cancels the task that repeats a gateway's announcements, by gateway.
     defences: BTreeMap<GatewayId, DropGuard>,
     /// The addresses held, by gateway.
     held: BTreeMap<GatewayId, Vec<(IpNet, AddressSide)>>,
@@ -94,7 +94,8 @@ pub(crate) fn open(
         table: TABLE.to_owned(),
         devices: devices.into_iter().collect(),
     };
-    // Fail closed: unless something silences a suspended process, two could send from one address.
+    // Fail closed: without a dead-man switch, a suspended process and its successor could both send
+    // from one address.
     let switch = (!alone || !guarded.is_empty())
         .then(|| install(&config, &guarded).context("cannot create the dead-man switch"))
         .transpose()?;
@@ -122,7 +123,7 @@ pub(crate) fn open(
     Ok((Box::new(address_manager), switch))
 }
 
-/// Installs the switch, once the fencer of an earlier process has let go of its tables.
+/// Installs the switch, once the fencer of an earlier process has released its tables.
 fn install(config: &DeadManConfig, guarded: &[IpAddr]) -> anyhow::Result<DeadMan> {
     let end = Instant::now() + HELD;
     loop {
@@ -144,7 +145,7 @@ impl AddressManager for KernelAddressManager {
         let mut taken = self.set(policy);
         self.announce(&taken);
         if stayed {
-            // Another member may have held the others in the meantime.
+            // Another member may have held the other addresses in the meantime.
             let is_added = |address: &IpNet| taken.iter().any(|t| t.address == *address);
             places.retain(|(address, _)| !is_added(address));
             let others = self.places(&places);
@@ -249,7 +250,7 @@ async fn defend(announcer: Arc<Announcer>, taken: Vec<AssignedAddress>) {
     }
 }
 
-/// Announces again for those that missed it.
+/// Repeats the announcements, for neighbours that missed the first ones.
 async fn repeat(announcer: &Announcer, taken: &[AssignedAddress]) {
     let mut before = Duration::ZERO;
     for at in ANNOUNCEMENTS.iter().skip(1) {

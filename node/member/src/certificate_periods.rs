@@ -5,8 +5,8 @@ use evergate_model::UnixMillis;
 /// The beginning and end of the validity of a member's certificates; `None` where unknown.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CertificatePeriods {
-    /// That of its own.
+    /// The validity period of the member's own certificate.
     pub own: Option<(UnixMillis, UnixMillis)>,
-    /// That of the CA certificate that expires first.
+    /// The validity period of the CA certificate that expires first.
     pub authority: Option<(UnixMillis, UnixMillis)>,
 }

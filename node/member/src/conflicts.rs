@@ -20,13 +20,15 @@ use std::{
 };
 use tokio::{io::Interest, net::UdpSocket, runtime::Handle, time::sleep};
 
-/// The pauses after the first probes, which an owner that may have missed an announcement awaits.
+/// The pauses after the first probes. An owner that may have missed an announcement waits for these
+/// pauses to pass.
 const FIRST_PAUSES: [Duration; 2] = [Duration::from_millis(100); 2];
 
 /// The pause after each later probe. Switches limit the rate of ARP on a port.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The interfaces of the addresses of each gateway that this process has served. Clones share them.
+/// The interfaces of the addresses of each gateway that this process has served. Clones share the
+/// map.
 #[derive(Clone, Default)]
 pub(crate) struct GatewayLinks(Arc<ArcSwap<BTreeMap<GatewayId, Vec<AssignedAddress>>>>);
 
@@ -57,8 +59,8 @@ impl ConflictDetector for GatewayLinks {
     }
 }
 
-/// Sockets for those of some addresses that neighbours resolve, each with a duplicate that tells
-/// the runtime when it is readable.
+/// Sockets for the addresses that neighbours resolve by ARP or neighbour discovery. Each socket has
+/// a duplicate, through which the runtime learns that the socket is readable.
 pub(crate) struct LinkWatch(Vec<(ConflictSocket, UdpSocket)>);
 
 impl LinkWatch {
@@ -73,7 +75,7 @@ impl LinkWatch {
         Ok(watch)
     }
 
-    /// Waits for a packet of another host, and returns the address that it is about.
+    /// Waits for a packet from another host, and returns the address that the packet concerns.
     pub(crate) async fn address_use(&self) -> io::Result<IpAddr> {
         if self.0.is_empty() {
             return pending().await;
@@ -111,7 +113,8 @@ impl LinkWatch {
 }
 
 impl Drop for LinkWatch {
-    /// Closes the sockets on another thread: the caller may have a gateway to silence.
+    /// Closes the sockets on another thread: the caller may urgently have to stop a gateway from
+    /// sending.
     fn drop(&mut self) {
         let sockets: Vec<_> = self.0.drain(..).map(|(socket, _)| socket).collect();
         if let Ok(runtime) = Handle::try_current() {

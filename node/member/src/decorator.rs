@@ -1,4 +1,4 @@
-//! The seam through which the caller of [`start`](crate::start) can wrap a member's parts.
+//! The interface through which the caller of [`start`](crate::start) can wrap a member's parts.
 
 use evergate_cluster::raft::RaftConfig;
 use evergate_dataplane::PlaneEvent;
@@ -14,7 +14,7 @@ pub trait PartDecorator: Sync {
         clock
     }
 
-    /// Wraps the storage, links and state machine that Raft starts with.
+    /// Wraps the storage, interconnect and state machine that Raft starts with.
     fn raft(&self, config: RaftConfig) -> RaftConfig {
         config
     }

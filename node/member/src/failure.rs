@@ -1,4 +1,4 @@
-//! The failure of a member's log, and the moment at which the member is worth starting again.
+//! The failure of a member's log, and the decision when restarting the member can help.
 
 use crate::{cluster::MemberContext, running::RunningMember};
 use evergate_catalog::log;
@@ -9,14 +9,15 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Interval between attempts to write to a disk that has failed. Nothing tells when it has room.
+/// Interval between attempts to write to a disk that has failed. There is no notification when the
+/// disk has free space again.
 pub(crate) const RETRY: Duration = Duration::from_secs(1);
 
-/// Bytes that a disk must take: enough for a start, which opens a new part of the log.
+/// Bytes that a disk must accept: enough for a start, which opens a new part of the log.
 pub(crate) const ROOM: usize = 4 << 20;
 
-/// Time for which a member in holdover waits for a successor before it restarts. There may be none,
-/// if the majority needs this member.
+/// Time for which a member in holdover waits for a successor before it restarts. No successor may
+/// come if the majority needs this member.
 const SUCCESSION: Duration = Duration::from_secs(10);
 
 /// The error that ends a member which should be started again.
@@ -38,12 +39,14 @@ pub(crate) async fn watch_log(context: MemberContext) {
     }
 }
 
-/// Waits until the member has failed and a new process could serve. Until then, the member tells
-/// the doctor and the metrics what is wrong, which a process that cannot start would not.
+/// Waits until the member has failed and a new process could serve. Until then, the member reports
+/// the failure through `ctl doctor` and the metrics, which a process that cannot start could not
+/// do.
 pub async fn until_curable(member: &RunningMember) {
     member.health.failed().await;
     until_restartable(&member.replica, &member.state_dir).await;
-    // Only a holdover is worth the wait, whose timer may never fire if the workers are stalled.
+    // Waiting is only useful during a holdover. The holdover's timer may never fire if the workers
+    // are stalled.
     let forwards = member.gateways.all().iter().any(|s| s.may_send());
     if forwards && !member.coordinator.is_alone() {
         let mut served = member.gateways.served();

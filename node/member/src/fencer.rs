@@ -22,11 +22,11 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// The source of a member's fencer.
 #[derive(Debug)]
 pub enum FencerSource {
-    /// It starts one with this command, and gives it the channel as standard input.
+    /// The member starts a fencer with this command, and passes the channel as its standard input.
     Child(Box<Command>),
-    /// One listens on this socket.
+    /// A fencer listens on this socket.
     Socket(PathBuf),
-    /// Its parent is one, on this channel. There is no second one.
+    /// The member's parent process is the fencer, on this channel. This fencer cannot be replaced.
     Parent(Option<FencerChannel>),
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct FencerKeeper {
 impl FencerKeeper {
     /// Runs for as long as the dead-man switch is in use.
     pub(crate) async fn keep(mut self) {
-        // A fencer that knows nobody is of no use.
+        // A fencer that knows no other member's address could not send its fence proof.
         if self.others.changed().await.is_err() {
             return;
         }
@@ -82,7 +82,7 @@ impl FencerKeeper {
         }
     }
 
-    /// Leaves the fence order with one fencer, and keeps it informed until it is gone.
+    /// Sends the fence order to one fencer, and then sends it updates until the fencer is gone.
     async fn keep_informed(&mut self, is_missed: &mut bool) -> io::Result<Infallible> {
         let channel = self.source.open()?;
         channel.send_order(&self.fence_order)?;
@@ -93,7 +93,7 @@ impl FencerKeeper {
                 members: self.others.borrow_and_update().clone(),
                 addresses: addresses(&self.gateways.parts.policy.load()).collect(),
             };
-            // What a fencer does not take now is sent in the next round.
+            // An update that the fencer does not accept now is sent in the next round.
             if sent.as_ref() != Some(&contacts) && channel.send_contacts(&contacts).is_ok() {
                 sent = Some(contacts);
             }
@@ -109,14 +109,15 @@ impl FencerKeeper {
     }
 }
 
-/// A copy of a channel's socket, by which the runtime learns that it can be read.
+/// A copy of a channel's socket, by which the runtime learns that the socket is readable.
 fn readiness(channel: &FencerChannel) -> io::Result<UnixDatagram> {
     let socket = std::os::unix::net::UnixDatagram::from(channel.as_fd().try_clone_to_owned()?);
     socket.set_nonblocking(true)?;
     UnixDatagram::from_std(socket)
 }
 
-/// A dead-man switch whose writer holds the exit watch, so that no write can follow its firing.
+/// A dead-man switch whose writer holds the exit watch, so that no write can follow once the exit
+/// watch has fired.
 pub(crate) struct ExitWatchSwitch {
     pub(crate) switch: DeadMan,
     pub(crate) exit_watch: ExitWatch,

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 pub struct ServedGateway {
     /// The gateway's ID.
     pub id: GatewayId,
-    /// The epoch that it is served in.
+    /// The epoch that the gateway is served in.
     pub epoch: u32,
-    /// Its name and addresses; `None` for the one gateway of a standalone member.
+    /// The gateway's name and addresses; `None` for the one gateway of a standalone member.
     pub config: Option<GatewayConfig>,
 }
 
@@ -79,7 +79,7 @@ impl Gateways {
         service.may_send() && self.served.borrow().iter().any(is_it)
     }
 
-    /// Publishes those of the running services that have a lease.
+    /// Publishes the running services that have a lease.
     pub(crate) fn set_running<'a>(&self, running: impl Iterator<Item = &'a GatewayService>) {
         let policy = self.parts.policy.load();
         let describe = |service: &GatewayService| ServedGateway {

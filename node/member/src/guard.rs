@@ -1,5 +1,5 @@
-//! Derives what packets out of tunnels may not reach ([`evergate_host::guard`]) from this member's
-//! settings and from what the other members have reported.
+//! Derives the destinations that packets out of tunnels must not reach ([`evergate_host::guard`])
+//! from this member's settings and from what the other members have reported.
 
 use evergate_cluster::Replica;
 use evergate_config::Config;
@@ -15,12 +15,12 @@ use std::{
 };
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
-/// The least time between two updates, since the state changes with every commit.
+/// The minimum interval between two updates, since the state changes with every commit.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// This member's part in the rules.
+/// This member's own settings for the rules.
 pub(crate) struct GuardSettings {
-    /// The ports at which it listens.
+    /// The ports at which this member listens.
     pub(crate) ports: MemberPorts,
     management_from: Vec<IpNet>,
     link_local: Vec<IpNet>,
@@ -28,10 +28,11 @@ pub(crate) struct GuardSettings {
 
 /// Where the members are.
 struct MemberLocations {
-    /// The addresses and ports of each member that has reported them, and of this one.
+    /// The addresses and ports of each member that has reported them, and of this member.
     reported: Vec<(BTreeSet<IpAddr>, MemberPorts)>,
-    /// The addresses at which any member may be: those of virtual gateways, and those of the
-    /// membership that no member has reported, as of a new member or behind a NAT.
+    /// The addresses that may belong to any member: the addresses of virtual gateways, and
+    /// addresses in the membership that no member has reported, such as that of a new member or of
+    /// a member behind a NAT.
     floating: BTreeSet<IpAddr>,
     /// The cluster ports of the other members according to the membership.
     endpoints: Vec<SocketAddr>,
@@ -80,7 +81,7 @@ impl GuardSettings {
             }
             let rules = self.rules(&parts, &endpoints.borrow_and_update());
             let plane = parts.plane.clone();
-            // It fails only while the runtime shuts down.
+            // This fails only while the runtime shuts down.
             let _ = spawn_blocking(move || plane.guard(&rules)).await;
             sleep(PAUSE).await;
         }

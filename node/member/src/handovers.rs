@@ -24,7 +24,7 @@ struct HandoverEntry {
 /// The outcome of delivering relayed packets.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RelayOutcome {
-    /// They were processed or queued.
+    /// The packets were processed or queued.
     Taken,
     /// This process does not know yet that it has the gateway in that epoch.
     Early(Vec<HeldPacket>),
@@ -86,7 +86,7 @@ impl Handovers {
         None
     }
 
-    /// Whether this process has a gateway in a later epoch than this.
+    /// Whether this process has a gateway in a later epoch than the given one.
     pub(crate) fn is_past(&self, gateway: GatewayId, epoch: u32) -> bool {
         self.entries()
             .get(&gateway)

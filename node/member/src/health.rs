@@ -1,15 +1,15 @@
-//! Whether a member may serve anything at all.
+//! Whether a member may still serve any gateway.
 
 use evergate_catalog::log;
 use std::fmt::Display;
 use tokio_util::sync::CancellationToken;
 
-/// The process-wide failure flags. A failure is permanent: only a new process cures it.
+/// The process-wide failure flags. A failure is permanent: only a restart clears it.
 #[derive(Clone, Debug)]
 pub struct Health {
     /// The process takes no gateway and changes nothing any more.
     failed: CancellationToken,
-    /// The process forwards nothing either.
+    /// The process does not forward packets any more either.
     halted: CancellationToken,
 }
 
@@ -34,7 +34,7 @@ impl Health {
     pub(crate) fn fail_log(&self, why: &dyn Display) {
         log!(
             LogFailed,
-            "this member can commit nothing; established tunnels go on until another process takes them over: {why}"
+            "this member cannot commit any more; established tunnels go on until another process takes them over: {why}"
         );
         self.failed.cancel();
     }

@@ -64,7 +64,8 @@ impl<'a> LinuxMachine<'a> {
         self.fence_order.into_inner()
     }
 
-    /// Makes the fence order, if there is to be one, and ties the switch to its exit watch.
+    /// Creates the fence order if the process is to have a fencer, and ties the dead-man switch to
+    /// the exit watch.
     fn bequeath(&self, switch: DeadMan) -> Box<dyn Switch> {
         let Some(proof) = self.proof.get().filter(|_| self.has_fencer) else {
             return Box::new(switch);

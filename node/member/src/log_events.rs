@@ -18,16 +18,16 @@ evergate_catalog::events! {
     /// At shutdown, the routes and rules of protected prefixes could not be removed.
     /// Remedy: Start the member again, or remove its rules (`ip rule`) and flush table 220.
     ERROR RoutesKept = "routes-kept",
-    /// The member has stopped serving, for the reason given. It exits to be started again as soon
-    /// as its disk can be written, unless it was removed from the cluster.
-    /// Remedy: Correct the cause, which is most often a full or failing disk.
+    /// The member has stopped serving, for the reason given. The member exits for a restart as soon
+    /// as its disk can be written, unless it was removed from the cluster. Remedy: Correct the
+    /// cause, which is most often a full or failing disk.
     ERROR MemberFailed = "member-failed",
-    /// The member can commit nothing, for the reason given. Its tunnels are in
-    /// [holdover](holdover.md), and it exits to be started again once its disk can be written.
-    /// Remedy: Make room on the disk, or repair it.
+    /// The member cannot commit any more, for the reason given. Its tunnels are in
+    /// [holdover](holdover.md), and the member exits for a restart once its disk can be written.
+    /// Remedy: Free space on the disk, or repair it.
     ERROR LogFailed = "log-failed",
-    /// A member that has failed, or is starting, waits until its disk can be written.
-    /// Remedy: Make room on the disk, or repair it.
+    /// A member that has failed, or is starting, waits until its disk can be written. Remedy: Free
+    /// space on the disk, or repair it.
     WARN DiskAwaited = "disk-awaited",
     /// The member cannot start until a majority of its cluster is running. The line names the
     /// members that do not respond.
@@ -103,14 +103,13 @@ evergate_catalog::events! {
     WARN Holdover = "holdover",
     /// The holdover of a gateway has ended, for the reason given.
     INFO HoldoverEnded = "holdover-ended",
-    /// The dead-man switch could not be refreshed, so the gateway addresses fall silent. If this
-    /// persists, the member gives up its gateways.
-    /// Remedy: Check that nf_tables works, and that no other program removes the tables named
-    /// `evergate`.
+    /// The dead-man switch could not be refreshed, so nothing can be sent from the gateway
+    /// addresses. If this persists, the member gives up its gateways. Remedy: Check that nf_tables
+    /// works, and that no other program removes the tables named `evergate`.
     WARN SwitchFailed = "switch-failed",
     /// The system refused real-time priority or locked memory, which [short
-    /// leases](cluster.md#choosing-the-lease) need. The member runs without them.
-    /// Remedy: Grant what the line names, or choose a longer lease.
+    /// leases](cluster.md#choosing-the-lease) need. The member runs without them. Remedy: Grant the
+    /// capability or limit that the line names, or choose a longer lease.
     WARN RealtimeRefused = "realtime-refused",
     /// This member has a [fencer](fencer.md).
     INFO FencerReady = "fencer-ready",
@@ -118,12 +117,13 @@ evergate_catalog::events! {
     /// leases. The member retries every second.
     /// Remedy: Start the [fencer](fencer.md).
     WARN FencerLost = "fencer-lost",
-    /// The fencer of `member` has proved that this member died and is fenced. If the member `led`,
-    /// an election begins.
-    /// Remedy: Find out why the member died, and start it again.
+    /// The fencer of `member` has proved that `member` has died and is fenced. If that member was
+    /// the leader (`led`), an election begins. Remedy: Find out why that member died, and start it
+    /// again.
     WARN MemberDead = "member-dead",
     /// This member has a quarter more peers for its weight than another member, and has redirected
-    /// `moved` of them. With `moved=0`, none [may move](cluster.md#spreading-the-load) at present.
+    /// `moved` of them. With `moved=0`, no peer [may move](cluster.md#spreading-the-load) at
+    /// present.
     INFO Rebalancing = "rebalancing",
     /// `zone` and `weight` are not published yet, because not all members support them.
     DEBUG PlacementWaiting = "placement-waiting",
@@ -136,24 +136,23 @@ evergate_catalog::events! {
     /// No worker is stalled any more.
     INFO WorkersRecovered = "workers-recovered",
     /// A link, route or next hop that gateways need has failed on this member: see [when a link
-    /// fails](cluster.md#when-a-link-fails).
-    /// Remedy: Repair what the line names.
+    /// fails](cluster.md#when-a-link-fails). Remedy: Repair the link, route or next hop that the
+    /// line names.
     WARN UplinkFailed = "uplink-failed",
     /// A link, route or next hop that had failed works again.
     INFO UplinkRecovered = "uplink-recovered",
     /// Addresses or routes of this host have changed.
     DEBUG NetworkChanged = "network-changed",
-    /// The kernel refused to report network changes. They go undetected, and kernel state that
-    /// other programs remove is not restored.
-    /// Remedy: Restart the member.
+    /// The kernel refused to report network changes. Changes go undetected, and kernel state that
+    /// other programs remove is not restored. Remedy: Restart the member.
     WARN NetworkWatchFailed = "network-watch-failed",
     /// `rp_filter` of an interface was set to 2: see [settings](running.md#the-system).
     INFO RpFilterLoosened = "rp-filter-loosened",
     /// `rp_filter` of an interface could not be set to 2, so the kernel may drop a peer's packets.
     /// Remedy: Set it by hand: see [settings](running.md#the-system).
     WARN RpFilterFailed = "rp-filter-failed",
-    /// The member cannot mark its own connections, so those to a protected prefix enter the tunnel.
-    /// Remedy: Give the member `CAP_NET_ADMIN`.
+    /// The member cannot mark its own connections, so its connections to a protected prefix enter
+    /// the tunnel. Remedy: Give the member `CAP_NET_ADMIN`.
     WARN SocketMarkFailed = "socket-mark-failed",
     /// An address of a virtual gateway could not be added to its interface, or removed from it.
     /// Remedy: Check that the interface exists, and run `ctl doctor`.
@@ -211,8 +210,7 @@ evergate_catalog::events! {
     /// are admitted meanwhile.
     WARN CrlFailed = "crl-failed",
     /// A CRL with the name of a peer's issuer has expired, is signed by another key, or covers
-    /// other certificates, and there is no better one.
-    /// Remedy: Have the CA publish a current CRL.
+    /// other certificates, and there is no usable CRL. Remedy: Have the CA publish a current CRL.
     WARN CrlUnusable = "crl-unusable",
     /// An OCSP responder returned the status of a certificate.
     DEBUG OcspAnswered = "ocsp-answered",
@@ -236,14 +234,16 @@ evergate_catalog::events! {
     /// The member has given up its [privileges](running.md#privileges). The fields say which
     /// capabilities it keeps, whether Landlock and seccomp are in force, and how hooks are run.
     INFO Confined = "confined",
-    /// The kernel or the container lacks Landlock or seccomp. The member runs without it.
-    /// Remedy: Enable what the line names: see [privileges](running.md#privileges).
+    /// The kernel or the container lacks Landlock or seccomp. The member runs without that
+    /// protection. Remedy: Enable the feature that the line names: see
+    /// [privileges](running.md#privileges).
     WARN Unconfined = "unconfined",
     /// A packet to a protected prefix had no Child SA, and was dropped. With `trap`, a Child SA is
     /// set up.
     DEBUG NoChild = "no-child",
-    /// ESP arrived for an SA that only the peer has. It is answered with INVALID_SPI, and stops
-    /// once the peer's liveness check has failed or has been answered with a QCD token.
+    /// ESP arrived for an SA that only the peer has. The packet is answered with INVALID_SPI. Such
+    /// packets stop once the peer's liveness check (DPD) has failed or has been answered with a QCD
+    /// token.
     DEBUG EspUnknownSpi = "esp-unknown-spi",
     /// Authentic ESP arrived from another address. If the peer is behind a NAT, we switch to that
     /// address.

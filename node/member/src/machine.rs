@@ -24,7 +24,7 @@ pub type Plane = (Arc<dyn DataPlane>, mpsc::Receiver<PlaneEvent>);
 /// The address manager and the optional dead-man switch.
 pub type AddressControl = (Box<dyn AddressManager>, Option<Box<dyn Switch>>);
 
-/// Peers' addresses outside every pool, each with the name of the pool whose settings it has.
+/// Peers' addresses outside every pool, each with the name of the pool whose settings apply to it.
 pub type Outsiders = BTreeSet<(IpAddr, Option<String>)>;
 
 /// Host resources of a member. The methods are called during startup, in this order.
@@ -41,7 +41,7 @@ pub trait Machine: Send + Sync {
     /// Keeps the fence proof of a process that has joined a cluster, for its fencer.
     fn keep_fence_proof(&self, proof: FenceProof);
 
-    /// Returns what is left of the process's privileges, on a machine that has such.
+    /// Returns the privileges that the process has kept, on a machine that has privileges.
     fn privileges(&self) -> Option<&Privileges> {
         None
     }
@@ -55,14 +55,15 @@ pub trait Machine: Send + Sync {
     /// Addresses that a peer could use.
     fn addresses(&self) -> Vec<IpAddr>;
 
-    /// Creates the manager that moves virtual gateway addresses, and the switch that silences them
+    /// Creates the manager that moves virtual gateway addresses, and the switch that blocks them
     /// without a lease. A member that is `alone` needs no switch if no address moves.
     ///
     /// # Errors
     /// If the system refuses an operation.
     fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl>;
 
-    /// Returns the means to see a successor on the links. Without one there is no holdover.
+    /// Returns the detector that finds a successor on the links. Without a detector there is no
+    /// holdover.
     fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {
         None
     }
@@ -75,7 +76,7 @@ pub enum Conflict {
     #[error("another host uses {0}")]
     InUse(IpAddr),
     /// A link cannot be watched at the moment, for this reason.
-    #[error("a successor would go unnoticed: {0}")]
+    #[error("a successor could not be detected: {0}")]
     Blind(String),
 }
 
@@ -102,8 +103,9 @@ pub trait AddressManager: Send {
         Vec::new()
     }
 
-    /// Keeps up the address translation that the policy needs, given the epoch in which this
-    /// process last took each gateway. Returns whether another program had removed it.
+    /// Maintains the address translation that the policy needs, given the epoch in which this
+    /// process last took each gateway. Returns whether another program had removed the translation
+    /// rules.
     ///
     /// # Errors
     /// If the system refuses an operation.

@@ -1,7 +1,7 @@
 //! The member's own connections that a tunnel may need in order to come up: those to other members,
-//! and look-ups of a peer's address, key or revocation status. They must not take a protected
-//! route, which could lead into that very tunnel. They therefore carry the mark by which the data
-//! plane's rule recognizes outer packets. All other connections follow the policy.
+//! and look-ups of a peer's address, key or revocation status. These connections must not take a
+//! protected route, which could lead into that very tunnel. They therefore carry the mark by which
+//! the data plane's rule recognizes outer packets. All other connections follow the policy.
 
 use evergate_catalog::log;
 use evergate_dns::names;
@@ -31,11 +31,11 @@ static MARK: AtomicU32 = AtomicU32::new(0);
 /// Whether callers of the API and of the metrics may come through tunnels.
 static MANAGED_THROUGH_TUNNELS: AtomicBool = AtomicBool::new(false);
 
-/// The networks behind tunnels whose own peers are checked for revocation.
+/// The networks behind those tunnels whose peers' certificates are checked for revocation.
 static BEHIND_CHECKED_PEERS: Mutex<Vec<IpNet>> = Mutex::new(Vec::new());
 
-/// The time that a connection into one of those networks has before it is also tried outside the
-/// tunnel. It covers a round trip to another continent.
+/// How long a connection into one of those networks may take before it is also tried outside the
+/// tunnel. This time covers a round trip to another continent.
 const THROUGH_TUNNEL: Duration = Duration::from_millis(500);
 
 /// Ensures that a failure to set marks is logged only once.
@@ -82,7 +82,7 @@ pub fn mark(socket: &impl AsFd) {
 /// Connects to a host, outside all tunnels.
 ///
 /// # Errors
-/// If it has no address, or none answers.
+/// If the host has no address, or none of its addresses answers.
 pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
     let prepare = |socket: &TcpSocket| {
         mark(socket);
@@ -108,7 +108,7 @@ pub(crate) fn follow_policy(policy: &Policy) {
 /// behind a tunnel that may be waiting for the answer is it also tried outside that tunnel.
 ///
 /// # Errors
-/// If it has no address, or none answers.
+/// If the host has no address, or none of its addresses answers.
 pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Result<TcpStream> {
     let networks = (BEHIND_CHECKED_PEERS.lock()).clone();
     let plain = connect_by_policy((host, port));
@@ -118,7 +118,8 @@ pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Res
     let outside = async {
         sleep(THROUGH_TUNNEL).await;
         let found = resolve(host).await?;
-        // A server elsewhere may have been out of reach only because its name server is behind one.
+        // A server elsewhere may have been unreachable only because its name server is behind such
+        // a tunnel.
         let is_behind = |address: &IpAddr| networks.iter().any(|net| net.contains(address));
         let address = found.first().ok_or(io::ErrorKind::NotFound)?.to_string();
         match found.iter().all(is_behind) {
@@ -130,10 +131,11 @@ pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Res
     Ok(stream)
 }
 
-/// Connects to a host by the routes that the policy gives: through a tunnel if it is behind one.
+/// Connects to a host by the routes that the policy gives: through a tunnel if the host is behind
+/// one.
 ///
 /// # Errors
-/// If it has no address, or none answers.
+/// If the host has no address, or none of its addresses answers.
 pub async fn connect_by_policy(host: (&str, u16)) -> io::Result<TcpStream> {
     evergate_interconnect::connect(host, 0, |_: &TcpSocket| Ok(())).await
 }

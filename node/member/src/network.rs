@@ -23,7 +23,7 @@ evergate_catalog::limits! {
 /// Interval at which the watcher thread checks for shutdown.
 const LOOK_UP: Duration = Duration::from_millis(500);
 
-/// Watches until told to stop.
+/// Watches addresses and routes until cancelled.
 pub(crate) async fn watch(context: MemberContext, tun: String, stop: CancellationToken) {
     let (tell, mut changes) = mpsc::channel(1);
     if let Err(e) = spawn(&context, &tun, tell, stop.clone()) {

@@ -1,5 +1,5 @@
-//! Tells the cluster the addresses of this host, so that no other member gives one to a peer, and
-//! the ports of this member, so that none lets a peer reach them.
+//! Reports this host's addresses to the cluster, so that no other member assigns one of them to a
+//! peer. Also reports this member's ports, so that no member lets a peer reach them.
 
 use evergate_gateway::service::ServiceParts;
 use evergate_ike::policy::Policy;
@@ -7,10 +7,10 @@ use evergate_state::{Command, MAX_MEMBER_ADDRESSES, MemberPorts, Owner};
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Interval between comparisons, and so the least time between two reports.
+/// Interval between comparisons, and so the minimum time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reports the addresses whenever the state has others.
+/// Reports the addresses whenever they differ from those in the replicated state.
 pub(crate) async fn report(parts: Arc<ServiceParts>, me: Owner, ports: MemberPorts) {
     loop {
         let addresses = reportable(&parts.policy.load(), &parts.local.addresses.load());
@@ -25,7 +25,7 @@ pub(crate) async fn report(parts: Arc<ServiceParts>, me: Owner, ports: MemberPor
                 addresses,
                 ports: ports.clone(),
             };
-            // If that fails, it is still news in the next round.
+            // If the proposal fails, the next round finds the same difference and retries.
             let _ = parts.log.propose(command).await;
         }
         sleep(INTERVAL).await;

@@ -11,8 +11,8 @@ use evergate_ike::policy::Policy;
 use evergate_state::{Command, Outcome, Refusal};
 use std::{sync::Arc, time::Duration};
 
-/// Refuses a child without its interface, as a file with `[interfaces]` alone may leave it. Nothing
-/// would keep its traffic from leaving in the clear.
+/// Refuses a policy in which a child's interface is missing, which a file with only `[interfaces]`
+/// can cause. Nothing would keep that child's traffic from leaving in the clear.
 pub(crate) fn check_interfaces(policy: &Policy) -> Result<(), ApplyError> {
     let is_missing = |name: &&String| policy.interfaces.iter().all(|i| i.name != **name);
     for connection in &policy.connections {
@@ -43,7 +43,7 @@ pub struct ApplyOptions {
     pub expected: Option<u64>,
     /// Only report the changes.
     pub dry_run: bool,
-    /// Apply even if it removes virtual gateways that have IKE SAs.
+    /// Apply even if the policy removes virtual gateways that have IKE SAs.
     pub force: bool,
     /// Roll the change back unless it is confirmed within this time.
     pub confirm_within: Option<Duration>,
@@ -52,17 +52,17 @@ pub struct ApplyOptions {
 /// The reason why a policy was not applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// It was refused.
+    /// The replicated state refused the policy.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// It removes virtual gateways that have IKE SAs.
+    /// The policy removes virtual gateways that have IKE SAs.
     #[error(
-        "it removes entries that are in use: {0}; nothing was changed, use --force to apply it anyway"
+        "the new policy removes entries that are in use: {0}; nothing was changed, use --force to apply it anyway"
     )]
     InUse(String),
-    /// It removes the interface of a child that stays.
+    /// The policy removes the interface of a child that stays.
     #[error(
-        "it removes the interface {interface:?}, which connection {connection:?} needs; nothing was changed"
+        "the new policy removes the interface {interface:?}, which connection {connection:?} needs; nothing was changed"
     )]
     NoInterface {
         /// The name of the interface.

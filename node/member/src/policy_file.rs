@@ -35,7 +35,7 @@ evergate_catalog::limits! {
 /// The configuration file as it was when the policy last took account of it.
 #[derive(PartialEq, Serialize, Deserialize)]
 struct SeenFile {
-    /// SHA-256 of its policy. It covers secrets, so only the owner may read it.
+    /// SHA-256 of the file's policy. The digest covers secrets, so only the owner may read it.
     digest: Vec<u8>,
     tables: PresentTables,
 }
@@ -54,12 +54,13 @@ impl SeenFile {
     }
 }
 
-/// Whether the file's policy is another than the one that was [noted](note).
+/// Whether the file's policy differs from the one that was [noted](note).
 pub fn has_changed(config: &Config, member: &MemberTable) -> bool {
     SeenFile::read(member).is_some_and(|seen| SeenFile::of(config).is_ok_and(|now| now != seen))
 }
 
-/// Notes that the policy in force is at least as new as this file, so that no start applies it.
+/// Notes that the policy in force is at least as new as this file, so that the file is not applied
+/// at the next start.
 ///
 /// # Errors
 /// If the state directory cannot be written.
@@ -69,8 +70,8 @@ pub fn note(config: &Config, member: &MemberTable) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// The policy that results from the file. A table that has left the file of a standalone member is
-/// cleared: otherwise its last user or secret could not be taken away.
+/// The policy that results from the file. A table that was removed from the file of a standalone
+/// member is cleared: otherwise its last user or secret could not be removed.
 fn resulting(config: &Config, member: &MemberTable, present: &Policy) -> Policy {
     let seen = SeenFile::read(member).filter(|_| config.cluster.is_none());
     let former = seen.map(|seen| seen.tables).unwrap_or_default();
@@ -121,7 +122,7 @@ pub(crate) async fn at_start(
     }
 }
 
-/// Logs that the file says something else than the policy, if it does.
+/// Logs a warning if the file differs from the policy in force.
 fn report_kept(replica: &Replica, config: &Config, member: &MemberTable, is_news: bool) -> bool {
     let version = replica.read(State::policy_version);
     let differs = !differences(replica, config, member).is_empty();
@@ -142,7 +143,7 @@ fn report_kept(replica: &Replica, config: &Config, member: &MemberTable, is_news
 }
 
 /// Applies the file of a running standalone member; in a cluster, takes its renewed certificates
-/// and compares the rest. Returns a sentence that says what came of it.
+/// and compares the rest. Returns a sentence that describes the result.
 ///
 /// # Errors
 /// If the policy is refused, the log fails or the state directory cannot be written.
@@ -220,7 +221,7 @@ async fn replace(
         expected: version,
         policy: Arc::new(policy),
     };
-    // In one entry of the log, so that no crash leaves a version without its record.
+    // Both go into one log entry, so that a crash cannot leave a version without its audit record.
     let proposed = replica.propose(vec![set, Command::Audit(Arc::new(entry.clone()))]);
     let failed = |error: &dyn std::fmt::Display| ApplyError::Log(error.to_string());
     if let Some(Outcome::Refused(refusal)) = proposed.await.map_err(|e| failed(&e))?.first() {

@@ -27,7 +27,7 @@ const NETWORK: [Capability; 3] = [CAP_NET_ADMIN, CAP_NET_RAW, CAP_NET_BIND_SERVI
 /// What a member writes to, beside its state and its socket.
 const KERNEL_FILES: [&str; 3] = ["/dev/net/tun", "/dev/null", "/proc/sys/net"];
 
-/// Levels of directories in the state.
+/// Levels of directories in the state directory.
 const STATE_DEPTH: usize = 3;
 
 /// What the command line adds to the needs of a configuration.
@@ -54,17 +54,17 @@ pub struct Privileges {
 }
 
 impl Privileges {
-    /// Gives up all that a member does not need. The process must have only one thread.
+    /// Drops all privileges that a member does not need. The process must have only one thread.
     ///
     /// # Errors
-    /// If capabilities cannot be dropped. A kernel without Landlock or seccomp is no error.
+    /// If capabilities cannot be dropped. A kernel without Landlock or seccomp is not an error.
     pub fn reduce(config: &Config, member: &MemberTable, needs: &Needs) -> io::Result<Self> {
         let port_holders = ports::taken(&[member.ike_port, member.nat_port]);
         let has_tools = resolver::has_programs(member.resolver);
         let socket = path::absolute(&member.admin_socket)?;
         let sockets = Vec::from_iter(socket.parent().map(Path::to_owned));
         for directory in sockets.iter().chain([&member.state_dir]) {
-            // Their users report the failure, and say more.
+            // The code that uses the directories reports a failure, with more detail.
             let _ = DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
@@ -102,12 +102,13 @@ impl Privileges {
         })
     }
 
-    /// Gives up all but the use of an arbiter's files. The process must have only one thread.
+    /// Drops all privileges except access to an arbiter's files. The process must have only one
+    /// thread.
     ///
     /// # Errors
     /// As for [`Self::reduce`].
     pub fn reduce_for_arbiter(config: &Config, member: &MemberTable) -> io::Result<Self> {
-        // The store reports the failure, and says more.
+        // The store reports the failure, with more detail.
         let _ = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -152,14 +153,17 @@ impl Privileges {
     /// Describes the limits that the kernel cannot enforce.
     pub fn gaps(&self) -> Vec<String> {
         let all = [
-            ("its writes to files are not limited", &self.landlock),
-            ("its system calls are not filtered", &self.seccomp),
+            (
+                "the member's writes to files are not limited",
+                &self.landlock,
+            ),
+            ("the member's system calls are not filtered", &self.seccomp),
         ];
         let gaps = all.map(|(what, done)| done.as_ref().err().map(|e| format!("{what}: {e}")));
         gaps.into_iter().flatten().collect()
     }
 
-    /// The reason for which no `updown` program is run, if so.
+    /// The reason why `updown` programs are not run, if they are not.
     pub fn hook_refusal(&self) -> Option<&str> {
         match &self.hooks {
             HookLauncher::Refused(why) => Some(why),
@@ -168,8 +172,8 @@ impl Privileges {
     }
 }
 
-/// Confines a process that starts members, to what any of them may need until it has read its
-/// configuration. The process must have only one thread.
+/// Confines a process that starts members, to the privileges that any member may need until it has
+/// read its configuration. The process must have only one thread.
 ///
 /// # Errors
 /// If capabilities cannot be dropped.
@@ -180,7 +184,7 @@ pub fn reduce_for_parent() -> io::Result<()> {
         CAP_DAC_OVERRIDE,
         CAP_DAC_READ_SEARCH,
     ];
-    // To shrink the bounding set, and to see who has the ports.
+    // To shrink the bounding set, and to see which programs hold the ports.
     let at_start = [CAP_SETPCAP, CAP_SYS_PTRACE];
     keep_only(&[&NETWORK[..], &sometimes, &at_start].concat())?;
     // The member reports a kernel without filters.
@@ -196,7 +200,7 @@ fn state_paths(member: &MemberTable) -> Vec<PathBuf> {
     links.chain([member.state_dir.clone()]).collect()
 }
 
-/// These directories and all that is in them, as deep as the state goes.
+/// The given directories and their contents, down to the depth of the state directory.
 fn with_contents(directories: &[PathBuf]) -> Vec<PathBuf> {
     let (mut all, mut from) = (directories.to_vec(), 0);
     for _ in 0..STATE_DEPTH {
@@ -256,7 +260,7 @@ fn launcher(mode: HookMode, rules: &HookRules, has_tools: bool) -> io::Result<Op
     let reach = rules.reach();
     match mode {
         HookMode::Off if !has_tools => Ok(None),
-        // Without Landlock it is given no hook.
+        // Without Landlock, the launcher is not used for hooks.
         HookMode::Confined if !has_tools => {
             Launcher::start(move || drop(files::write_only(&reach, &[]))).map(Some)
         }
@@ -264,7 +268,8 @@ fn launcher(mode: HookMode, rules: &HookRules, has_tools: bool) -> io::Result<Op
     }
 }
 
-/// Chooses the way in which hooks are started. `lack` is the reason if none can be confined.
+/// Chooses the way in which hooks are started. `lack` is the reason why hooks cannot be confined,
+/// if they cannot.
 fn hooks(
     mode: HookMode,
     launcher: Option<Launcher>,

@@ -50,7 +50,7 @@ pub(crate) struct MemberProcess {
     pub(crate) cluster: Cluster,
     /// Hold queues of gateways being handed over.
     pub(crate) handovers: Arc<Handovers>,
-    /// The count of changes of IKE SAs up to which the rules for pools are made.
+    /// The number of IKE SA changes that the firewall rules for pools reflect.
     pub(crate) ruled: watch::Receiver<u64>,
     /// The index of the last applied entry.
     pub(crate) applied: watch::Receiver<u64>,

@@ -1,7 +1,8 @@
 //! The progress of a member's workers, and the time that its ordinary threads wait for a CPU.
 //!
-//! Leases are renewed on a thread of their own, so they show neither. Stalls are counted in checks
-//! rather than seconds: a stopped process or an overloaded host delays the checks as well.
+//! Leases are renewed on a thread of their own, so leases reveal neither stalled workers nor a
+//! shortage of CPU. Stalls are counted in checks rather than seconds: a stopped process or an
+//! overloaded host delays the checks as well.
 
 use crate::gateways::Gateways;
 use evergate_catalog::log;
@@ -9,8 +10,8 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::{runtime::Handle, task::JoinHandle};
 
 evergate_catalog::limits! {
-    /// Checks without progress after which the workers count as stalled. They take ten seconds;
-    /// peers retransmit for much longer.
+    /// Checks without progress after which the workers count as stalled. These checks take ten
+    /// seconds; peers retransmit for much longer.
     const STALLED_CHECKS: u32 = 40;
 }
 

@@ -1,5 +1,5 @@
 //! Whether the cluster can count on a member. A rolling upgrade stops the next member as soon as
-//! the last one is ready, so ready means that this one could take its place in the majority, and
+//! the last one is ready, so ready means that this member could take its place in the majority, and
 //! take its gateways.
 
 use crate::running::RunningMember;
@@ -11,8 +11,8 @@ use evergate_state::Enrolment;
 const MAX_UNAPPLIED: u64 = 256;
 
 impl RunningMember {
-    /// Whether this member takes part in a working cluster and could serve a gateway now. It need
-    /// not have one.
+    /// Whether this member takes part in a working cluster and could serve a gateway now. The
+    /// member need not own a gateway.
     pub fn is_ready(&self) -> bool {
         let coordinator = &self.coordinator;
         let mut needed = [DriftPart::Protection, DriftPart::Switch, DriftPart::Nat].into_iter();
@@ -25,8 +25,8 @@ impl RunningMember {
             && self.has_joined()
     }
 
-    /// Whether this member has its final role. One that joins, or returns without its state, is a
-    /// learner at first and does not count for the majority.
+    /// Whether this member has its final role. A member that joins, or returns without its state,
+    /// is a learner at first and does not count for the majority.
     fn has_joined(&self) -> bool {
         let cluster = &self.coordinator.cluster;
         let members = cluster.members();

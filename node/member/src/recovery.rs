@@ -271,7 +271,11 @@ fn look_for<'a>(others: impl Iterator<Item = &'a RaftNode>) -> anyhow::Result<Ve
     let mut found = Vec::new();
     for node in others {
         let listens = split(&node.address).any(listens);
-        let what = if listens { "it answers" } else { "no response" };
+        let what = if listens {
+            "the member answers"
+        } else {
+            "no response"
+        };
         say(&format!("{} ({}): {what}\n", node.name, node.address))?;
         if listens {
             found.push(node.name.clone());

@@ -23,13 +23,13 @@ const PLACE_AGAIN: Duration = Duration::from_secs(5);
 /// Proposes a command that must not be refused.
 ///
 /// # Errors
-/// If it is, or the log fails.
+/// If the command is refused, or the log fails.
 pub(crate) async fn commit(replica: &Replica, command: Command) -> anyhow::Result<Outcome> {
     let outcome = commit_all(replica, vec![command]).await?.into_iter().next();
     outcome.context("a command has no outcome")
 }
 
-/// Proposes commands, of which none must be refused.
+/// Proposes commands that must not be refused.
 pub(crate) async fn commit_all(
     replica: &Replica,
     commands: Vec<Command>,
@@ -85,7 +85,7 @@ pub(crate) async fn take_all(replica: &Replica, member: &str) -> anyhow::Result<
 }
 
 /// Announces this member's data plane capabilities, unless already known. Nothing is negotiated
-/// before that.
+/// before the announcement.
 pub(crate) async fn describe(
     replica: &Replica,
     me: &Owner,

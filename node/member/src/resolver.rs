@@ -1,8 +1,10 @@
-//! Gives this host's resolver the DNS servers and domains that peers have given us (RFC 8598 §5).
+//! Configures this host's resolver with the DNS servers and domains that peers have sent us
+//! (RFC 8598 §5).
 //!
 //! The settings follow the records of the gateways that this process serves, so they move with a
-//! takeover. They are withdrawn by a child process that waits for its input to close, which happens
-//! at a kill, too. If that child was killed as well, a file tells the next process to do it.
+//! takeover. The settings are withdrawn by a child process that waits for its input to close, which
+//! happens even if the member is killed. If that child was killed as well, a file tells the next
+//! process to withdraw them.
 
 use crate::gateways::Gateways;
 use anyhow::{Context, ensure};
@@ -36,7 +38,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// Delay before a failed change is tried again.
 const RETRY: Duration = Duration::from_secs(30);
 
-/// Time that a program gets.
+/// Timeout for a program that configures the resolver.
 const RUN_TIMEOUT: Duration = Duration::from_secs(10);
 
 evergate_catalog::limits! {
@@ -48,7 +50,7 @@ evergate_catalog::limits! {
 /// The file in the state directory that exists while the resolver may have settings of ours.
 const IN_USE: &str = "resolver-in-use";
 
-/// The domain that stands for all.
+/// The domain that matches all names.
 const ROOT: &str = ".";
 
 /// The ALPN identifier and the usual port of DNS over TLS (RFC 7858).
@@ -66,13 +68,13 @@ enum Tool {
 struct Wanted {
     servers: Vec<IpAddr>,
     /// Servers for DNS over TLS, each with the name in its certificate. Empty unless every tunnel
-    /// has one, because a device has TLS for all its servers or for none.
+    /// has such a server, because a device has TLS for all its servers or for none.
     over_tls: Vec<(SocketAddr, String)>,
     domains: Vec<String>,
 }
 
 impl Wanted {
-    /// The servers that this program is given, in its notation, and whether they have TLS. Those
+    /// The servers that this program is given, in its notation, and whether they have TLS. Servers
     /// that encrypt are preferred (RFC 9464 §4).
     fn servers_for(&self, tool: Tool) -> (Vec<String>, bool) {
         if tool == Tool::Resolvectl && !self.over_tls.is_empty() {
@@ -92,7 +94,7 @@ impl Wanted {
 /// This host's resolver.
 pub(crate) struct Resolver {
     kind: ResolverKind,
-    /// Starts the programs. There is none if this host had no such program for us at the start.
+    /// Starts the programs. `None` if this host had no usable resolver program at startup.
     launcher: Option<Launcher>,
     tun: String,
     in_use: PathBuf,
@@ -115,7 +117,7 @@ impl Resolver {
         }
     }
 
-    /// Keeps the resolver in line with the tunnels until told to stop.
+    /// Keeps the resolver in line with the tunnels until cancelled.
     pub(crate) async fn keep(mut self, gateways: Arc<Gateways>, stop: CancellationToken) {
         let mut given = (!self.in_use.exists()).then(Wanted::default);
         while !stop.is_cancelled() {
@@ -158,7 +160,10 @@ impl Resolver {
             true => timeout(RUN_TIMEOUT, self.withdraw(&launcher, tool)).await,
             false => timeout(RUN_TIMEOUT, self.give(&launcher, tool, &wanted)).await,
         };
-        if let Err(e) = done.context("it takes too long").and_then(|done| done) {
+        if let Err(e) = done
+            .context("the resolver's program timed out")
+            .and_then(|done| done)
+        {
             log!(ResolverFailed, "cannot configure the resolver: {e:#}");
             return None;
         }
@@ -197,7 +202,7 @@ impl Resolver {
             Some(earlier) => earlier,
             None => guard(launcher, &tool.withdrawal(&self.tun)).await?,
         };
-        // Waiting closes its input.
+        // Waiting for the child process closes its input.
         let status = guard.wait().await?;
         ensure!(
             status.success(),
@@ -267,7 +272,8 @@ impl Tool {
     }
 }
 
-/// Our name towards resolvconf. Both implementations put the servers of `lo.*` before others.
+/// The name of our record in resolvconf. Both implementations put the servers of `lo.*` before
+/// others.
 fn record_name(tun: &str) -> String {
     format!("lo.{tun}")
 }
@@ -309,7 +315,7 @@ async fn guard(launcher: &Launcher, command: &[String]) -> anyhow::Result<Child>
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null());
-    // A signal for our process group must not end it.
+    // A signal for our process group must not end the guard process.
     shell.process_group(0);
     launcher.spawn(shell).await.context("cannot start /bin/sh")
 }
@@ -327,7 +333,7 @@ async fn run(launcher: &Launcher, command: &[String], input: &str) -> anyhow::Re
         .await
         .with_context(|| format!("cannot start {program}"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // If it has ended already, its status says why.
+        // If the program has ended already, its exit status gives the reason.
         let _ = stdin.write_all(input.as_bytes()).await;
     }
     let done = child.wait_with_output().await?;
@@ -357,8 +363,8 @@ fn wanted(gateways: &Gateways) -> Wanted {
     })
 }
 
-/// The settings of one tunnel. A full tunnel gets all queries, whatever domains its peer names (RFC
-/// 8598 §2). The selectors of a route-based child do not say what is routed into it.
+/// The settings of one tunnel. A full tunnel gets all queries, whatever domains its peer names
+/// (RFC 8598 §2). The selectors of a route-based child do not show what is routed into it.
 fn settings_of(record: &Record) -> Option<DnsSettings> {
     let mut settings = record.phase.established()?.our_dns.as_deref()?.clone();
     let by_policy = record.children().iter().filter(|c| c.interface.is_none());
@@ -371,8 +377,9 @@ fn settings_of(record: &Record) -> Option<DnsSettings> {
     Some(settings)
 }
 
-/// The servers that systemd-resolved can use. It has neither HTTPS nor QUIC, and cannot check the
-/// digest of a key, without which a server that has one must not be used (RFC 9464 §4).
+/// The servers that systemd-resolved can use. It supports neither HTTPS nor QUIC, and cannot check
+/// the digest of a key. A server that comes with a digest must not be used without that check
+/// (RFC 9464 §4).
 fn over_tls(resolvers: &[EncryptedResolver]) -> Vec<(SocketAddr, String)> {
     let mut all = Vec::new();
     for resolver in resolvers {

@@ -27,19 +27,19 @@ pub struct RunningMember {
     pub replica: Replica,
     /// Membership in the cluster, which may have a single member.
     pub coordinator: Arc<Coordinator>,
-    /// The virtual gateways that it serves.
+    /// The virtual gateways that the member serves.
     pub gateways: Arc<Gateways>,
     /// Creates signatures and verifies peers.
     pub credentials: Arc<MemberAuthenticator>,
-    /// Its RADIUS clients.
+    /// The member's RADIUS clients.
     pub radius: Arc<Radius>,
     /// Tracks outside changes to our kernel configuration.
     pub drift: Arc<DriftTracker>,
-    /// Whether it may serve anything.
+    /// Whether the member may still serve gateways.
     pub health: Health,
-    /// The directory of its log.
+    /// The directory of the member's log.
     pub state_dir: PathBuf,
-    /// Cancelled to stop its tasks.
+    /// Cancelled to stop the member's tasks.
     pub stopping: CancellationToken,
     /// Tasks that shutdown waits for.
     pub tasks: TaskTracker,
@@ -49,9 +49,10 @@ pub struct RunningMember {
     pub(crate) keep_closed: bool,
 }
 
-// Stating these spares the compiler a walk through nearly all types of the program. It would repeat
-// that for each method of the API, which made `admin` by far the slowest crate to check.
-// SAFETY: every field is `Send` and `Sync`, or the constant below would not compile.
+// These explicit impls spare the compiler a walk through nearly all types of the program. The
+// compiler would repeat that walk for each method of the API, which made `admin` by far the slowest
+// crate to check. SAFETY: every field is `Send` and `Sync`, or the constant below would not
+// compile.
 #[allow(unsafe_code)]
 unsafe impl Send for RunningMember {}
 #[allow(unsafe_code)]
@@ -111,7 +112,8 @@ impl RunningMember {
         if timeout(SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             log!(StopIncomplete, "some tasks did not end in time");
         }
-        // A member that has failed keeps its vote at once, and says what that means.
+        // A member that has failed cannot give up its vote. The call then returns at once, and logs
+        // the consequence.
         if self.coordinator.quorum.lost_for().is_none() || self.replica.failed().borrow().is_some()
         {
             self.replica.give_up_vote(&self.coordinator.me).await;

@@ -1,5 +1,5 @@
-//! Generation of the secrets that all members share. The replicated state says when one is due, so
-//! neither restarts nor changes of leader postpone a rotation.
+//! Generation of the secrets that all members share. The replicated state records when a secret is
+//! due, so neither restarts nor changes of leader postpone a rotation.
 
 use crate::{cluster::MemberContext, registration::commit_all};
 use anyhow::Context;
@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Length of a secret in bytes.
 const SECRET_LEN: usize = 32;
 
-/// Generates the secrets that are missing or overdue, and returns those of cookies.
+/// Generates the secrets that are missing or overdue, and returns the cookie secrets.
 pub(crate) async fn at_start(replica: &Replica) -> anyhow::Result<CookieSecrets> {
     rotate_due(replica, replica.read(State::clock)).await?;
     let cookies = replica.read(|state| state.secrets().cookies());
@@ -34,7 +34,7 @@ pub(crate) async fn rotate(context: MemberContext, stop: CancellationToken) {
             if context.coordinator.leads()
                 && let Err(e) = rotate_due(&context.replica, now).await
             {
-                // A failure of the log has its own handling.
+                // A failure of the log is handled elsewhere.
                 if context.replica.failed().borrow().is_none() {
                     context.health.fail(&e);
                 }

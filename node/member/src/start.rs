@@ -62,10 +62,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 const NO_THREADS: &str = "cannot start the threads for new peers";
 
 /// Starts a member on this machine, without the administration API. Reloadable files are checked
-/// periodically and when `now` is notified. Only a member of a cluster has use for a `fencer`.
+/// periodically and when `now` is notified. Only a member of a cluster uses a `fencer`.
 ///
 /// # Errors
-/// If its state cannot be opened, or the device or ports are unavailable.
+/// If the member's state cannot be opened, or the device or ports are unavailable.
 pub async fn start(
     config: &Config,
     keys: KeyRing,
@@ -128,7 +128,7 @@ fn member_of(config: &Config) -> anyhow::Result<&MemberTable> {
 /// Starts a member on a machine, without the host watchers and the administration API.
 ///
 /// # Errors
-/// If its state cannot be opened, or the machine refuses something.
+/// If the member's state cannot be opened, or the machine refuses an operation.
 pub async fn start_on(
     config: &Config,
     keys: KeyRing,
@@ -236,7 +236,7 @@ impl MemberParts {
         }
     }
 
-    /// Completes them to what the gateways' services need.
+    /// Combines these parts with the others that the gateways' services need.
     fn service_parts(
         &self,
         member: &MemberTable,
@@ -297,7 +297,7 @@ async fn join_cluster(
         None => (take_all(&replica, &member.name).await?, LeaseTiming::ALONE),
     };
     // All earlier writes are applied now. The clock stayed unset until here, because all members
-    // would have followed it.
+    // would have followed this clock.
     clock.resume(replica.read(State::clock), config.cluster.is_none());
     Ok((replica, me, timing, clock))
 }

@@ -24,7 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Translation {
     nat: Nat,
     pool_rules: PoolRules,
-    /// The inputs that those rules were made for; `None` if they are to be made.
+    /// The inputs from which the rules for pools were built; `None` if the rules have yet to be
+    /// built.
     treated: Option<(Vec<Pool>, Vec<TunnelInterface>, Outsiders)>,
     /// The ports at which the data plane receives.
     ports: IkePorts,
@@ -32,10 +33,10 @@ pub(crate) struct Translation {
 }
 
 impl Translation {
-    /// Sets up the translation, in place of that of an earlier process.
+    /// Sets up the translation, replacing the rules of an earlier process.
     ///
     /// # Errors
-    /// If some is needed, and the kernel refuses.
+    /// If translation is needed, and the kernel refuses.
     pub(crate) fn open(
         member: &MemberTable,
         dataplane: &DataplaneTable,
@@ -84,7 +85,7 @@ impl Translation {
         Ok(self.nat.restore()? || was_gone)
     }
 
-    /// Makes the rules for the pools, unless they are in place.
+    /// Builds the rules for the pools, unless they are in place.
     fn treat(&mut self, policy: &Policy, outsiders: &Outsiders) -> Result<(), HostError> {
         let (pools, interfaces) = (&policy.pools, &policy.interfaces);
         let treated = self.treated.as_ref();
@@ -102,7 +103,8 @@ impl Translation {
             }
             all
         };
-        // An outsider that has the settings of no pool is a client all the same.
+        // A peer with an address outside every pool counts as a client even if no pool's settings
+        // apply to it.
         let mut clients: Vec<IpNet> = pools.iter().flat_map(Pool::networks).collect();
         clients.extend(outsiders.iter().map(|(address, _)| IpNet::from(*address)));
         self.pool_rules.set(PoolTreatment {

@@ -1,6 +1,6 @@
 //! Watches the links, routes and next hops that each virtual gateway would use on this member,
-//! whether or not it serves it. The leader compares what members find
-//! ([`UplinkHealth`]), which includes their progress.
+//! whether or not this member serves the gateway. The leader compares the members' results
+//! ([`UplinkHealth`]), which include the progress of their workers.
 //!
 //! The checks use the member's own address on a link, never a gateway's, so the owner looks neither
 //! better nor worse for being the owner.
@@ -34,14 +34,15 @@ evergate_catalog::limits! {
     /// Peers whose route is checked, for each outer address. Most share a next hop.
     const PEERS: usize = 8;
 }
-/// Stand-ins for peers at unknown addresses, which the default routes lead to (RFC 7600 §6, RFC
-/// 9637).
+/// Placeholder addresses for peers at unknown addresses, which the default routes lead to (RFC 7600
+/// §6, RFC 9637).
 const ANYBODY: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
     IpAddr::V6(Ipv6Addr::new(0x3fff, 0, 0, 0, 0, 0, 0, 8)),
 ];
 
-/// Starts the thread that checks until the member stops. `mark` is that of outer packets.
+/// Starts the thread that checks until the member stops. `mark` is the firewall mark of outer
+/// packets.
 pub(crate) fn watch(
     context: MemberContext,
     member: &MemberTable,
@@ -101,7 +102,7 @@ struct Checker {
     policy: Arc<Policy>,
     /// The peers or inner probes to check, by a gateway's address.
     peers: HashMap<IpAddr, Vec<IpAddr>>,
-    /// Our addresses that have had a default route. Where there never was one, none may be needed.
+    /// Our addresses that have had a default route. An address that never had one may not need one.
     routed: BTreeSet<IpAddr>,
     tracker: UplinkHealthTracker,
 }
@@ -128,7 +129,7 @@ impl Checker {
             let inner = policy.gateways.iter().flat_map(|g| &g.inner);
             for address in inner.map(ipnet::IpNet::addr) {
                 let probes = self.member.inner_probes.iter().copied();
-                // A gateway's address would answer for its owner alone.
+                // A probe of a gateway's address would succeed only on the gateway's owner.
                 let probes = probes.filter(|probe| {
                     probe.is_ipv4() == address.is_ipv4()
                         && addresses(&policy).all(|net| net.addr() != *probe)
@@ -249,7 +250,7 @@ fn link_of<'l>(
     (named.is_some() || own.is_some()).then_some((link, own.map(|net| net.addr())))
 }
 
-/// Returns some of the peers that may use an outer address. All members choose the same.
+/// Returns some of the peers that may use an outer address. All members choose the same peers.
 fn peers(policy: &Policy, outer: IpAddr) -> Vec<IpAddr> {
     let may_use = |c: &&Connection| {
         c.local_addrs.is_empty() || c.local_addrs.iter().any(|net| net.contains(&outer))

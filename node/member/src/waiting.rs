@@ -1,5 +1,5 @@
-//! Says why a start takes long. A member cannot start before a majority of its cluster has, and has
-//! only a part of the administration API until then.
+//! Reports why a start takes long. A member cannot start before a majority of its cluster has
+//! started, and offers only a part of the administration API until then.
 
 use crate::{
     cluster::ADVICE,
@@ -26,7 +26,7 @@ const REPEAT: Duration = Duration::from_secs(60);
 /// Timeout for connecting to another member.
 const CONNECT: Duration = Duration::from_secs(1);
 
-/// Keeps the doctor from removing the file with which the start tries the disk.
+/// Keeps the doctor from removing the file with which the start probes the disk.
 static PROBING: Mutex<()> = Mutex::new(());
 
 /// Waits while the disk has no room for a start, and logs and publishes that. A start would fail,
@@ -49,20 +49,21 @@ pub async fn lack_of_room(directory: &Path) -> Option<String> {
         if disk.blocks_available().saturating_mul(disk.fragment_size()) >= ROOM as u64 {
             return None;
         }
-        // Only a write tells whether this process may use reserved blocks.
+        // Only a write shows whether this process may use reserved blocks.
         let _alone = PROBING.lock();
         let error = try_disk(&directory).err()?;
         let is_full = matches!(
             error.kind(),
             ErrorKind::StorageFull | ErrorKind::QuotaExceeded
         );
-        is_full.then(|| format!("waiting for room in {}: {error}", directory.display()))
+        is_full.then(|| format!("waiting for free space in {}: {error}", directory.display()))
     };
     spawn_blocking(look).await.ok()?
 }
 
 /// Logs and publishes what the start is waiting for, until the future is dropped. Must be called
-/// before the start opens the store, because an empty store tells a first start from a restart.
+/// before the start opens the store, because an empty store distinguishes a first start from a
+/// restart.
 pub fn explain(config: &Config, reason: watch::Sender<String>) -> impl Future<Output = Infallible> {
     let is_new = config
         .member

@@ -21,8 +21,7 @@ use std::{
     time::Duration,
 };
 
-/// The time for which a reading of the state is used, so that a flood of requests does not hold up
-/// the log.
+/// How long a reading of the state is cached, so that a flood of requests does not block the log.
 const FRESH: Duration = Duration::from_millis(10);
 
 /// Chooses among the gateways of this cluster.
@@ -66,7 +65,7 @@ impl ClusterDestinations {
         view
     }
 
-    /// The peer's address for the gateway that `pick` returns.
+    /// Returns the address at which the peer reaches the gateway that `pick` returns.
     fn choose(
         &self,
         peer: &RedirectCandidate<'_>,
@@ -78,7 +77,7 @@ impl ClusterDestinations {
             full_pools,
             ..
         } = &mut *self.view();
-        // A peer that is sent where all its pools are full would get no answer.
+        // A peer that is redirected to a gateway where all its pools are full would get no answer.
         let has_room = |gateway| {
             let names = peer.connection.pools.iter();
             let is_there = |pool: &&Pool| pool.gateway.is_none_or(|own| own == gateway);
@@ -127,8 +126,8 @@ fn request_of(peer: &RedirectCandidate<'_>) -> u64 {
     BuildHasherDefault::<DefaultHasher>::new().hash_one((peer.address, peer.spi))
 }
 
-/// The members that own gateways. Ownership stands for the lease: the leader reassigns a gateway
-/// as soon as its lease has expired.
+/// The members that own gateways. Ownership is taken as proof of a lease, because the leader
+/// reassigns a gateway as soon as its lease has expired.
 fn owners(state: &State) -> Vec<LoadedMember> {
     let mut members = BTreeMap::new();
     for id in state.policy().gateway_ids() {

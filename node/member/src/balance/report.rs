@@ -7,10 +7,11 @@ use nix::time::{ClockId, clock_gettime};
 use std::{sync::Arc, thread::available_parallelism, time::Duration};
 use tokio::time::sleep;
 
-/// Load is averaged over this time, so a member writes at most one report in it.
+/// Load is averaged over this time, so a member writes at most one report per period.
 const PERIOD: Duration = Duration::from_secs(5);
 
-/// Reports for as long as it is polled. Nothing is measured unless peers are spread by load.
+/// Reports the load for as long as the future is polled. Nothing is measured unless peers are
+/// spread by load.
 pub(crate) async fn run(parts: Arc<ServiceParts>, me: Owner) {
     let cpus = available_parallelism().map_or(1, usize::from);
     loop {

@@ -1,7 +1,7 @@
 //! Moves idle peers away from a member that has too many.
 //!
-//! Tunnels in use stay: some clients break before they make when they follow a redirect. So do
-//! peers whose virtual address would change.
+//! Tunnels in use are not moved, because some clients delete the old SA before they set up the new
+//! one when they follow a redirect. Neither are peers whose virtual address would change.
 
 use super::ClusterDestinations;
 use crate::gateways::Gateways;
@@ -27,16 +27,17 @@ use tokio::time::{sleep, timeout};
 /// No peer is moved this soon after a redirect: the loop detection period of RFC 5685 §7.
 const REST: Duration = Duration::from_secs(300);
 
-/// The time for which a member is overloaded before it acts. Gateways have been placed by then.
+/// How long a member must be overloaded before it redirects peers. Gateway placement has settled by
+/// then.
 const SUSTAINED: Duration = Duration::from_secs(5);
 
-/// Interval between looks at the load, and between batches of redirects.
+/// Interval between load checks, and between batches of redirects.
 const ROUND: Duration = Duration::from_secs(1);
 
 /// Peers in a batch. Each costs another member a full handshake.
 const BATCH: usize = 50;
 
-/// Sheds peers whenever this member is overloaded, for as long as it is polled.
+/// Sheds peers whenever this member is overloaded, for as long as the future is polled.
 pub(crate) async fn run(gateways: Arc<Gateways>, destinations: Arc<ClusterDestinations>) {
     let mut is_logged = false;
     loop {
@@ -58,7 +59,7 @@ pub(crate) async fn run(gateways: Arc<Gateways>, destinations: Arc<ClusterDestin
                 log!(
                     Rebalancing,
                     moved,
-                    "this member has more than its share of peers; asked {moved} idle ones to move"
+                    "this member has more than its share of peers; asked {moved} idle peers to move"
                 );
             }
             is_logged = true;
@@ -80,8 +81,8 @@ impl Shedder<'_> {
         self.may_act() && self.services.first().is_some_and(overloaded)
     }
 
-    /// Whether the gateways are where they will stay. A member that is down or drained gets one
-    /// back with all its peers, which is better than any redirect.
+    /// Whether gateway placement has settled. A member that is down or drained gets a gateway back
+    /// with all its peers, which is better than any redirect.
     fn may_act(&self) -> bool {
         let parts = &self.gateways.parts;
         let stands_in = || {
@@ -96,7 +97,8 @@ impl Shedder<'_> {
             && !stands_in()
     }
 
-    /// Redirects peers until the load is even or none may move. Returns how many were asked.
+    /// Redirects peers until the load is even or none may move. Returns how many peers were asked
+    /// to move.
     async fn shed(&self) -> usize {
         let mut moved = 0;
         while self.may_act() {
@@ -137,7 +139,7 @@ impl Shedder<'_> {
                 peers.extend(established.map(|r| (&**service, Arc::clone(r))));
             });
         }
-        // SPIs are random, so each gateway gives in proportion to what it has.
+        // SPIs are random, so each gateway sheds peers in proportion to its number of peers.
         peers.sort_by_key(|(_, record)| record.id);
         let is_leaving = |r: &Record| r.check_redirectable(now) == Err(NotRedirectable::Recent);
         let mut leaving: u32 = peers.iter().map(|(_, r)| u32::from(is_leaving(r))).sum();
@@ -159,8 +161,8 @@ impl Shedder<'_> {
     }
 }
 
-/// Whether a peer can be redirected, and has neither come by a redirect nor been sent one lately.
-/// The record tells, so this holds on whichever member serves it.
+/// Whether a peer can be redirected, and has neither arrived by a redirect nor been redirected
+/// recently. The answer comes from the replicated record, so it is the same on every member.
 fn has_rested(record: &Record, now: UnixMillis) -> bool {
     let authenticated = record.phase.established().map(|e| e.authenticated);
     let came = authenticated.filter(|_| record.redirect.support == RedirectSupport::Redirected);

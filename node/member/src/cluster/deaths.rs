@@ -1,4 +1,4 @@
-//! The processes of other members that their fencers have certified as dead and fenced.
+//! The processes of other members whose fencers have proved them dead and fenced.
 
 use super::{Coordinator, MemberContext};
 use evergate_catalog::log;
@@ -11,11 +11,11 @@ use std::{
 };
 use tracing::debug;
 
-/// Time after a proof in which a takeover is expected.
+/// Time after a fence proof in which a takeover is expected.
 const RECENT: Duration = Duration::from_millis(200);
 
-/// The certified deaths that still matter. They are not replicated: each member is told, and a
-/// leader that was not goes by leases.
+/// The proven deaths that still matter. The set is not replicated: the fencer notifies each member,
+/// and a leader that missed the fence proof waits for the leases to expire.
 #[derive(Default)]
 pub(super) struct Deaths(Mutex<KnownDeaths>);
 
@@ -31,13 +31,13 @@ impl Deaths {
         self.0.lock().dead.clone()
     }
 
-    /// Whether a proof has just come.
+    /// Whether a fence proof has just arrived.
     pub(super) fn is_recent(&self) -> bool {
         self.0.lock().latest.is_some_and(|at| at.elapsed() < RECENT)
     }
 
-    /// Notes a proof, and returns its process if that is one of these and was not known to be
-    /// dead. Other processes are forgotten, which bounds the set.
+    /// Records a fence proof, and returns its process if that process is in `processes` and was not
+    /// known to be dead. Processes that are not in `processes` are forgotten, which bounds the set.
     fn note(&self, incarnation: u128, processes: &BTreeSet<Owner>) -> Option<Owner> {
         let dead = processes.iter().find(|p| p.incarnation == incarnation)?;
         let mut known = self.0.lock();
@@ -51,7 +51,7 @@ impl Deaths {
 
 /// Installs the handler for fence proofs.
 pub(super) fn answer(context: &MemberContext) {
-    // The cluster outlives the member: it must not keep it alive.
+    // The cluster outlives the member, so this handler must not keep the member alive.
     let gateways = Arc::downgrade(&context.gateways);
     let of = Arc::downgrade(&context.coordinator);
     let handler = move |incarnation| {
@@ -64,7 +64,8 @@ pub(super) fn answer(context: &MemberContext) {
     context.coordinator.cluster.on_death(Arc::new(handler));
 }
 
-/// The processes that are registered, or have been succeeded and still own a gateway.
+/// The processes that are registered, or have been replaced by a newer process but still own a
+/// gateway.
 fn processes(state: &State) -> BTreeSet<Owner> {
     let registered = state.members().map(|(name, member)| Owner {
         member: name.to_owned(),
@@ -80,7 +81,8 @@ fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Own
         return;
     };
     coordinator.leader.replan();
-    // The member's name would not do: its next process may lead by now. A grant names the process.
+    // The member's name is not enough, because its next process may be the leader by now. A grant
+    // names the process.
     let term = coordinator
         .cluster
         .leader()

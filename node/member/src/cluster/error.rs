@@ -12,13 +12,13 @@ pub enum CoordinationError {
     /// No leader is known.
     #[error("there is no leader at the moment")]
     NoLeader,
-    /// The member that was asked cannot prove that it leads.
+    /// The member that was asked cannot prove that it is the leader.
     #[error("not the leader")]
     NotLeader,
     /// The member that was asked does not grant leases in this term.
     #[error("not the leader, or not yet")]
     NotGranting,
-    /// A member spoke for a process of another member.
+    /// A member sent a request on behalf of a process of another member.
     #[error("{caller:?} sent a request on behalf of {claimed:?}")]
     WrongCaller {
         /// The name in the caller's certificate.

@@ -1,8 +1,8 @@
 //! Relays packets that still arrive for a gateway after its handover.
 //!
 //! Neighbours learn the new location of the addresses from announcements, and until all have,
-//! packets reach the former owner. It therefore keeps the addresses for a while, silenced by the
-//! dead-man switch, and relays what it receives.
+//! packets reach the former owner. It therefore keeps the addresses for a while, blocked from
+//! sending by the dead-man switch, and relays what it receives.
 
 use super::relay::Relay;
 use crate::handovers::Handovers;
@@ -18,8 +18,8 @@ use tokio::task::{JoinHandle, block_in_place};
 use tokio_util::sync::CancellationToken;
 
 evergate_catalog::limits! {
-    /// How long a former owner relays. It covers the successor's first four announcements and the
-    /// packets in flight.
+    /// How long a former owner relays packets. This time covers the successor's first four
+    /// announcements and the packets in flight.
     const RELAY_DURATION: Duration = Duration::from_secs(1);
 }
 
@@ -54,7 +54,7 @@ impl HandoverQueue {
         (self.handovers).hold(service.gateway, service.epoch, &self.hold);
     }
 
-    /// Starts holding all packets. None is being processed when this returns.
+    /// Starts holding all packets. No packet is being processed when this returns.
     pub(super) fn packets(&self, service: &GatewayService) {
         block_in_place(|| service.parts.plane.hold(&self.addresses, &self.hold));
     }

@@ -32,11 +32,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 /// The handle of the leader's duties. Grants are made on the thread of lease heartbeats, and cannot
-/// wait for a message to be read, so that thread shares the state with the thread `placement`.
+/// wait for a message to be read, so the heartbeat thread shares the state with the thread
+/// `placement`.
 #[derive(Default)]
 pub(super) struct Leader {
-    /// Present while this member leads. Whoever holds this lock must not wait for the lock of the
-    /// replicated state.
+    /// Present while this member leads. A thread that holds this lock must not wait for the lock of
+    /// the replicated state.
     state: Mutex<Option<LeaderState>>,
     plan: Notify,
     /// Notified when this member begins to grant leases.
@@ -44,7 +45,7 @@ pub(super) struct Leader {
 }
 
 impl Leader {
-    /// Has the placement checked at once.
+    /// Triggers an immediate placement check.
     pub(super) fn replan(&self) {
         self.plan.notify_one();
     }
@@ -58,7 +59,8 @@ impl Leader {
 struct LeaderState {
     term: u64,
     leadership: Leadership,
-    /// The times when this member began to lead, and when a leader last answered it before.
+    /// The time when this member became leader, and the time when the previous leader last answered
+    /// it.
     elected: (Instant, Option<std::time::Instant>),
     /// Time of each gateway's last lease renewal in this term.
     renewed: BTreeMap<GatewayId, Instant>,
@@ -67,7 +69,7 @@ struct LeaderState {
 /// Installs the handler for lease requests.
 pub(super) fn answer(context: &MemberContext) {
     let coordinator = &context.coordinator;
-    // The cluster outlives the member: it must not keep it alive.
+    // The cluster outlives the member, so this handler must not keep the member alive.
     let gateways = Arc::downgrade(&context.gateways);
     let of = Arc::downgrade(coordinator);
     let handler = move |name: String, request: Bytes| {
@@ -83,7 +85,7 @@ pub(super) fn answer(context: &MemberContext) {
         let mut leading = coordinator.leader.state();
         match leading.as_mut() {
             Some(leading) if stop => leading.leadership.stop(),
-            // It remains leader, but starts over without a record of earlier grants.
+            // This member remains leader, but starts over without a record of earlier grants.
             _ => *leading = None,
         }
         coordinator.leader.replan();
@@ -106,7 +108,7 @@ async fn respond(
         }
         LeaderRequest::Move { gateway, member } => {
             let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
-            // This waits for the state.
+            // This call waits for the lock of the replicated state.
             let asked = spawn_blocking(move || {
                 let log = &gateways.parts.log;
                 log.read(|state| ask_to_move(state, &coordinator, gateway, &member))
@@ -124,8 +126,8 @@ async fn respond(
     }
 }
 
-/// Holds a request back while a takeover waits for this member's first commit as the leader.
-/// Requests that are refused and repeated would take the CPUs from that commit. A lease counts from
+/// Delays a request while a takeover waits for this member's first commit as the leader. Requests
+/// that are refused and repeated would compete for CPU time with that commit. A lease counts from
 /// its request, so a late answer does not extend it.
 async fn until_elected(coordinator: &Coordinator) {
     let elected = coordinator.leader.elected.notified();
@@ -145,7 +147,8 @@ fn grant(
         .ok_or(CoordinationError::NotLeader)?;
     // Bound the leader's own leases before granting any to others.
     coordinator.leases.lead(until);
-    // A grantor that is left from an earlier term knows nothing of the leaders in between.
+    // A grantor that is left from an earlier term does not know what the leaders in between have
+    // granted.
     let term = coordinator.cluster.led_term();
     let mut leading = coordinator.leader.state();
     let leading = leading.as_mut().filter(|l| Some(l.term) == term);
@@ -220,7 +223,7 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
     loop {
         tokio::select! {
             () = stop.cancelled() => {
-                // Nothing is granted any more: leadership may be transferred now.
+                // No lease is granted any more: leadership may be transferred now.
                 coordinator.leader.state().take();
                 return;
             }
@@ -295,7 +298,7 @@ async fn elected(
     );
     let grantor = Grantor::new(coordinator.timing, term, me, former, owners, since);
     let settings = LeaderSettings {
-        // A member's first request only shows that it hears this leader.
+        // A member's first request only shows that the member can reach this leader.
         contact: coordinator.timing.renew + measured.round_trip * 4,
         rebalance,
     };
@@ -322,7 +325,8 @@ fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<A
             leading.leadership.await_owners(returned);
         }
         (leading.leadership).set_promised(coordinator.cluster.promised_members());
-        // Promises that were made after the vote holds hold only once those have ended.
+        // Promises that were made after the vote holds take effect only once those vote holds have
+        // ended.
         let at = Some(now()).filter(|at| *at < quorum_until)?;
         let fenced = coordinator.deaths.all();
         let actions = leading.leadership.decide(state, members, fenced, at);

@@ -7,7 +7,7 @@
 //! - `supervisor`: starts and stops serving virtual gateways according to the replicated state.
 //! - `mailbox`: carries the messages between these tasks.
 //! - `realtime`: protects the threads that keep leases from other load.
-//! - `deaths`: takes the proofs of other members' fencers.
+//! - `deaths`: receives the fence proofs from other members' fencers.
 //! - `quorum`: tracks whether a majority is reachable.
 //! - `handover_relay`, `relay`: hold packets for a gateway that was handed over and send them to
 //!   the successor.
@@ -96,9 +96,9 @@ pub struct Coordinator {
     supervisor: Mailbox<SupervisorMessage>,
     /// For renewing and granting leases, which must not wait for the lock of the state.
     owners: Owners,
-    /// Whether the threads that keep leases run before others.
+    /// Whether the threads that keep leases have real-time priority.
     pub realtime: Realtime,
-    /// The processes that are certified as dead.
+    /// The processes that are proven dead by their fencers.
     deaths: Deaths,
     /// The validity periods of this member's certificates.
     pub certificates: ArcSwap<CertificatePeriods>,
@@ -108,7 +108,7 @@ pub struct Coordinator {
     pub uplinks: Uplinks,
     /// Times the phases of takeovers and handovers.
     pub timeline: Timeline,
-    /// The count of changes of IKE SAs up to which the rules for pools are made.
+    /// The number of IKE SA changes that the firewall rules for pools reflect.
     pub(crate) ruled: watch::Sender<u64>,
     /// Serializes membership changes.
     pub changing: tokio::sync::Mutex<()>,
@@ -160,8 +160,8 @@ impl Coordinator {
         self.cluster.was_alone()
     }
 
-    /// Has the leader move this process's gateways away. It gets none again, unless no other member
-    /// can take them.
+    /// Asks the leader to move this process's gateways away. The process gets no gateway again,
+    /// unless no other member can take it.
     pub fn leave(&self) {
         self.leases.leave();
     }
@@ -224,8 +224,8 @@ impl Coordinator {
         self.leases.holds_over()
     }
 
-    /// Whether the configuration lets a gateway go on without a majority and without promises: it
-    /// is neither forwarded nor routed. Its links must resolve addresses too.
+    /// Whether the configuration lets a gateway go on without a majority and without promises: the
+    /// gateway is neither forwarded nor routed. The gateway's links must resolve addresses too.
     pub fn watches_for_successor(&self, gateway: &GatewayConfig) -> bool {
         let is_on_link = |net: &ipnet::IpNet| net.prefix_len() < net.max_prefix_len();
         self.holds_over() && gateway.forwarded.is_none() && gateway.outer.iter().all(is_on_link)

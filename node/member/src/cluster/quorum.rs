@@ -10,8 +10,8 @@ evergate_catalog::limits! {
     /// Delay before majority loss is reported. An election takes less.
     const LONGER: Duration = Duration::from_secs(1);
 
-    /// Silence after which the leader is presumed gone. The leader answers lease requests
-    /// continuously.
+    /// Time without a reply after which the leader is presumed gone. The leader answers lease
+    /// requests continuously.
     const HEARD: Duration = Duration::from_millis(500);
 }
 
@@ -39,8 +39,9 @@ impl Quorum {
         (since > LONGER).then_some(since)
     }
 
-    /// Whether a leader with a majority has granted a request for leases, even for none, and quorum
-    /// has not been lost since. It then counts this process among the candidates for gateways.
+    /// Whether a leader with a majority has granted a request for leases, even an empty one, and
+    /// quorum has not been lost since. The leader then counts this process among the candidates for
+    /// gateways.
     pub(crate) fn is_confirmed(&self) -> bool {
         let is_heard = self.0.lock().heard.is_some();
         is_heard && self.lost_for().is_none()
@@ -56,7 +57,7 @@ impl Quorum {
         self.0.lock().heard
     }
 
-    /// Returns the end of the last outage that was more than an election.
+    /// Returns the end of the last outage that lasted longer than an election.
     pub(super) fn returned(&self) -> Option<BootTime> {
         self.0.lock().long_lost
     }

@@ -6,8 +6,8 @@ use evergate_host::realtime;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{collections::BTreeSet, io, sync::Arc};
 
-/// Whether this process asks for real-time treatment, and what it was refused. It runs on without.
-/// Clones share the refusals.
+/// Whether this process asks for real-time treatment, and which requests the system refused. The
+/// process keeps running after a refusal. Clones share the refusals.
 #[derive(Clone, Debug)]
 pub struct Realtime {
     setting: RealtimeSetting,
@@ -42,7 +42,7 @@ impl Realtime {
     pub(super) fn lock_memory(&self) {
         self.ask(
             realtime::lock_memory,
-            "its memory is not locked",
+            "the member's memory is not locked",
             "CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK",
         );
     }
@@ -51,8 +51,9 @@ impl Realtime {
         let Some(Err(error)) = (self.setting == RealtimeSetting::Required).then(call) else {
             return;
         };
-        let text =
-            format!("{lack} ({error}), so a busy host may cost it a lease: that needs {needs}");
+        let text = format!(
+            "{lack} ({error}), so a busy host may cost the member a lease: the member needs {needs}"
+        );
         if self.refused().insert(text.clone()) {
             log!(RealtimeRefused, "{text}");
         }

@@ -27,7 +27,8 @@ evergate_catalog::limits! {
     /// relaying.
     const OPEN_TIMEOUT: Duration = Duration::from_millis(500);
 
-    /// Approximate size of a relay message, in bytes. No other message waits long behind it.
+    /// Approximate size of a relay message, in bytes. The size is small enough not to delay other
+    /// messages for long.
     const PORTION: usize = 256 << 10;
 
     /// Queued relay messages. Further packets stay in the bounded hold queue.
@@ -248,7 +249,7 @@ impl Relay {
 
 /// Installs the handler for packets relayed to this process.
 pub(super) fn answer(context: &MemberContext) {
-    // The cluster outlives the member: it must not keep it alive.
+    // The cluster outlives the member, so this handler must not keep the member alive.
     let (gateways, health) = (Arc::downgrade(&context.gateways), context.health.clone());
     let handler = move |from: String, head: Bytes, packets| {
         take((gateways.clone(), &health), &from, &head, packets).map_err(Into::into)

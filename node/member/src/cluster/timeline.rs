@@ -1,8 +1,8 @@
 //! Timeline of a virtual gateway's change of owner.
 //!
-//! Each member times the phases that it performs. Their spans form one trace, because all members
-//! name it by generation, gateway and new epoch. Its root comes from the member that ended the old
-//! epoch: the leader in a takeover, the old owner in a handover.
+//! Each member times the phases that it performs. The spans of all phases form one trace, because
+//! all members identify the trace by generation, gateway and new epoch. The root span comes from
+//! the member that ended the old epoch: the leader in a takeover, the old owner in a handover.
 
 use evergate_cluster::raft::Cluster;
 use evergate_gateway::events::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT, TARGET, micros};
@@ -14,7 +14,7 @@ use tracing::info_span;
 /// A phase of a takeover or a handover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TakeoverPhase {
-    /// From the last word of the former leader until this member leads.
+    /// From the last message of the former leader until this member is the leader.
     Election,
     /// The leader waits until the old owner's lease has certainly ended.
     LeaseExpiry,
@@ -22,7 +22,7 @@ pub enum TakeoverPhase {
     Assign,
     /// In a handover, the old owner's workers commit what is pending. Traffic still flows.
     Drain,
-    /// In a handover, the old owner falls silent and commits the assignment.
+    /// In a handover, the old owner stops sending and commits the assignment.
     Release,
     /// The successor installs the SAs in its data plane.
     Install,
@@ -135,7 +135,8 @@ impl Timeline {
 pub(super) struct Assignment {
     pub(super) transition: Transition,
     pub(super) gateway_name: String,
-    /// The silent owner, if there is one, and when its lease was last renewed, as far as known.
+    /// The unresponsive owner, if there is one, and when its lease was last renewed, as far as
+    /// known.
     pub(super) from: Option<(String, Instant)>,
     pub(super) to: String,
     /// The time when this member began to lead.

@@ -1,8 +1,9 @@
 //! Peers' keys from DNS (RFC 4025), and the limits on their lookups.
 //!
-//! A lookup comes before any proof, so whoever completes IKE_SA_INIT can cause one. Handshakes that
-//! claim the same name share a lookup and its result. That bounds the lookups of names that the
-//! policy spells out. Names that only match a pattern can be made up, and share a few slots.
+//! A lookup happens before authentication, so any peer that completes IKE_SA_INIT can cause one.
+//! Handshakes that claim the same name share a lookup and its result. That bounds the lookups of
+//! names that the policy lists literally. Names that only match a pattern can be made up, and share
+//! a few slots.
 
 use crate::marked;
 use evergate_dns::dnssec::{DnssecError, SecureQuery};
@@ -38,7 +39,7 @@ evergate_catalog::limits! {
     const MIN_KEPT: Duration = Duration::from_secs(2);
 }
 
-/// Looks a name up, and says how long its keys may be used.
+/// Looks up a name, and returns how long its keys may be used.
 type LookUp = dyn Fn(KeyQuery) -> BoxFuture<'static, (KeyAnswer, Duration)> + Send + Sync;
 
 /// The result of a lookup.
@@ -73,7 +74,7 @@ impl DnsKeyCache {
         }
     }
 
-    /// The keys of a name, from DNS unless they are known.
+    /// The keys of a name, from DNS unless they are cached.
     pub(super) async fn get(&self, query: &KeyQuery) -> KeyAnswer {
         self.lookup(query)?.await.answer
     }
@@ -88,7 +89,8 @@ impl DnsKeyCache {
         lookups.retain(|_, lookup| is_current(lookup));
         let unnamed = || lookups.iter().filter(|(query, _)| !query.is_configured);
         if !query.is_configured && unnamed().count() >= MAX_NAMES {
-            // Results make room, so that names with a long TTL cannot keep others out.
+            // Cached results are evicted to make room, so that names with a long TTL cannot block
+            // other names.
             let done = unnamed().filter_map(|(query, lookup)| Some((lookup.peek()?.until, query)));
             let (_, first) = done
                 .min_by_key(|(until, _)| *until)
@@ -100,7 +102,7 @@ impl DnsKeyCache {
         let lookup = limited((self.look_up)(query.clone()), slots)
             .boxed()
             .shared();
-        // It must end and free its slot even if its handshake has ended.
+        // The lookup must end and free its slot even if its handshake has ended.
         tokio::spawn(lookup.clone());
         lookups.insert(query.clone(), lookup.clone());
         Ok(lookup)
@@ -125,7 +127,7 @@ async fn limited(
     };
     let free_at = Instant::now() + SLOT_TIME;
     let (answer, ttl) = timeout(LOOKUP_TIMEOUT, lookup).await.unwrap_or_else(|_| {
-        let late = DnsKeyError::Unavailable("it takes too long".to_owned());
+        let late = DnsKeyError::Unavailable("the DNS lookup timed out".to_owned());
         (Err(late), MIN_KEPT)
     });
     tokio::spawn(async move {

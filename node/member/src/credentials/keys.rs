@@ -19,7 +19,7 @@ use evergate_sync::Mutex;
 use std::{collections::HashMap, sync::Arc};
 
 evergate_catalog::limits! {
-    /// Cached parsed private keys. More than a gateway has.
+    /// Cached parsed private keys. The limit is higher than the number of keys that a gateway has.
     const MAX_READY: usize = 256;
 }
 
@@ -30,10 +30,10 @@ pub enum SignError {
     #[error("there is no such key")]
     Unknown,
     /// The policy's data is not a valid key of its kind.
-    #[error("it is damaged")]
+    #[error("the key is damaged")]
     Damaged,
     /// The key cannot make this signature.
-    #[error("it does not support this signature scheme")]
+    #[error("the key does not support this signature scheme")]
     Scheme,
 }
 
@@ -147,7 +147,7 @@ impl KeyStore {
         self.sign(key, scheme, octets)
     }
 
-    /// Signs.
+    /// Signs with the given private key.
     ///
     /// # Errors
     /// If the key cannot make this signature.

@@ -67,7 +67,7 @@ impl MemberAuthenticator {
     }
 
     /// Makes the next use of each CRL and OCSP response fetch it again; the CRLs of established SAs
-    /// are fetched at once. They are kept until then, in case that fails.
+    /// are fetched at once. Cached copies are kept, in case the fetch fails.
     pub async fn refresh_revocations(&self) {
         self.revocations.refresh().await;
         self.responders.refresh().await;
@@ -122,7 +122,7 @@ impl Authenticator for MemberAuthenticator {
                 Ok((Box::new(verified), sources))
             };
             run_blocking(Arc::clone(&threads), work).map(|answer| {
-                let died = "it could not be verified".to_owned();
+                let died = "the verification was aborted".to_owned();
                 answer.unwrap_or(Err(CertificateError::Chain(died)))
             })
         };
@@ -221,7 +221,7 @@ impl FetchedRevocations {
         Self { crls, answers }
     }
 
-    /// Logs the CRLs that were fetched for a chain in vain.
+    /// Logs the CRLs that were fetched for a chain but turned out to be unusable.
     async fn complain(
         &self,
         threads: &Arc<Semaphore>,

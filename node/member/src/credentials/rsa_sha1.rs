@@ -1,4 +1,4 @@
-//! RSA signatures with SHA-1, for peers that know no other (RFC 7296 §3.8).
+//! RSA signatures with SHA-1, for peers that support no other kind (RFC 7296 §3.8).
 //!
 //! Calls C directly, because the safe interface only verifies such signatures.
 

@@ -12,7 +12,7 @@ const UDP_HEADER: usize = 8;
 /// The length of a message before its options, which begin with the cookie (RFC 2131 §2, §3).
 pub(super) const FIXED: usize = 236;
 const COOKIE: [u8; 4] = [99, 130, 83, 99];
-/// The shortest message that every client takes (RFC 1542 §2.1).
+/// The shortest message that every client accepts (RFC 1542 §2.1).
 pub(super) const SHORTEST: usize = 300;
 const BOOT_REQUEST: u8 = 1;
 const BOOT_REPLY: u8 = 2;
@@ -44,7 +44,7 @@ pub(super) struct Inform<'a> {
     /// The source of the packet, which the tunnel's selectors have checked.
     pub(super) client: Ipv4Addr,
     fixed: &'a [u8],
-    /// The options that it asks for.
+    /// The options that the client requests.
     requested: &'a [u8],
 }
 
@@ -102,7 +102,7 @@ impl<'a> Inform<'a> {
             (DOMAIN, told.domain.clone().unwrap_or_default().into()),
             (NBNS, servers(&told.nbns)),
         ];
-        // A long list has room only once, in the standard option if the client knows that.
+        // A long route list fits only once: in the standard option, if the client supports it.
         let codes: &[u8] = match (
             routes.len() > usize::from(u8::MAX),
             self.requested.contains(&ROUTES),
@@ -142,7 +142,7 @@ pub(super) fn option(mut options: &[u8], wanted: u8) -> Option<&[u8]> {
 
 /// Routes in the format of RFC 3442. Their router is the client itself, so they are on its link.
 fn classless(routes: &[Ipv4Net], router: Ipv4Addr) -> Vec<u8> {
-    // The two halves of everything win over the client's default route, whatever its metric.
+    // Two /1 routes take precedence over the client's default route, whatever its metric.
     let parts = |net: &Ipv4Net| net.subnets(net.prefix_len().max(1)).into_iter().flatten();
     let mut value = Vec::new();
     for net in routes.iter().flat_map(parts).take(MAX_ROUTES) {
@@ -154,7 +154,7 @@ fn classless(routes: &[Ipv4Net], router: Ipv4Addr) -> Vec<u8> {
     value
 }
 
-/// A UDP packet from server to client. It has no UDP checksum, since ESP protects all its way.
+/// A UDP packet from server to client. It has no UDP checksum, since ESP protects the whole path.
 fn packet(from: Ipv4Addr, to: Ipv4Addr, message: &[u8]) -> Vec<u8> {
     let len = u16::try_from(UDP_HEADER + message.len()).unwrap_or(u16::MAX);
     let mut packet = Vec::with_capacity(IP_HEADER + usize::from(len));

@@ -1,4 +1,5 @@
-//! Answers DHCPINFORM in tunnels. Windows makes no routes of traffic selectors, and asks this way.
+//! Answers DHCPINFORM in tunnels. Windows does not derive routes from traffic selectors, and
+//! requests them by DHCPINFORM instead.
 //!
 //! The socket is a raw one on the tunnel device. It occupies no port, so a DHCP server may run on
 //! the same host, and it can answer from any address that the peer's selectors admit.
@@ -27,7 +28,7 @@ use tokio::net::UdpSocket;
 
 const UDP: u8 = 17;
 
-/// Answers until it is dropped, or the socket fails.
+/// Answers until the future is dropped, or the socket fails.
 pub(super) async fn run(gateways: &Gateways, tun: &str) -> anyhow::Result<Infallible> {
     let socket = open(tun).context("cannot open a raw socket on the tunnel device")?;
     let mut packet = vec![0; 1500];
@@ -109,7 +110,7 @@ fn parameters(
     })
 }
 
-/// The IPv4 networks among these, in as few as can be.
+/// The IPv4 networks among these, aggregated into as few prefixes as possible.
 fn of_ipv4(all: impl Iterator<Item = IpNet>) -> Vec<Ipv4Net> {
     let v4 = all.filter_map(|net| match net {
         IpNet::V4(net) => Some(net),

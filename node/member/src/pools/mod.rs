@@ -64,8 +64,9 @@ async fn until_needed(gateways: &Gateways, needs: fn(&Pool) -> bool, so: bool) {
     }
 }
 
-/// The SA that receives the packets for a leased address, if this member serves it and has the
-/// lease of its gateway. Of several, as during a reauthentication or a redirect, it is the latest.
+/// The SA that receives the packets for a leased address, if this member serves the SA and has the
+/// lease of its gateway. If there are several SAs, as during a reauthentication or a redirect, the
+/// latest one is returned.
 fn receiver(gateways: &Gateways, address: IpAddr) -> Option<Arc<Record>> {
     let latest = |state: &State| {
         let holders = state.lease_of(address)?.holders();

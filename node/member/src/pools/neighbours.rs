@@ -1,5 +1,5 @@
-//! Answers for the peers of pools with `proxy_arp`, and announces them whenever they come to this
-//! member: by a login, a takeover, or a lease that is back.
+//! Answers ARP and neighbour discovery for the peers of pools with `proxy_arp`, and announces them
+//! whenever they come to this member: by a login, a takeover, or a restored lease.
 
 use super::receiver;
 use crate::gateways::Gateways;
@@ -40,7 +40,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// The socket of one family.
 struct Listener {
     proxy: NeighbourProxy,
-    /// The same socket, for the runtime to wait on. It takes any datagram socket as one for UDP.
+    /// The same socket, for the runtime to wait on. The runtime accepts any datagram socket as a
+    /// UDP socket.
     readable: UdpSocket,
 }
 
@@ -57,7 +58,7 @@ impl Listener {
     }
 }
 
-/// The peers that this member speaks for.
+/// The peers for which this member answers ARP and neighbour discovery.
 struct Neighbours<'a> {
     gateways: &'a Gateways,
     /// For IPv4 and IPv6.
@@ -74,7 +75,7 @@ struct Neighbours<'a> {
     paused_until: Instant,
 }
 
-/// Speaks for the peers until it is dropped, or a socket fails.
+/// Answers for the peers until the future is dropped, or a socket fails.
 pub(super) async fn run(gateways: &Gateways, replica: &Replica) -> anyhow::Result<Infallible> {
     let mut this = Neighbours {
         gateways,
@@ -107,7 +108,8 @@ pub(super) async fn run(gateways: &Gateways, replica: &Replica) -> anyhow::Resul
 
 impl Neighbours<'_> {
     /// The attachment by which a peer's address is reached, if its pool has `proxy_arp`. In a
-    /// cluster it is an address of the peer's gateway, so that the dead-man switch applies.
+    /// cluster the attachment is an address of the peer's gateway, so that the dead-man switch
+    /// applies.
     fn via(&self, record: &Record, address: IpAddr) -> Option<&Attachment> {
         let home = PoolClient::of(&self.policy, record).and_then(|client| client.home_of(address));
         home.filter(|pool| pool.proxy_arp)?;
@@ -126,7 +128,8 @@ impl Neighbours<'_> {
             .max_by_key(|link| link.address.prefix_len())
     }
 
-    /// The socket and the attachment for an address, if this member may speak for it now.
+    /// The socket and the attachment for an address, if this member may answer for that address
+    /// now.
     fn voice(&self, address: IpAddr) -> Option<(&NeighbourProxy, &Attachment)> {
         let record = receiver(self.gateways, address)?;
         let socket = &self.sockets[usize::from(address.is_ipv6())].proxy;
@@ -173,7 +176,7 @@ impl Neighbours<'_> {
         }
     }
 
-    /// Announces all peers anew: another member may have spoken for them.
+    /// Announces all peers anew: another member may have answered for them meanwhile.
     fn start_over(&mut self) {
         self.policy = self.gateways.parts.policy.load_full();
         self.links = attachments();
@@ -206,7 +209,7 @@ impl Neighbours<'_> {
         all.into_iter().for_each(|sa| self.update(sa));
     }
 
-    /// Brings groups and announcements in line with an SA's record.
+    /// Brings multicast groups and announcements in line with an SA's record.
     fn update(&mut self, sa: SaId) {
         let record = self.gateways.parts.log.read(|state| state.sa(sa).cloned());
         let mut now = Vec::new();

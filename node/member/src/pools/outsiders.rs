@@ -1,5 +1,5 @@
 //! Peers with an address outside every pool, from their user's entry or from RADIUS. The rules for
-//! pools go by address, so they must be told of these.
+//! pools match by address, so these addresses must be added to the rules.
 
 use crate::machine::Outsiders;
 use evergate_gateway::log::ReplicatedLog;

@@ -29,10 +29,11 @@ const WAITS: [Duration; 3] = [
     Duration::from_secs(4),
 ];
 
-/// The offers that are asked for until one is of an unused address.
+/// The maximum number of offers that are requested in search of an unused address.
 const OFFERS: usize = 4;
 
-/// The answers that an exchange may be behind. It sends again if its own is among those it misses.
+/// The number of answers that an exchange may lag behind. If the exchange misses its own answer, it
+/// retransmits.
 const BACKLOG: usize = 256;
 
 evergate_catalog::limits! {
@@ -117,8 +118,8 @@ impl Port {
         })
     }
 
-    /// Gets the offer of an address that no peer has, and its server. After one that a peer has, it
-    /// asks for the next that none has.
+    /// Gets an offer of an address that no peer has, and the server that made it. If an offered
+    /// address belongs to a peer, asks for the next address that no peer has.
     async fn offer(
         &self,
         discover: &mut Message,
@@ -209,7 +210,7 @@ fn source_for(server: Ipv4Addr) -> Option<Ipv4Addr> {
 fn request(client: &str, relay: Ipv4Addr) -> Message {
     let digest = digest::digest(&digest::SHA256, client.as_bytes());
     let hardware = [&[0x02], &digest.as_ref()[..5]].concat();
-    // Some servers take no more than 128 bytes.
+    // Some servers accept no more than 128 bytes.
     let name = match client.len() < 128 {
         true => client.as_bytes(),
         false => digest.as_ref(),
@@ -227,7 +228,7 @@ fn request(client: &str, relay: Ipv4Addr) -> Message {
 }
 
 /// Decodes an answer in this transaction. The library drops all options behind one that it cannot
-/// decode, so it gets only those that are needed.
+/// decode, so it is given only the options that are needed.
 fn read(bytes: &[u8], xid: u32) -> Option<Message> {
     let (fixed, options) = bytes.split_at_checked(FIXED + 4)?;
     if fixed[4..8] != xid.to_be_bytes() {
@@ -256,8 +257,8 @@ fn server_of(answer: &Message) -> Option<Ipv4Addr> {
     }
 }
 
-/// The meaning of an answer to a DHCPREQUEST. Any server may extend a lease, as the partner of a
-/// failed one does, but only the one that has leased the address may refuse.
+/// The meaning of an answer to a DHCPREQUEST. Any server may extend a lease, as the failover
+/// partner of a failed server does, but only the server that has leased the address may refuse.
 fn verdict(
     answer: &Message,
     address: Ipv4Addr,

@@ -32,7 +32,7 @@ impl Accounting for Radius {
                 nas,
             );
             all.push_integer(Attribute::ACCT_STATUS_TYPE, ACCOUNTING_ON);
-            // Every record needs one (RFC 2866 §5.13). No IKE SA has this SPI.
+            // Every record needs a session ID (RFC 2866 §5.13). No IKE SA has this SPI.
             all.push(Attribute::ACCT_SESSION_ID, SaId(0).to_string());
             all.push_integer(Attribute::EVENT_TIMESTAMP, capped(calendar().0 / 1000));
             all
@@ -41,7 +41,7 @@ impl Accounting for Radius {
 }
 
 impl Radius {
-    /// Sends a record. One for a group that is no longer configured is dealt with by dropping it.
+    /// Sends a record. A record for a group that is no longer configured is dropped.
     fn account(
         &self,
         policy: &Policy,

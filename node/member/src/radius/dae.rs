@@ -1,8 +1,9 @@
 //! Serves Disconnect and CoA requests (RFC 5176).
 //!
-//! Every member knows every session, so the one that receives a request finds its sessions and
-//! commits an order; their owners carry it out. The log also remembers the request, so a repeated
-//! or replayed one gets the same answer from any member, and does nothing.
+//! Every member knows every session, so the member that receives a request finds the matching
+//! sessions and commits an order, which the sessions' owners carry out. The log also remembers the
+//! request, so a repeated or replayed request gets the same answer from any member, and has no
+//! effect.
 
 use super::{DRIFT_CHECK_PERIOD, Group, Radius, grant::MAX_CLASSES, nas::NasPort};
 use aws_lc_rs::digest::{Context, SHA256};
@@ -42,11 +43,11 @@ evergate_catalog::limits! {
 /// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DaeResult {
-    /// It was carried out.
+    /// The request was carried out.
     Ack,
-    /// It was refused.
+    /// The request was refused.
     Nak,
-    /// It got no answer, because it was not genuine or not current.
+    /// The request got no answer, because it was not authentic or not current.
     Ignored,
 }
 
@@ -76,9 +77,9 @@ impl Radius {
 enum Ignored {
     #[error(transparent)]
     Packet(#[from] PacketError),
-    #[error("its sender is not among dae_clients, which are the servers by default")]
+    #[error("the sender is not among dae_clients, which are the servers by default")]
     Sender,
-    #[error("its Event-Timestamp is missing, or too far from this host's time")]
+    #[error("the request's Event-Timestamp is missing, or too far from this host's time")]
     Stale,
     #[error("the log has failed")]
     Log,
@@ -207,7 +208,8 @@ impl DaeServer {
         })
     }
 
-    /// The groups for which a request speaks, of which there is at least one, and its secret.
+    /// The RADIUS groups that a request's sender belongs to (at least one), and the request's
+    /// secret.
     async fn senders(
         &self,
         policy: &Policy,
@@ -234,7 +236,8 @@ impl DaeServer {
 }
 
 impl Group {
-    /// The secret that a request was made with, if that is the one of its permitted sender.
+    /// The secret that a request was made with, if it is the secret of a sender that is permitted
+    /// at that address.
     async fn secret_of_sender(
         &self,
         dae: &DynamicAuthorization,
@@ -271,9 +274,9 @@ fn is_current(packet: &Packet, dae: &DynamicAuthorization) -> bool {
     }
 }
 
-/// Returns the key by which a request is remembered. With a timestamp its content is unique,
-/// wherever it comes from. Without one, a new request for the same thing may differ in nothing but
-/// its source port.
+/// Returns the key by which a request is remembered. With a timestamp, the request's content is
+/// unique, whatever its source. Without a timestamp, a new request for the same thing may differ in
+/// nothing but its source port.
 fn id(packet: &Packet, from: SocketAddr) -> [u8; 16] {
     let mut hash = Context::new(&SHA256);
     hash.update(packet.authenticator());
@@ -318,7 +321,8 @@ async fn carry_out(
     })
 }
 
-/// The open sessions that meet all criteria. A group has a say only in those that it knows.
+/// The open sessions that meet all criteria. A RADIUS group can only affect the sessions that it
+/// knows.
 fn matching(state: &State, groups: &[Arc<Group>], criteria: &[Criterion<'_>]) -> Vec<SessionKey> {
     let found = state.sessions().filter(|((_, id), session)| {
         let port = NasPort::of(*id, session);

@@ -13,7 +13,7 @@ evergate_catalog::limits! {
     pub(super) const MAX_CLASSES: usize = 8;
 }
 
-/// An attribute of this type has a value that it cannot have. To ignore it could lift a limit, so
+/// An attribute of this type has an invalid value. Ignoring the attribute could lift a limit, so
 /// the Accept counts as a Reject (RFC 2865 §5).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("has a malformed attribute {0}")]
@@ -54,7 +54,7 @@ fn take(grant: &mut Entitlements, attribute: Attribute, value: &[u8]) -> Option<
     match attribute {
         Attribute::FILTER_ID => grant.groups.push(text()?),
         Attribute::FRAMED_IP_ADDRESS => {
-            // These two leave the choice to the user or to us (RFC 2865 §5.8).
+            // These two values leave the choice to the user or to us (RFC 2865 §5.8).
             let address = ipv4(value)?;
             if !matches!(address.octets(), [255, 255, 255, 254 | 255]) {
                 fix_address(grant, address.into());

@@ -1,8 +1,8 @@
-//! The cluster as one NAS: relays EAP to RADIUS servers, sends them accounting records, and takes
+//! The cluster as one NAS: relays EAP to RADIUS servers, sends them accounting records, and accepts
 //! their Disconnect and CoA requests.
 //!
-//! Nothing here outlasts the process. What a successor needs is in an IKE SA's record, or among the
-//! replicated sessions.
+//! No state in this module outlasts the process. What a successor needs is in an IKE SA's record,
+//! or among the replicated sessions.
 //!
 //! Requests follow the policy like any packet: to a server behind a tunnel they take the tunnel.
 
@@ -30,7 +30,7 @@ use futures::{
 use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Interval between looks at the policy and at silent servers.
+/// Interval between checks of the policy and of unresponsive servers.
 const DRIFT_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// This process's RADIUS clients.
@@ -43,7 +43,7 @@ pub struct Radius {
 /// The clients of one `[radius.NAME]`. A server can fail at one port and work at the other.
 struct Group {
     config: RadiusGroup,
-    /// The private key for TLS, which the policy has apart from the group.
+    /// The private key for TLS, which the policy stores separately from the group.
     key: Option<Secret>,
     auth: Client,
     acct: Client,
@@ -165,16 +165,17 @@ impl Radius {
         all
     }
 
-    /// Describes what keeps RADIUS from working here. It asks every server, so that a member that
-    /// they do not know is found before it has to take over. Servers that only a gateway's owner
-    /// can reach are asked only if this member `serves` one.
+    /// Describes what keeps RADIUS from working here. Every server is probed, so that a member that
+    /// the servers do not know is found before it has to take over. Servers that only a gateway's
+    /// owner can reach are probed only if this member `serves` a gateway.
     pub async fn failures(&self, policy: &Policy, serves: bool, within: Duration) -> Vec<String> {
         let (mut groups, mut silent) = (self.groups(policy), BTreeMap::new());
         groups.retain(|group| serves || !group.needs_gateway(policy));
         let probed = join_all(groups.iter().map(|group| group.probe(policy, within))).await;
         for (group, found) in groups.iter().zip(probed) {
             for (server, why) in found {
-                let advice = "set status_server = false if it does not know such requests";
+                let advice =
+                    "set status_server = false if the server does not support such requests";
                 let what = format!("Status-Server: {why} ({advice})");
                 silent.insert((group.config.name.clone(), server), what);
             }
@@ -190,7 +191,8 @@ impl Radius {
         silent.chain(self.dae.failures()).collect()
     }
 
-    /// The clients of a group. Requests that are under way when it changes keep the old ones.
+    /// The clients of a group. Requests that are under way when the group changes keep the old
+    /// clients.
     fn group(&self, config: &RadiusGroup, policy: &Policy) -> Arc<Group> {
         let (mut groups, key) = (self.groups.lock(), key_of(config, policy));
         match groups.get(&config.name) {
@@ -213,7 +215,7 @@ impl Radius {
             .collect()
     }
 
-    /// Serves dynamic authorization and looks after silent servers, forever.
+    /// Serves dynamic authorization and monitors unresponsive servers, forever.
     pub(crate) async fn run(self: Arc<Self>, parts: Arc<ServiceParts>) {
         let drift = async {
             loop {
@@ -232,7 +234,7 @@ impl Radius {
         tokio::join!(drift, dae::run(&self, &parts));
     }
 
-    /// Replicates which servers are silent, for the leader's alerts.
+    /// Replicates which servers are unresponsive, for the leader's alerts.
     async fn report_silent(&self, policy: &Policy, log: &ReplicatedLog) {
         let (me, mut servers) = (&self.me, self.servers(policy));
         servers.retain(|(_, server)| server.silence.is_some());
@@ -248,7 +250,7 @@ impl Radius {
                 incarnation: me.incarnation,
                 servers,
             };
-            // If that fails, it is still news in the next round.
+            // If the proposal fails, the next round finds the same difference and retries.
             let _ = log.propose(command).await;
         }
     }

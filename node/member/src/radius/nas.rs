@@ -1,5 +1,5 @@
-//! The attributes by which a server recognises the cluster and a session. None depends on the
-//! member that sends them: to a server, another value means another session.
+//! The attributes by which a server recognises the cluster and a session. No attribute depends on
+//! the member that sends it, because a server would take a different value for a different session.
 
 use evergate_ike::policy::{RadiusGroup, is_same_name, name_from_bytes};
 use evergate_model::SaId;
@@ -15,7 +15,7 @@ const FRAMED: u32 = 2;
 
 /// A session as a server sees it, from its first Access-Request to its Stop.
 pub(super) struct NasPort<'a> {
-    /// Its first IKE SA.
+    /// The session's first IKE SA.
     pub(super) id: SaId,
     pub(super) user: &'a [u8],
     pub(super) connection: &'a str,
@@ -56,8 +56,8 @@ impl<'a> NasPort<'a> {
         all
     }
 
-    /// Whether a Disconnect or CoA request with this attribute means this session, which has these
-    /// virtual addresses.
+    /// Whether a Disconnect or CoA request with this attribute matches this session, which has
+    /// these virtual addresses.
     pub(super) fn meets(
         &self,
         criterion: Criterion<'_>,
@@ -69,7 +69,7 @@ impl<'a> NasPort<'a> {
         };
         match criterion {
             Criterion::NasIdentifier(name) => name == group.nas_identifier.as_bytes(),
-            // The client may have added a stand-in of the other family.
+            // The client may have added a placeholder address of the other family.
             Criterion::NasAddress(address) => {
                 address.is_unspecified() || address.to_canonical() == self.nas_address(group)
             }

@@ -39,7 +39,7 @@ enum BadAccept {
 }
 
 impl Radius {
-    /// Takes one EAP response to the servers.
+    /// Forwards one EAP response to the servers.
     pub(crate) fn relay(
         &self,
         policy: Arc<Policy>,
@@ -57,7 +57,7 @@ impl Radius {
 }
 
 async fn exchange(group: &Group, request: &RelayRequest, incarnation: u128) -> RelayAnswer {
-    // The server would accept the part of the name that fits, and we the whole.
+    // The server would accept the part of the name that fits, while we would accept the whole name.
     if request.user.len().max(request.user_name.len()) > MAX_VALUE {
         return RelayAnswer::Reject;
     }
@@ -73,8 +73,8 @@ async fn exchange(group: &Group, request: &RelayRequest, incarnation: u128) -> R
         Code::AccessChallenge => challenge(&answer, incarnation),
         Code::AccessAccept => accept(&answer, &group.config)
             .unwrap_or_else(|why| RelayAnswer::BadAccept(why.to_string())),
-        // A predecessor may have sent this very response before it died. A server takes each State
-        // once, and its Reject then says nothing about the user.
+        // A predecessor may have sent this very response before it died. A server accepts each
+        // State only once, so its Reject does not mean that the user's credentials are wrong.
         _ if before.is_some_and(|before| before.incarnation != incarnation) => RelayAnswer::Restart,
         _ => RelayAnswer::Reject,
     }
@@ -109,8 +109,9 @@ async fn ask(
     answer.await
 }
 
-/// Only EAP and State are taken from a challenge: servers repeat in it what they may never grant.
-/// One without EAP cannot be answered, and counts as a Reject (RFC 2865 §4.4).
+/// Only EAP and State are taken from a challenge: servers repeat attributes in a challenge that
+/// they may never grant. A challenge without EAP cannot be answered, and counts as a Reject
+/// (RFC 2865 §4.4).
 fn challenge(answer: &Answer, incarnation: u128) -> RelayAnswer {
     let attributes = answer.packet.attributes();
     let state = attributes.first(Attribute::STATE).unwrap_or_default();
@@ -132,7 +133,7 @@ fn challenge(answer: &Answer, incarnation: u128) -> RelayAnswer {
 fn accept(answer: &Answer, group: &RadiusGroup) -> Result<RelayAnswer, BadAccept> {
     let attributes = answer.packet.attributes();
     let user = attributes.first(Attribute::USER_NAME);
-    // One of them would be the outer identity.
+    // One of the user names would be the outer identity.
     if (attributes.all(Attribute::USER_NAME)).any(|other| Some(other) != user) {
         return Err(BadAccept::TwoUsers);
     }

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum UplinkFault {
     /// No link is in the network of this address of a gateway.
-    #[error("no link is there for {0}")]
+    #[error("there is no interface for {0}")]
     NoLink(IpAddr),
     /// This link is down.
     #[error("{0} has no link")]
@@ -33,7 +33,7 @@ pub enum UplinkFault {
 pub struct Uplinks(Mutex<Checked>);
 
 impl Uplinks {
-    /// The faults that have lasted.
+    /// The faults that have persisted.
     pub fn faults(&self) -> BTreeSet<UplinkFault> {
         self.lock().faults.clone()
     }

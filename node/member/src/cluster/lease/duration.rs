@@ -9,14 +9,14 @@ use evergate_state::{Command, LeaseTerms};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The least time between two looks at the measurements.
+/// The minimum interval between two checks of the measurements.
 const DWELL: Duration = Duration::from_secs(1);
 
 /// Further measurements that must agree before a lease grows. A host that is busy for a moment must
 /// not slow the next takeover.
 const CONFIRMATIONS: usize = 5;
 
-/// Looks at the measurements after commits, until the log fails.
+/// Checks the measurements after commits, until the log fails.
 pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> anyhow::Result<()> {
     let (timing, leases) = (context.coordinator.timing, &context.coordinator.leases);
     let (mut current, mut applied) = (timing.grant, context.replica.applied());

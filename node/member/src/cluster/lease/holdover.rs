@@ -1,5 +1,5 @@
 //! Carries out the [`Holdover`] of this process's gateways: watches for successors while leases are
-//! late, and says for how long each gateway may send.
+//! late, and determines how long each gateway may send.
 
 use crate::machine::{Conflict, ConflictDetector};
 use evergate_catalog::log;
@@ -24,7 +24,7 @@ struct GatewayHoldover {
     rules: Holdover,
     watch: Watch,
     permission: Permission,
-    /// Whether it has turned out that a successor could not be seen.
+    /// Whether the watch has turned out to be unable to detect a successor.
     is_unwatchable: bool,
     /// Whether the gateway sends without a lease.
     is_active: bool,
@@ -59,8 +59,8 @@ impl Holdovers {
         });
     }
 
-    /// Returns what a service may do from `now` on, with this much left of its `lease` and of what
-    /// voters have `promised`.
+    /// Returns what a service may do from `now` on, given the time left of its `lease` and of the
+    /// time that voters have `promised`.
     pub(super) fn permission(
         &mut self,
         service: &GatewayService,
@@ -123,7 +123,7 @@ impl Holdovers {
 }
 
 impl GatewayHoldover {
-    /// Asks the rules, and starts or ends the watch that their answer depends on.
+    /// Evaluates the holdover rules, and starts or ends the watch that the result depends on.
     fn decide(
         &mut self,
         now: BootTime,
@@ -180,7 +180,7 @@ impl GatewayHoldover {
             (Watch::Ended(conflict, _), _) => conflict.to_string(),
             (_, Permission::Probing) => "this process was suspended".to_owned(),
             _ if self.is_unwatchable => {
-                "too few voters promise that it has no successor, or holdover_time is over"
+                "too few voters promise that the gateway has no successor, or holdover_time is over"
                     .to_owned()
             }
             _ => "holdover_time is over".to_owned(),

@@ -51,16 +51,18 @@ const HURRY: Duration = Duration::from_millis(1);
 
 evergate_catalog::limits! {
     /// Time after which a cluster member stops serving if its dead-man switch cannot be set. Either
-    /// its addresses are silent or nothing would silence them, and other members can serve.
+    /// the switch already blocks its addresses, or the switch could not block them when needed.
+    /// Other members can serve instead.
     const SWITCHLESS: Duration = Duration::from_secs(3);
 }
 
-/// Duration of a write from which the disk of the only voter counts as hung. No lease shows that.
+/// Duration of a write from which the disk of the only voter counts as hung. Leases do not reveal
+/// this failure.
 const HUNG_DISK: Duration = Duration::from_secs(3);
 
 /// Starts the thread that renews leases, and another for the leader's duties, which wait for the
-/// replicated state. They are stopped once all gateways are released; `ended` signals that the
-/// dead-man switch is cleaned up and nothing is granted any more.
+/// replicated state. Both threads are stopped once all gateways are released; `ended` signals that
+/// the dead-man switch is cleaned up and no lease is granted any more.
 ///
 /// # Errors
 /// If a thread cannot be spawned.
@@ -132,7 +134,7 @@ struct LeaseKeeper {
     gateways: Arc<Gateways>,
     drift: Arc<DriftTracker>,
     health: Health,
-    /// The dead-man switch, absent if there is no address to silence.
+    /// The dead-man switch, absent if there is no address to block.
     switch: Option<Box<dyn Switch>>,
     holdovers: Holdovers,
     /// The addresses that the switch guards.
@@ -222,8 +224,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// Requests leases for the gateways assigned to us. A failed member does not, so that others
-    /// get them.
+    /// Requests leases for the gateways assigned to us. A failed member requests none, so that
+    /// other members take over its gateways.
     fn ask(&self) -> Option<PendingRenewal> {
         if self.health.has_failed() {
             return None;
@@ -233,7 +235,7 @@ impl LeaseKeeper {
         let own = coordinator.owners.of(&coordinator.me);
         let asked_for = own.len();
         let mut request = coordinator.leases.holder().request(now(), own);
-        // An answer that is on its way is no sign of deafness.
+        // An answer that is still in flight does not mean that this member cannot hear the leader.
         let under_way = coordinator.cluster.round_trip(&leader.address);
         request.unheard = request
             .unheard
@@ -246,8 +248,8 @@ impl LeaseKeeper {
             .then(|| LeaderRequest::Leave(coordinator.me.clone()));
         let leave = leave.and_then(|leave| encode(&leave).ok());
         let asked = async move {
-            // Only the leader's memory has it, so a new one must hear it before it sees a
-            // candidate.
+            // The leader keeps the request to leave only in memory, so a new leader must receive it
+            // before it considers this process a candidate.
             if let Some(leave) = leave
                 && let Err(e) = cluster.renew_leases(&leader, leave, deadline).await
             {
@@ -260,8 +262,8 @@ impl LeaseKeeper {
         Some(asked.boxed())
     }
 
-    /// Asks the voters for promises if a grant is overdue, and a gateway could not see a successor.
-    /// The deadline bounds the number of these requests.
+    /// Asks the voters for promises if a grant is overdue, and a gateway could not detect a
+    /// successor. The deadline bounds the number of these requests.
     fn ask_for_promises(&self) -> Option<PendingPromise> {
         let (coordinator, policy) = (&self.coordinator, self.gateways.parts.policy.load());
         let overdue = coordinator.timing.renew * 3 / 2;
@@ -302,7 +304,7 @@ impl LeaseKeeper {
                 if !answer.hand_over.is_empty() {
                     // Stalled workers cannot drain, and may block the task that hands over.
                     if self.coordinator.uplinks.progress().is_stalled {
-                        self.health.fail(&"its workers make no progress");
+                        self.health.fail(&"this member's workers make no progress");
                     }
                     let wanted = SupervisorMessage::HandOver(answer.hand_over);
                     self.coordinator.supervisor.send(wanted);
@@ -312,7 +314,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// Records by how much a grant is late. An election is no delay: its time follows the lease.
+    /// Records by how much a grant is late. An election does not count as a delay, because the
+    /// election timeout is derived from the lease.
     fn note_delay(&mut self, term: u64) {
         let before = self.answered.replace((term, Instant::now()));
         if let Some((_, at)) = before.filter(|(then, _)| *then == term) {
@@ -324,8 +327,8 @@ impl LeaseKeeper {
     /// Opens the gates and the dead-man switch for the duration of the leases.
     fn apply(&mut self) {
         let policy = self.gateways.parts.policy.load_full();
-        // Take the waiters before reading the services: each stopped its service before it started
-        // waiting.
+        // Take the waiters before reading the services: each waiter stopped its service before it
+        // started waiting.
         let waiting = self.coordinator.leases.mailbox.take();
         let services = self.gateways.all();
         let (mut live, mut opening) = (BTreeMap::new(), Vec::new());
@@ -363,7 +366,8 @@ impl LeaseKeeper {
                 }
             }
         }
-        // A gate that opened before the switch would let it drop the first announcements.
+        // If a gate opened before the dead-man switch, the switch would drop the first
+        // announcements.
         for (gate, until) in opening {
             gate.open_until(until.0);
         }
@@ -389,7 +393,8 @@ impl LeaseKeeper {
             Permission::Lease(left) | Permission::Watched(left) | Permission::Promised(left) => {
                 Some(at.after(left))
             }
-            // A member whose log has failed gets no further lease, and hears of no successor.
+            // A member whose log has failed gets no further lease, and would not learn of a
+            // successor from the log.
             Permission::Silent if self.health.has_failed() => {
                 service.stop_sending();
                 None
@@ -398,7 +403,7 @@ impl LeaseKeeper {
         }
     }
 
-    /// Tells the IKE workers when commits become impossible, and possible again.
+    /// Notifies the IKE workers when commits become impossible, and possible again.
     fn tell_workers(&self) {
         let Coordinator {
             cluster, leases, ..

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 evergate_catalog::limits! {
-    /// Time for the dead-man switch to silence a gateway's addresses in a handover. After that the
+    /// Time for the dead-man switch to block a gateway's addresses in a handover. After that the
     /// addresses are removed, and nothing is relayed.
     const SILENCE: Duration = Duration::from_millis(100);
 }
@@ -31,13 +31,14 @@ evergate_catalog::limits! {
 enum KeeperMessage {
     /// Request leases now, and bring the gates and the dead-man switch up to date.
     Renew,
-    /// The same, and reply once the addresses of stopped gateways are silent.
+    /// Like `Renew`, and reply once the addresses of stopped gateways are blocked.
     Silence(oneshot::Sender<()>),
 }
 
 /// The handle of the lease keeper.
 pub(super) struct Leases {
-    /// A leader must bound its own leases before it grants one, so that step is no message.
+    /// A leader must bound its own leases before it grants one, so that step uses this lock instead
+    /// of a message.
     holder: Mutex<Holder>,
     delays: Mutex<Delays>,
     /// The longest time for which a gateway sends without a lease.
@@ -67,20 +68,20 @@ impl Leases {
         self.can_commit.subscribe()
     }
 
-    /// Has the leases renewed and enforced at once.
+    /// Triggers an immediate renewal and enforcement of the leases.
     pub(super) fn renew(&self) {
         self.mailbox.send(KeeperMessage::Renew);
     }
 
-    /// Waits until the dead-man switch has silenced the addresses of stopped gateways. Returns
-    /// false if it has not.
+    /// Waits until the dead-man switch has blocked the addresses of stopped gateways. Returns false
+    /// if it has not.
     pub(super) async fn silenced(&self) -> bool {
         let (reply, silent) = oneshot::channel();
         self.mailbox.send(KeeperMessage::Silence(reply));
         matches!(timeout(SILENCE, silent).await, Ok(Ok(())))
     }
 
-    /// Has every further request tell the leader that this process wants no gateways.
+    /// Makes every further lease request tell the leader that this process wants no gateways.
     pub(super) fn leave(&self) {
         self.leaving.store(true, Ordering::Release);
         self.renew();

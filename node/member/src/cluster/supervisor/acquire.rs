@@ -1,4 +1,4 @@
-//! Starts to serve a gateway: installs its SAs, and takes its addresses once the lease is there.
+//! Starts to serve a gateway: installs its SAs, and takes its addresses once the lease is granted.
 
 use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
 use crate::cluster::{TakeoverPhase, handover_relay::HandoverQueue};
@@ -14,9 +14,9 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 impl GatewaySupervisor {
-    /// Keeps the Child SAs of those gateways preinstalled that have none installed here.
+    /// Preinstalls the Child SAs of the gateways whose SAs are not installed on this member.
     pub(super) fn stand_by(&mut self) {
-        // A gateway that waits for its lease must find this task free.
+        // A gateway that waits for its lease must not be delayed by preinstallation.
         let is_waiting = |a: &AssignedGateway| matches!(a.stage, GatewayStage::Prepared(_));
         if self.assigned.values().any(is_waiting) {
             return;
@@ -83,20 +83,21 @@ impl GatewaySupervisor {
         prepared
     }
 
-    /// Registers a service, and has its gate and the dead-man switch opened as soon as may be.
+    /// Registers a service, and asks the lease keeper to open its gate and the dead-man switch as
+    /// soon as possible.
     fn register(&self, service: &Arc<GatewayService>) {
         self.gateways.register(service);
         self.coordinator.leases.renew();
     }
 
-    /// Whether the peers' packets should come here while the SAs are still being installed. They
-    /// must all wait in the queue: with half of the policies, a packet could take a wrong tunnel
-    /// (invariant 9). In a handover they wait at the former owner, which keeps them in order, and a
-    /// load balancer goes by no announcement.
+    /// Whether the peers' packets should come here while the SAs are still being installed. The
+    /// packets must all wait in the queue: with only some of the policies installed, a packet could
+    /// take a wrong tunnel (invariant 9). In a handover the packets wait at the former owner, which
+    /// keeps them in order, and a load balancer ignores announcements.
     fn may_announce_early(&self, service: &GatewayService, held: &HandoverQueue) -> bool {
         let policy = service.parts.policy.load();
-        // Without inner addresses, the outer ones attract cleartext too. If its own SA is not
-        // installed yet, a wider one of another gateway would take it.
+        // Without inner addresses, the outer addresses attract cleartext too. If a packet's own SA
+        // is not installed yet, a wider SA of another gateway would carry the packet.
         let has_inner = policy
             .gateway(service.gateway)
             .is_some_and(|g| !g.inner.is_empty());
@@ -108,7 +109,7 @@ impl GatewaySupervisor {
     }
 
     /// Installs the SAs on another thread, and takes the outer addresses as soon as the lease
-    /// allows. What peers send meanwhile is then delayed and not lost.
+    /// allows. Packets that peers send meanwhile are then delayed instead of lost.
     async fn install_and_announce(
         &mut self,
         service: &Arc<GatewayService>,

@@ -62,9 +62,9 @@ struct AssignedGateway {
     stage: GatewayStage,
     stop: CancellationToken,
     tasks: TaskTracker,
-    /// Packets that arrived before it is served.
+    /// Packets that arrived before the gateway is served.
     held: HandoverQueue,
-    /// The time when its SAs were installed.
+    /// The time when the gateway's SAs were installed.
     installed: Instant,
 }
 
@@ -233,7 +233,8 @@ impl GatewaySupervisor {
         let changes = self.replica.read(|state| state.changes());
         let outsiders = self.outsiders.follow(&policy, &self.gateways.parts.log);
         let done = (self.address_manager).translate(&policy, &self.begun, outsiders);
-        // Also after a failure, which is reported: no login waits for rules that may never come.
+        // Publish this even after a failure, which is reported, so that no login waits for rules
+        // that may never be installed.
         self.coordinator.ruled.send_replace(changes);
         let back = matches!(done, Ok(true)).then(|| "a table for translation or pools".to_owned());
         let failed = done.err();
@@ -241,7 +242,7 @@ impl GatewaySupervisor {
             .note(DriftPart::Nat, back.as_slice(), failed.as_slice());
     }
 
-    /// Tells watchers which gateways are served.
+    /// Notifies watchers of which gateways are served.
     fn publish(&self) {
         let all = self.assigned.values();
         let served = all.filter(|assignment| matches!(assignment.stage, GatewayStage::Served));
@@ -287,7 +288,7 @@ impl GatewaySupervisor {
         self.address_manager
             .leave(&self.gateways.parts.policy.load(), gateway);
         self.gateways.unregister(gateway);
-        // The lease keeper silences the addresses of gateways that are not served.
+        // The lease keeper blocks the addresses of gateways that are not served.
         self.coordinator.leases.renew();
         if let GatewayStage::Prepared(prepared) =
             std::mem::replace(&mut assignment.stage, GatewayStage::Ending)

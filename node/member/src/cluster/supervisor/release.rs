@@ -1,4 +1,4 @@
-//! Gives gateways up in good order: by handover, or by releasing them when the process stops.
+//! Gives up gateways gracefully: by handover, or by releasing them when the process stops.
 
 use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
 use crate::cluster::{
@@ -99,7 +99,7 @@ impl GatewaySupervisor {
         held.packets(&service);
         service.stop_sending();
         self.publish();
-        // Addresses that were not silenced could send until the lease expires, so they must be
+        // Addresses that were not blocked could send until the lease expires, so they must be
         // removed.
         let silent = self.coordinator.leases.silenced().await;
         let relay = relay.filter(|_| silent);
@@ -237,7 +237,8 @@ impl GatewaySupervisor {
         self.leaving = true;
         let wanted = LeaderRequest::Leave(self.coordinator.me.clone());
         let until = Instant::now() + LEAVING;
-        // Also without gateways, or the leader would hand one to a process that has ended.
+        // Do this even without gateways, or the leader could assign a gateway to a process that has
+        // ended.
         if !self.health.has_failed()
             && matches!(
                 timeout(LEAVING, self.coordinator.ask(&wanted)).await,

@@ -13,7 +13,7 @@ pub(super) struct Entry<V> {
     pub(super) due: UnixMillis,
 }
 
-/// An entry, which is never evicted while somebody else holds this pointer.
+/// An entry, which is never evicted while another task holds this pointer.
 pub(super) type SharedEntry<V> = Arc<tokio::sync::Mutex<Entry<V>>>;
 
 /// At most `CAPACITY` entries.

@@ -16,7 +16,7 @@ evergate_catalog::limits! {
     /// being checked is waiting.
     const TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Bytes that the download of a long CRL must gain every 5 s. A peer is waiting; the total
+    /// Bytes that the download of a long CRL must receive every 5 s. A peer is waiting; the total
     /// length is limited by `crl_bytes` of `[limits]`.
     const MIN_PROGRESS: usize = 1_048_576;
 }

@@ -12,7 +12,8 @@ type Parsed = (Weak<Vec<u8>>, Arc<Crl>);
 pub(super) struct HeldCrls(Mutex<Vec<Parsed>>);
 
 impl HeldCrls {
-    /// Parses a CRL. The configuration has checked it, so this fails only if the process stops.
+    /// Parses a CRL. The configuration has checked the CRL, so this fails only if the process
+    /// stops.
     pub(super) async fn parsed(&self, held: &Arc<Vec<u8>>) -> Option<Arc<Crl>> {
         let (mut all, wanted) = (self.0.lock().await, Arc::downgrade(held));
         all.retain(|(source, _)| source.strong_count() > 0);

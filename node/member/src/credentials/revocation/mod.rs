@@ -33,7 +33,7 @@ evergate_catalog::limits! {
     /// Cached CRLs. One per CA.
     const MAX_CACHED: usize = 64;
 }
-/// Maximum number of complaints about CRLs that are remembered, so as not to repeat them.
+/// Maximum number of warnings about CRLs that are remembered so that they are not logged again.
 const MAX_COMPLAINTS: usize = 256;
 evergate_catalog::limits! {
     /// Maximum cache time of a CRL fetched over HTTP. New revocations should take effect soon.
@@ -43,17 +43,18 @@ evergate_catalog::limits! {
     /// Retry delay after a failed CRL fetch. Rejected peers retry immediately.
     const BACK_OFF: Duration = Duration::from_secs(30);
 }
-/// Least time between two looks at the CRLs of established SAs.
+/// Minimum interval between two checks of the CRLs of established SAs.
 const LEAST_WAIT: Duration = Duration::from_secs(1);
 
 /// The cache entry of one CRL.
 #[derive(Default)]
 struct CachedCrl {
     crl: Option<Arc<Crl>>,
-    /// An earlier list from the same place that stays in use, because `crl` is older or is not
-    /// signed by the same key.
+    /// An earlier CRL from the same URI that stays in use, because `crl` is older or is not signed
+    /// by the same key.
     proven: Option<Arc<Crl>>,
-    /// A hash of the bytes that it was read from. A long list is not parsed again for nothing.
+    /// A hash of the bytes that the CRL was read from. It avoids parsing a long, unchanged CRL
+    /// again.
     hash: Vec<u8>,
     /// The error of the last fetch, if it failed.
     failure: Option<String>,
@@ -93,7 +94,7 @@ impl CrlCache {
         }
     }
 
-    /// Logs why a CRL is of no use, once.
+    /// Logs why a CRL is unusable, once.
     pub(crate) fn complain(&self, text: String) {
         let mut said = self.complaints.lock();
         if said.len() >= MAX_COMPLAINTS {
@@ -123,7 +124,7 @@ impl CrlCache {
         self.fetched.subscribe()
     }
 
-    /// Fetches those of these CRLs that are due, and waits until the next one is.
+    /// Fetches the given CRLs if they are due, and waits until the next one is due.
     pub(crate) async fn follow(&self, uris: &[String], now: UnixMillis) {
         let refreshed = self.refreshed.notified();
         self.at(uris, now).await;
@@ -190,14 +191,14 @@ impl CrlCache {
         cached.lists()
     }
 
-    /// Describes problems with the CRLs. Skips those being fetched, and those unused for an hour,
-    /// whose CA may be gone.
+    /// Describes problems with the CRLs. Skips CRLs that are being fetched, and CRLs that were
+    /// unused for an hour, whose CA may be gone.
     pub(crate) fn failures(&self, now: UnixMillis) -> Vec<String> {
         let failure = |(uri, entry): (String, SharedEntry<CachedCrl>)| {
             let entry = entry.try_lock().ok()?;
             let entry = Some(&entry.value).filter(|e| now <= e.looked + REFRESH)?;
             let ended = entry.crl.as_ref().and_then(|crl| crl.next_update());
-            // If it expired after the last fetch, a newer one may exist by now.
+            // If the CRL expired after the last fetch, a newer one may exist by now.
             match (&entry.failure, ended.filter(|ended| *ended < entry.looked)) {
                 (Some(why), _) => Some(format!("the CRL at {uri} cannot be fetched: {why}")),
                 (None, Some(ended)) => Some(format!(
@@ -214,7 +215,7 @@ impl CrlCache {
 
     fn entry(&self, uri: &str) -> Option<SharedEntry<CachedCrl>> {
         self.entries.entry(&uri.to_owned(), |evicted| {
-            // A list that is gone takes nobody's access away, so nobody is notified.
+            // Removing a CRL revokes no certificate, so watchers are not notified.
             self.fetched.send_if_modified(|all| {
                 all.remove(evicted);
                 false
@@ -230,9 +231,9 @@ enum CrlLoadError {
     File(#[from] std::io::Error),
     #[error("{0}")]
     Fetch(#[from] fetch::FetchError),
-    #[error("it is longer than {0} bytes, which is crl_bytes of [limits]")]
+    #[error("the CRL is longer than {0} bytes, which is crl_bytes of [limits]")]
     TooLong(usize),
-    #[error("it is not a CRL that can be used: {0}")]
+    #[error("the data is not a usable CRL: {0}")]
     Malformed(String),
     #[error("only http:// and file: are supported")]
     Scheme,

@@ -130,7 +130,7 @@ async fn files_are_read_again_when_they_change() {
 #[tokio::test]
 async fn what_is_no_list_is_an_error() {
     for (answer, expected) in [
-        (ok(b"no list"), "it is not a CRL"),
+        (ok(b"no list"), "not a usable CRL"),
         (ok(&vec![0; MAX_CRL + 1]), "longer than 100000 bytes"),
         (
             b"HTTP/1.1 302 Found\r\nLocation: http://192.0.2.1/\r\nContent-Length: 0\r\n\r\n"
