@@ -124,7 +124,9 @@ fn an_empty_clone_takes_no_vote_while_its_member_runs_or_is_away() -> Result<()>
     )?;
     clone.spawn(&[])?;
     until(secs(30), "the clone is turned away", || {
-        Ok(clone.log()?.contains("is this process a copy of it?"))
+        Ok(clone
+            .log()?
+            .contains("is this process a copy of that member?"))
     })?;
     let text = format!("a clone of {} asks to join", ALL[original]);
     is_named(&trio, leader, original, "clone", &text)?;

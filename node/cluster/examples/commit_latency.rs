@@ -3,7 +3,7 @@
 //! TLS on loopback, each with its own log on the disk. Also how long a commit takes after the
 //! leader was killed.
 //!
-//! `cargo xtask measure commits` runs it.
+//! `cargo xtask measure commits` runs this program.
 
 #![allow(clippy::print_stdout, clippy::unwrap_used, missing_docs)]
 

@@ -1,6 +1,6 @@
 //! Prints the size of a member's store, day by day, under a month's load.
 //!
-//! `cargo xtask measure store` runs it.
+//! `cargo xtask measure store` runs this program.
 //!
 //! By default a month is thirty days of 72 MiB: the records of a thousand SAs rekeyed every hour.
 //! The state is 3 MiB.

@@ -24,7 +24,8 @@ impl FailureSignal {
         });
     }
 
-    /// The same for a member that is no longer part of its cluster, which no restart cures.
+    /// Sets the failure of a member that is no longer part of its cluster. A restart does not fix
+    /// this failure.
     pub(crate) fn exclude(&self, why: &str) {
         self.excluded.store(true, Ordering::Release);
         self.set(why);

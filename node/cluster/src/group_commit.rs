@@ -1,20 +1,20 @@
 //! Group commit: the rules that delay a log entry, so that more proposals share it.
 //!
 //! An entry costs a flush and a dozen wake-ups whatever it holds. On a fast disk, small entries in
-//! quick succession would take CPU time from the handshakes that wait for them. Under load
-//! an entry therefore keeps a distance from the one before it ([`CommitPacer`]). With Raft it also
-//! waits for that one's commit ([`PIPELINE_DELAY`]). An idle log delays nothing.
+//! quick succession would take CPU time from the handshakes that wait for them. Under load an entry
+//! therefore starts a minimum time after the previous entry ([`CommitPacer`]). With Raft it also
+//! waits for the previous entry's commit ([`PIPELINE_DELAY`]). An idle log delays nothing.
 
 use std::time::{Duration, Instant};
 
-/// The time that an entry waits for those in flight before it follows them. Pipelining pays only
-/// where commits are slower than this.
+/// How long an entry waits for the entries in flight before it is sent without waiting for them.
+/// Pipelining pays only where commits are slower than this.
 pub(crate) const PIPELINE_DELAY: Duration = Duration::from_millis(2);
 
 /// The number of waiting proposers in one entry from which the next entry is delayed.
 pub(crate) const SIBLINGS: usize = 4;
 
-/// The time from the beginning of such an entry to that of the next.
+/// The minimum time from the start of such an entry to the start of the next entry.
 const INTERVAL: Duration = Duration::from_micros(1500);
 
 /// Decides when the next entry may begin. Only an entry of many proposers delays the next.

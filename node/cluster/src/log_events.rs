@@ -4,7 +4,7 @@ evergate_catalog::events! {
     /// A new cluster forms only when all members of `cluster.members` run, and `member` does not
     /// answer yet.
     INFO BootstrapWaiting = "bootstrap-waiting",
-    /// The joining member has not been admitted yet, for the reason given. It retries.
+    /// The joining member has not been admitted yet, for the reason given. The member retries.
     INFO JoinWaiting = "join-waiting",
     /// A node with a certificate from the cluster's CA was not allowed to join, for the reason
     /// given. A member that has lost its disk is admitted after two seconds.
@@ -73,13 +73,13 @@ evergate_catalog::events! {
     /// Remedy: Nothing, unless the next start fails.
     WARN RaftStopFailed = "raft-stop-failed",
     /// The member stopped without a majority, so some of its changes were not committed. No peer
-    /// was told of them.
-    /// Remedy: Start the other members, or repair the network between them.
+    /// has learnt of those changes. Remedy: Start the other members, or repair the network between
+    /// them.
     WARN CommitsAbandoned = "commits-abandoned",
     /// Raft has stopped, for the reason given, so this member stops serving.
     /// Remedy: Check the disk. If the disk works, report a bug.
     ERROR RaftFailed = "raft-failed",
-    /// The replicated log cannot be written to this member's disk.
-    /// Remedy: Make room on the disk, or repair it.
+    /// The replicated log cannot be written to this member's disk. Remedy: Free space on the disk,
+    /// or repair it.
     ERROR StorageFailed = "storage-failed",
 }

@@ -20,7 +20,7 @@ impl Owners {
         own.map(|(gateway, epoch, _)| (*gateway, *epoch)).collect()
     }
 
-    /// Follows a state that has changed, before anybody else can read that.
+    /// Updates this copy from a changed state, before any other thread can read that state.
     pub(crate) fn follow(&self, state: &State) {
         let configured = state.policy().gateway_ids();
         let owned = configured.iter().filter_map(|&id| {

@@ -12,9 +12,9 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeroize::Zeroizing;
 
 evergate_catalog::limits! {
-    /// Bytes of commands in a log entry. An entry must not delay those behind it, and a proposal
-    /// must fit into one. A policy is one entry, with room for about 1,600 sites that each have a
-    /// connection and a key.
+    /// Bytes of commands in a log entry. An entry must not delay the entries behind it, and a
+    /// proposal must fit into one. A policy is one entry, with room for about 1,600 sites that each
+    /// have a connection and a key.
     pub(crate) const MAX_ENTRY: usize = 4 << 20;
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct QueuedProposal {
     pub(crate) encoded: Zeroizing<Vec<u8>>,
     /// `None` for a lazy proposal.
     pub(crate) answer: Option<OutcomeSender>,
-    /// Its place in the queue.
+    /// The proposal's place in the queue.
     pub(crate) _permit: OwnedSemaphorePermit,
 }
 
@@ -122,7 +122,7 @@ impl ProposalQueue {
         self.inner.lock()
     }
 
-    /// Appends a proposal. A lazy one waits up to `tick` to be batched with others.
+    /// Appends a proposal. A lazy proposal waits up to `tick` to be batched with others.
     pub(crate) fn push(
         &self,
         proposal: QueuedProposal,
@@ -139,7 +139,7 @@ impl ProposalQueue {
             inner.due = Some(Instant::now() + tick);
         }
         inner.waiting.push_back(proposal);
-        // A wake-up is a system call, and the taker needs one only when its deadline changes.
+        // A wake-up is a system call, and the consumer needs one only when its deadline changes.
         if before != (inner.eager, inner.due) {
             self.changed.notify_one();
         }

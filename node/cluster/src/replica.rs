@@ -118,8 +118,8 @@ impl Replica {
         self.0.shared.format_version
     }
 
-    /// Reads the state as of the last entry that was applied here. Nothing is applied meanwhile: be
-    /// brief.
+    /// Reads the state as of the last entry that was applied here. Nothing is applied meanwhile:
+    /// keep the closure short.
     pub fn read<R>(&self, read: impl FnOnce(&State) -> R) -> R {
         self.0.shared.read(read)
     }
@@ -182,7 +182,7 @@ impl Replica {
     /// Stops accepting proposals, commits pending ones, and waits for the log to close.
     pub async fn close(&self) {
         self.0.end();
-        // Fails only if the sender is gone, and it is in `shared`.
+        // Fails only if the sender is gone, which cannot happen because `shared` holds it.
         let _ = self
             .0
             .shared

@@ -3,8 +3,8 @@
 //! openraft fills them even without its feature `runtime-stats`, and their library spends 26 MB on
 //! tables when the first one is made (`findings/openraft-builds-unused-histogram-tables.sh`). That
 //! was most of a small member's anonymous memory, and a third of the time that a restart takes. The
-//! workspace therefore patches this crate in. It has the names that openraft uses, and records
-//! nothing. Drop it once openraft makes the library optional.
+//! workspace therefore patches this crate in. This crate has the names that openraft uses, and
+//! records nothing. Drop this crate once openraft makes the library optional.
 
 use std::{fmt, marker::PhantomData};
 
@@ -13,7 +13,7 @@ use std::{fmt, marker::PhantomData};
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
-    /// Creates it.
+    /// Creates an empty histogram.
     pub fn new() -> Self {
         Self(PhantomData)
     }
@@ -52,12 +52,12 @@ impl fmt::Display for PercentileStats {
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// Creates it.
+    /// Creates an empty chart.
     pub fn new() -> Self {
         Self
     }
 
-    /// Leaves it as it is.
+    /// Returns the chart unchanged.
     #[must_use]
     pub fn add(self, _name: &str, _histogram: Histogram) -> Self {
         self

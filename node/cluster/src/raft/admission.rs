@@ -30,7 +30,7 @@ pub(crate) enum EnrolmentError {
     /// The cluster cannot decide now. A later attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The member still answers as another node. A later attempt may succeed.
+    /// The member still answers under another node ID. A later attempt may succeed.
     #[error("{0}")]
     StillAnswers(String),
     /// An unexpected failure.
@@ -83,11 +83,11 @@ impl JoinAdmission {
         }
     }
 
-    /// Answers a joiner whose certificate has this name. `hears_leader` says whether the leader's
-    /// lease heartbeats arrive here.
+    /// Answers a joiner whose certificate has this name. `hears_leader` indicates whether the
+    /// leader's lease heartbeats arrive here.
     ///
     /// # Errors
-    /// Why not: for good ([`EnrolmentError::Denied`]), or not now.
+    /// If the joiner is not admitted: permanently ([`EnrolmentError::Denied`]), or for now.
     pub(crate) async fn join(
         &self,
         name: &str,
@@ -112,10 +112,10 @@ impl JoinAdmission {
             .collect();
         if let Some(own) = former.values().next() {
             if former.keys().any(|id| is_arbiter(*id) != is_arbiter(node)) {
-                let why = format!("{name:?} has another role: remove it, and add it again");
+                let why = format!("{name:?} has another role: remove the member, and add it again");
                 return Err(self.refuse(name, &why));
             }
-            // A clone of the leader never asks the leader, whose name it has.
+            // A clone of the leader never asks the leader, because it has the leader's name itself.
             let leader = raft.server_metrics().borrow_watched().current_leader;
             if hears_leader && leader.is_some_and(|id| id != node && former.contains_key(&id)) {
                 return Err(self.turn_away(name));
@@ -247,20 +247,20 @@ impl JoinAdmission {
         }
     }
 
-    /// Puts off a process whose member still answers as another node. That is a clone, unless the
-    /// member has lost its data a moment ago.
+    /// Defers a process whose member still answers under another node ID. Such a process is a
+    /// clone, unless the member has lost its data a moment ago.
     fn turn_away(&self, name: &str) -> EnrolmentError {
         let why = format!(
-            "{name:?} still answers with its state: is this process a copy of it? It is not admitted while that member runs"
+            "{name:?} still answers with its state: is this process a copy of that member? This process is not admitted while that member runs"
         );
         self.refuse(name, &why);
         EnrolmentError::StillAnswers(why)
     }
 
-    /// Puts off a member whose readmission would need the vote that it has lost.
+    /// Defers a member whose readmission would need the vote that it has lost.
     fn advise_recovery(&self, name: &str) -> EnrolmentError {
         let why = format!(
-            "{name:?} has started without its state, and no majority exists without that state. If it is lost, stop all members, and run `evergate recover` on one that has its state"
+            "{name:?} has started without its state, and no majority exists without that state. If the state is lost, stop all members, and run `evergate recover` on one that has its state"
         );
         self.refuse(name, &why);
         EnrolmentError::Unavailable(why)
@@ -287,7 +287,7 @@ impl JoinAdmission {
     }
 }
 
-/// Whether the other voters are no majority without these nodes.
+/// Whether the other voters lack a majority without these nodes.
 fn is_indispensable(membership: &Membership, nodes: &BTreeMap<NodeId, RaftNode>) -> bool {
     membership.get_joint_config().iter().any(|voters| {
         let others = voters.iter().filter(|id| !nodes.contains_key(id));
@@ -295,7 +295,7 @@ fn is_indispensable(membership: &Membership, nodes: &BTreeMap<NodeId, RaftNode>)
     })
 }
 
-/// Whether a node is this leader, or has answered it of late.
+/// Whether a node is this leader, or has answered it recently.
 fn answers(raft: &Raft, node: NodeId) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, future::pending, io, sync::Arc, time::Duration}
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::debug;
 
-/// Pause after a snapshot that an arbiter has not taken.
+/// Pause after a snapshot that an arbiter has not accepted.
 const SEND_AGAIN: Duration = Duration::from_secs(5);
 
 /// On an arbiter: whenever it leads, transfers the leadership to the first member that has all
@@ -69,13 +69,13 @@ pub(super) async fn supply_snapshots(cluster: Cluster) {
                 .nodes()
                 .any(|(id, _)| is_arbiter(*id))
     };
-    // The last index of the snapshot that each arbiter has taken.
+    // The last index of the snapshot that each arbiter has accepted.
     let mut taken: BTreeMap<NodeId, u64> = BTreeMap::new();
     while let Ok(Some(vote)) = leader_view.wait_for(supplies).await.map(|o| o.leading) {
         let latest = metrics.borrow_watched().snapshot.map(|id| id.index);
         let members = cluster.members();
         taken.retain(|id, _| members.iter().any(|m| m.id == *id));
-        // Raft looks after an arbiter that lacks some of the snapshot's entries.
+        // Raft itself replicates to an arbiter that lacks some of the snapshot's entries.
         let is_due = |m: &&MemberStatus| {
             m.is_arbiter()
                 && m.answers()
@@ -94,10 +94,10 @@ pub(super) async fn supply_snapshots(cluster: Cluster) {
     }
 }
 
-/// Returns `None` if the arbiter has not taken the snapshot. The link logs why.
+/// Returns `None` if the arbiter has not accepted the snapshot. The connection logs the reason.
 async fn send_snapshot(cluster: &Cluster, vote: Vote, arbiter: &MemberStatus) -> Option<()> {
     let snapshot = cluster.0.raft.get_snapshot().await.ok()??;
-    // A snapshot from a later term must not travel under this vote.
+    // A snapshot from a later term must not be sent under this vote.
     LeaderView::of(&cluster.0.raft)
         .leading
         .filter(|now| *now == vote)?;

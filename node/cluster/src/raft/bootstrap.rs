@@ -36,10 +36,10 @@ evergate_catalog::limits! {
 /// This member's node ID and start mode.
 pub(super) struct StartPlan {
     pub(super) node: NodeId,
-    /// The generation of the cluster that it is part of.
+    /// The generation of the cluster that this member is part of.
     pub(super) generation: Generation,
     mode: StartMode,
-    /// Whether it must ask the configured members to add it.
+    /// Whether this member must ask the configured members to add it.
     must_join: bool,
 }
 
@@ -55,9 +55,9 @@ enum StartMode {
     Enter,
 }
 
-/// Decides how to start. A member with an empty log may have lost one in which it voted and
-/// acknowledged entries. It therefore asks all others whether a cluster exists, and if so rejoins
-/// under a new node ID that has never voted.
+/// Decides how to start. A member with an empty log may have lost an earlier log, in which it voted
+/// and acknowledged entries. It therefore asks all others whether a cluster exists, and if so
+/// rejoins under a new node ID that has never voted.
 pub(super) async fn decide(
     config: &RaftConfig,
     identity: StoredIdentity,
@@ -125,8 +125,8 @@ pub(super) async fn decide(
 }
 
 /// Checks that no existing cluster counts this member as its own. A member bootstrapping alone has
-/// nobody to ask, and would form a second cluster with the same addresses. But existing members
-/// would send it a hello each second.
+/// no other member to ask, and would form a second cluster with the same addresses. But existing
+/// members would send it a hello each second.
 pub(super) async fn ensure_no_cluster(
     config: &RaftConfig,
     greeted: &watch::Sender<bool>,
@@ -180,10 +180,10 @@ async fn discover(
         match (silent, refused) {
             _ if !forming => return Ok((StartMode::Join, generation)),
             (None, None) => return Ok((StartMode::Form, generation)),
-            // Their member list differs from ours.
+            // The other member's list of members differs from ours.
             (_, Some((node, status))) => {
                 return Err(JoinError::Refused(format!(
-                    "{:?} says: {}; a new member needs a token (`evergate ctl member add`)",
+                    "{:?} answered: {}; a new member needs a token (`evergate ctl member add`)",
                     node.name,
                     status.message()
                 )));
@@ -205,8 +205,8 @@ async fn discover(
     }
 }
 
-/// Queries members until the leader admits this one; it may not be in the membership yet. Returns
-/// the cluster's generation.
+/// Queries members until the leader admits this member, which may not be in the membership yet.
+/// Returns the cluster's generation.
 async fn request_admission(
     join_config: &JoinConfig,
     peers: &MemberClients,
@@ -265,8 +265,8 @@ fn join_request(
     }
 }
 
-/// Queries the configured members, and those they report, in turn until this one is added. The
-/// leader may be a newer member, whose calls are accepted only once it is known.
+/// Queries the configured members, and the members that they report, in turn until this member is
+/// added. The leader may be a newer member, whose calls are accepted only once it is known.
 async fn join(
     configured: Vec<RaftNode>,
     request: JoinRequest,
@@ -384,8 +384,8 @@ pub(super) async fn start_when_safe(
         .unwrap_or_else(|| machine.membership().clone());
     let alone = is_alone(config, plan.node, &stored)?;
     if plan.mode == StartMode::Restart && !alone {
-        // Vote holds and promises are forgotten in a restart, so this process takes no part until
-        // they have ended. The last process may have had another timing.
+        // Vote holds and promises are lost in a restart, so this process takes no part in Raft
+        // until they have expired. The previous process may have used different timers.
         time::sleep(identity.vote_hold * evergate_ownership::VOTE_HOLDS_PER_PROMISE).await;
     }
     if peers.is_some() {

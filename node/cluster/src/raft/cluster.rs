@@ -38,9 +38,9 @@ pub struct Leader {
     pub id: NodeId,
     /// Member name.
     pub name: String,
-    /// Its address on each [path](evergate_ownership::paths).
+    /// The leader's address on each [path](evergate_ownership::paths).
     pub address: String,
-    /// Its term: a later leader has a greater one.
+    /// The leader's term. A later leader has a greater term.
     pub term: u64,
 }
 
@@ -51,28 +51,28 @@ pub struct MemberStatus {
     pub id: NodeId,
     /// Member name.
     pub name: String,
-    /// Its address on each [path](evergate_ownership::paths).
+    /// The member's address on each [path](evergate_ownership::paths).
     pub address: String,
-    /// Whether it is a voter rather than a learner.
+    /// Whether the member is a voter rather than a learner.
     pub voter: bool,
-    /// Whether it is the leader.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// Time since it last acknowledged a message from the leader. Known only on the leader; zero
-    /// for the leader itself.
+    /// Time since the member last acknowledged a message from the leader. Known only on the leader;
+    /// zero for the leader itself.
     pub acknowledged: Option<Duration>,
-    /// The first log index it is missing. Known only on the leader.
+    /// The first log index that the member is missing. Known only on the leader.
     pub next_index: Option<u64>,
-    /// Number of entries it lags behind the leader. Known only on the leader.
+    /// Number of entries by which the member lags behind the leader. Known only on the leader.
     pub lag: Option<u64>,
 }
 
 impl MemberStatus {
-    /// Whether it only votes: it serves no gateway, and takes no call but Raft's.
+    /// Whether the member only votes: it serves no gateway, and accepts only Raft's calls.
     pub fn is_arbiter(&self) -> bool {
         is_arbiter(self.id)
     }
 
-    /// Whether this member leads, and has heard it of late.
+    /// Whether the local member is the leader, and has heard from this member recently.
     pub(super) fn answers(&self) -> bool {
         self.acknowledged.is_some_and(|ago| ago < ANSWERING)
     }
@@ -88,7 +88,7 @@ impl MemberStatus {
 /// Error from a change of the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// Only the leader can do it.
+    /// Only the leader can perform the operation.
     #[error("this member is not the leader")]
     NotLeader,
     /// There is no such member.
@@ -145,7 +145,7 @@ impl Cluster {
         self.0.timing
     }
 
-    /// The round trips and disk writes of late.
+    /// The recently measured round-trip times and disk write times.
     pub fn measured(&self) -> Measured {
         self.0.log.measurements().read()
     }
@@ -212,9 +212,9 @@ impl Cluster {
         }
     }
 
-    /// The time from which a quorum has agreed to vote for nobody for `election_max`, except in a
-    /// transfer. This member vote holds what the others have, because it counts itself among the
-    /// quorum. Takes no lock of Raft's.
+    /// The time from which a quorum has agreed to vote for no other candidate for `election_max`,
+    /// except in a transfer. This member holds its own vote for as long as the others hold theirs,
+    /// because it counts itself among the quorum. Takes no lock of Raft's.
     pub fn quorum_vote_hold(&self) -> Option<Instant> {
         let now = Instant::now();
         // The copy of the role is not updated after Raft has ended.
@@ -228,7 +228,8 @@ impl Cluster {
         Some(acked)
     }
 
-    /// The term in which this member led a moment ago, if it did. Takes no lock of Raft's.
+    /// The term in which this member was the leader a moment ago, if it was. Takes no lock of
+    /// Raft's.
     pub fn led_term(&self) -> Option<u64> {
         let leading = self.0.leader_view.borrow().leading;
         leading.map(|vote| vote_parts(&vote).0)
@@ -265,7 +266,8 @@ impl Cluster {
     /// no-op on a standalone member.
     ///
     /// # Errors
-    /// If they are unusable or belong to another member. The old ones then stay in use.
+    /// If the credentials are unusable or belong to another member. The old credentials then stay
+    /// in use.
     pub fn renew_credentials(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
         match &self.0.peers {
             Some(peers) => peers.renew(credentials),
@@ -326,7 +328,8 @@ impl Cluster {
     /// be stopped first: votes in a transfer do not wait for this leader's timeout.
     ///
     /// # Errors
-    /// If this member does not lead, there is no such member, or it did not take over in time.
+    /// If this member is not the leader, there is no such member, or that member did not take over
+    /// in time.
     pub async fn transfer_leader(&self, to: &str) -> Result<(), ClusterError> {
         if !self.is_leader() {
             return Err(ClusterError::NotLeader);
@@ -380,7 +383,7 @@ impl Cluster {
         added.map(drop).map_err(failed)
     }
 
-    /// Makes a learner of a voter. Returns once committed.
+    /// Demotes a voter to a learner. Returns once committed.
     pub(super) async fn demote(&self, id: NodeId) -> Result<(), ClusterError> {
         let change = ChangeMembers::RemoveVoters([id].into());
         let changed = self.0.raft.change_membership(change, true).await;
@@ -439,7 +442,7 @@ impl Cluster {
     /// leader, which confirms its leadership with a round of messages.
     ///
     /// # Errors
-    /// If this member does not lead.
+    /// If this member is not the leader.
     pub async fn barrier(&self) -> Result<(), ClusterError> {
         self.0
             .raft
@@ -449,8 +452,9 @@ impl Cluster {
             .map_err(failed)
     }
 
-    /// Sets the handler for other members' [`Cluster::renew_leases`] calls. It receives the
-    /// caller's name and request. It shares a thread with lease heartbeats, so it must not block.
+    /// Sets the handler for other members' [`Cluster::renew_leases`] calls. The handler receives
+    /// the caller's name and request. It shares a thread with lease heartbeats, so it must not
+    /// block.
     pub fn on_renew_leases(&self, handler: LeaseHandler) {
         self.0.services.leases.set(handler);
     }
@@ -459,7 +463,7 @@ impl Cluster {
     /// directly.
     ///
     /// # Errors
-    /// If it does not answer within the deadline, or refuses.
+    /// If the leader does not answer within the deadline, or refuses.
     pub async fn renew_leases(
         &self,
         leader: &Leader,
@@ -467,7 +471,7 @@ impl Cluster {
         deadline: Duration,
     ) -> Result<Bytes, ClusterError> {
         if is_arbiter(leader.id) {
-            return Err(failed("an arbiter leads for a moment"));
+            return Err(failed("an arbiter is temporarily the leader"));
         }
         if leader.id == self.0.id {
             let handler = self
@@ -485,7 +489,7 @@ impl Cluster {
     }
 
     /// Runs a function on the thread that sends lease heartbeats and serves the connections for
-    /// leases. A standalone member has none.
+    /// leases. A standalone member has no such thread.
     pub fn on_lease_heartbeat_thread(&self, work: impl FnOnce() + Send + 'static) {
         if let Some(peers) = &self.0.peers {
             peers
@@ -503,7 +507,8 @@ impl Cluster {
     /// Forwards an operator's request to another member.
     ///
     /// # Errors
-    /// If there is no such member, or it misses the deadline; it may still execute the request.
+    /// If there is no such member, or that member misses the deadline, in which case it may still
+    /// execute the request.
     pub async fn forward(
         &self,
         member: &str,
@@ -536,7 +541,8 @@ impl Cluster {
     /// other member stops accepting or is gone.
     ///
     /// # Errors
-    /// If it does not answer within the deadline, or refuses; or if it is this member.
+    /// If the other member does not answer within the deadline or refuses, or if the target is this
+    /// member itself.
     pub async fn relay(
         &self,
         member: &str,

@@ -9,9 +9,9 @@ use evergate_state::SnapshotError;
 use evergate_store::{Storage, StoreError, seal::BlobSealError};
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
-/// Raft's own timers. They are fixed when it starts, and are also its time-outs for answers, so
-/// they are longer than any network or disk needs. Lease heartbeats and
-/// [elections](super::election) keep the time instead.
+/// Raft's own timers. They are fixed when it starts, and are also its timeouts for answers, so they
+/// are longer than any network or disk needs. Lease heartbeats and [elections](super::election) use
+/// shorter timers of their own instead.
 const RAFT_HEARTBEAT: Duration = Duration::from_millis(250);
 evergate_catalog::limits! {
     /// Timeout for entries to become durable on a member. Then the connection is considered dead.
@@ -74,7 +74,7 @@ pub enum JoinError {
     /// The snapshot cannot be opened.
     #[error("snapshot {number}: {source}")]
     Snapshot {
-        /// Number of entries it covers.
+        /// Number of entries that the snapshot covers.
         number: u64,
         /// The sealing error.
         source: BlobSealError,
@@ -82,7 +82,7 @@ pub enum JoinError {
     /// The snapshot was unsealed but cannot be decoded.
     #[error("snapshot {number}: {source}")]
     SnapshotContent {
-        /// Number of entries it covers.
+        /// Number of entries that the snapshot covers.
         number: u64,
         /// The decoding error.
         source: SnapshotError,
@@ -135,7 +135,8 @@ impl RaftConfig {
             arbiters: BTreeSet::new(),
             join: None,
             credentials: None,
-            // Timing is irrelevant here: there are no followers, and it elects itself at once.
+            // Timing is irrelevant here: there are no followers, and the member elects itself at
+            // once.
             timing: ElectionTiming {
                 heartbeat: Duration::from_millis(100),
                 election_min: Duration::from_millis(300),
@@ -208,7 +209,8 @@ impl RaftConfig {
             heartbeat_interval: millis(RAFT_HEARTBEAT.max(self.timing.heartbeat)),
             election_timeout_min: millis(patience),
             election_timeout_max: millis(patience + patience / 5),
-            // Our transport reports a log that has shrunk. Raft must bear the cases that it misses.
+            // Our transport reports a log that has shrunk. Raft must tolerate the cases that the
+            // transport misses.
             allow_log_reversion: Some(true),
             enable_pre_vote: Some(true),
             install_snapshot_timeout: 60_000,

@@ -1,4 +1,4 @@
-//! The restored disks and clones that this member has met, for the doctor and metrics.
+//! The restored disks and clones that this member has detected, for the doctor and metrics.
 
 use super::{Cluster, types::NodeId};
 use std::{
@@ -9,15 +9,16 @@ use std::{
 /// Time after its last request to join for which a clone is reported.
 const CLONE_GONE: Duration = Duration::from_secs(5);
 
-/// Maximum number of sightings; far more than a cluster has members. Beyond it all are forgotten.
+/// Maximum number of sightings; far more than a cluster has members. Beyond this number, all
+/// sightings are forgotten.
 const MAX_ADDRESS_USES: usize = 256;
 
 /// The way in which a member was copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CopyKind {
-    /// Its disk was restored, and it has not rejoined yet.
+    /// The member's disk was restored, and the member has not rejoined yet.
     Restored,
-    /// Another process asks to join with its certificate.
+    /// Another process asks to join with the member's certificate.
     Clone,
 }
 
@@ -37,7 +38,7 @@ impl Copies {
 }
 
 impl Cluster {
-    /// The members of which a copy is a fault now, as far as this member has seen.
+    /// The members for which this member has detected a copy that is still a fault.
     pub fn copies(&self) -> Vec<(String, CopyKind)> {
         let members = self.members();
         let copies = self.0.log.measurements().copies();

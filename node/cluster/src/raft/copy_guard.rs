@@ -1,9 +1,9 @@
 //! Keeps a copy of a member's disk from acting where Raft would not stop it.
 //!
-//! A clone has the node ID of a running member, so a process first greets its own address. A
-//! restored disk on which its node is the only voter needs nobody's vote, and would write a second
-//! log with the same terms. Such a process exchanges nothing but greetings with another member
-//! until that member's [`Report`] fits this disk.
+//! A clone has the node ID of a running member, so a process first sends a greeting to its own
+//! address. A restored disk on which its node is the only voter needs no other vote, and would
+//! write a second log with the same terms. Such a process exchanges nothing but greetings with
+//! another member until that member's [`Report`] matches this disk.
 
 use super::{
     CopyKind, JoinError,
@@ -107,7 +107,7 @@ impl CopyGuard {
                 log!(
                     JoinRefused,
                     member,
-                    "a clone of {member:?} with a copy of its disk was started, and is turned away"
+                    "a clone of {member:?} with a copy of its disk was started, and is refused"
                 );
             }
             Inquiry::RolledBack => {
@@ -115,7 +115,7 @@ impl CopyGuard {
                 log!(
                     MemberRolledBack,
                     member,
-                    "the disk of {member:?} was restored from a copy: it does not count until it has rejoined"
+                    "the disk of {member:?} was restored from a copy: that member does not count until it has rejoined"
                 );
             }
             Inquiry::Address(_) | Inquiry::Disk => {}
@@ -143,7 +143,7 @@ impl CopyGuard {
     /// Checks this disk before Raft starts from it.
     ///
     /// # Errors
-    /// If this process is a clone, or the only voter by a disk that was restored.
+    /// If this process is a clone, or is the only voter according to a restored disk.
     pub(super) async fn check_start(
         &self,
         own: &LocalProposer,
@@ -190,7 +190,7 @@ impl CopyGuard {
         }
     }
 
-    /// Compares this disk with those of these members that are not confirmed yet.
+    /// Compares this disk with the disks of the given members that are not confirmed yet.
     pub(super) async fn confirm(&self, others: &[RaftNode], peers: &MemberClients) {
         let Some(own) = self.own.get() else { return };
         let pending = others

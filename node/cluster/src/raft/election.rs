@@ -1,9 +1,10 @@
-//! The times at which this member stands for election.
+//! The times at which this member starts an election.
 //!
-//! Raft's own time-outs are fixed when it starts, so they are set too long to matter. A voter
-//! stands when its vote hold has run out: first in the turns that the leader gave its successors,
-//! then at random times. Both follow the measured round trips and disk writes, and no member upsets
-//! an election that may still succeed ([`LeaseHeartbeats::is_electing`]).
+//! Raft's own timeouts are fixed when it starts, so they are set too long to matter. A voter
+//! becomes a candidate when its vote hold has expired: first in the turns that the leader gave its
+//! successors, then at random times. Both kinds of timer follow the measured round trips and disk
+//! writes, and no member disrupts an election that may still succeed
+//! ([`LeaseHeartbeats::is_electing`]).
 
 use super::{
     Cluster,
@@ -21,13 +22,14 @@ use tokio::time;
 /// Turns that each successor gets.
 const TURNS: u32 = 2;
 
-/// Pre-votes in one turn at most. The first may come before the others' vote holds have ended.
+/// Maximum number of pre-votes in one turn. The first may come before the others' vote holds have
+/// ended.
 const TRIES: u32 = 6;
 
 /// The longest random pause between two attempts.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// Stands for election whenever no leader is heard.
+/// Starts an election whenever no heartbeat from a leader arrives.
 pub(super) async fn run(cluster: Cluster, lease_heartbeats: LeaseHeartbeats) {
     if is_arbiter(cluster.id()) {
         return when_needed(&cluster, &lease_heartbeats).await;
@@ -50,7 +52,7 @@ pub(super) async fn run(cluster: Cluster, lease_heartbeats: LeaseHeartbeats) {
     }
 }
 
-/// Stands only after refusing a candidate, which may need this arbiter's entries.
+/// Starts an election only after refusing a candidate, which may need this arbiter's entries.
 async fn when_needed(cluster: &Cluster, lease_heartbeats: &LeaseHeartbeats) {
     loop {
         lease_heartbeats.outdated_candidate().notified().await;
@@ -88,7 +90,7 @@ async fn in_turn(
             }
             stand(&cluster.0.raft).await?;
             time::sleep_until(begin + turn * tried / TRIES).await;
-            // Another pre-vote would queue behind the election that is beginning, and upset it.
+            // Another pre-vote would queue behind the election that is beginning, and disrupt it.
             if lease_heartbeats.take_backing() || begin.elapsed() >= turn {
                 break;
             }
@@ -97,7 +99,7 @@ async fn in_turn(
     Ok(())
 }
 
-/// Asks for pre-votes after random pauses, whenever this member is a voter that does not lead.
+/// Asks for pre-votes after random pauses, whenever this member is a voter and not the leader.
 async fn at_random(
     cluster: &Cluster,
     lease_heartbeats: &LeaseHeartbeats,
@@ -121,7 +123,7 @@ async fn at_random(
     Ok(())
 }
 
-/// Asks for pre-votes. A leader does not.
+/// Asks for pre-votes, unless this member is the leader.
 async fn stand(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
     release(raft).await?;
     raft.trigger().elect(true).await
@@ -136,7 +138,8 @@ pub(super) async fn release(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
     };
     let (_, leader, is_elected) = vote_parts(&vote);
     if is_elected && leader != own {
-        // A transfer to another node does nothing else, and only if the vote is still this one.
+        // A leadership transfer to another node has no other effect, and takes effect only if the
+        // vote has not changed.
         let transfer = TransferLeaderRequest::new(vote, leader, None);
         let _ = raft.handle_transfer_leader(transfer).await?;
     }

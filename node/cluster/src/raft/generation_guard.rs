@@ -81,7 +81,7 @@ pub(crate) struct GenerationGuard {
 }
 
 impl GenerationGuard {
-    /// For a member that has, or will have, this log.
+    /// Creates the guard for a member that has, or will have, this log.
     ///
     /// # Errors
     /// If the log is already superseded.
@@ -100,10 +100,11 @@ impl GenerationGuard {
         Ok(Self { own, log, failed })
     }
 
-    /// Checks a caller's generation. An older one is refused; a later one supersedes this member.
+    /// Checks a caller's generation. A caller of an older generation is refused; a later generation
+    /// supersedes this member.
     ///
     /// # Errors
-    /// If they are not the same.
+    /// If the caller's generation differs from this member's.
     pub(crate) async fn check(&self, theirs: Generation) -> Result<(), GenerationMismatch> {
         let Some(own) = self.own.get() else {
             return Ok(());
@@ -117,7 +118,7 @@ impl GenerationGuard {
     /// Checks that a call comes from this generation.
     ///
     /// # Errors
-    /// If it does not; the refusal names this generation.
+    /// If the call comes from another generation. The refusal names this member's generation.
     pub(crate) fn agree(&self, theirs: Option<Generation>) -> Result<(), GenerationMismatch> {
         let theirs = theirs.unwrap_or_default();
         match self.own.get() {
@@ -146,7 +147,7 @@ impl GenerationGuard {
     /// Asks these members whether there is a later generation.
     ///
     /// # Errors
-    /// If there is.
+    /// If a member reports a later generation.
     pub(super) async fn ask(
         &self,
         others: Vec<RaftNode>,
@@ -162,7 +163,7 @@ impl GenerationGuard {
         };
         let asked = others.iter().map(|other| {
             let (mut peer, request) = (peers.member(other), request.clone());
-            // Time out each call separately, so a silent member does not mask the others'
+            // Time out each call separately, so an unresponsive member does not mask the others'
             // responses.
             async move {
                 let reported = tokio::time::timeout(QUERY_TIMEOUT, peer.hello(request))

@@ -1,9 +1,9 @@
 //! The current leader and voters, for the threads that keep leases.
 //!
 //! Raft locks its metrics for every message that it handles. A real-time thread that read them
-//! would now and then wait for an ordinary one that has lost its CPU. This copy is written only
-//! when it changes, by the thread that sends lease heartbeats, so no lease heartbeat rests on an
-//! older one.
+//! would now and then wait for an ordinary thread that has lost its CPU. This copy is written only
+//! when it changes, by the thread that sends lease heartbeats, so no lease heartbeat is based on an
+//! outdated copy.
 
 use super::{
     machine::Raft,
@@ -17,7 +17,7 @@ use tokio::{runtime::Handle, sync::watch, task::JoinSet};
 /// This member's role, as of a moment ago.
 #[derive(Clone, PartialEq)]
 pub(super) struct LeaderView {
-    /// The vote by which it leads, if it does.
+    /// The vote that made this member the leader, if it is the leader.
     pub(super) leading: Option<Vote>,
     pub(super) membership: Arc<Membership>,
 }

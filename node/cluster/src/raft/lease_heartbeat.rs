@@ -3,12 +3,12 @@
 //! Raft answers a heartbeat only when its log is written, on threads that also apply it. The leader
 //! therefore sends each voter a lease heartbeat as well, from a thread and on a connection that
 //! only leases use. A voter that answers [agrees](VoteHold) not to vote for `election_max`, or
-//! longer if the leader is far away. The leader's quorum lease rests on those vote holds alone.
+//! longer if the leader is far away. The leader's quorum lease depends on those vote holds alone.
 //! Lease heartbeats take every path to a voter at once, so the loss of one path costs no time.
 //!
 //! A lease heartbeat also ranks its receiver among the leader's successors. When lease heartbeats
-//! stop, they stand for [election](super::election) in that order: the first without delay, and no
-//! two at once.
+//! stop, the successors start an [election](super::election) in that order: the first without
+//! delay, and no two at once.
 
 use super::{
     Cluster, election,
@@ -65,9 +65,9 @@ pub(crate) struct LeaseHeartbeat {
 /// A voter's answer to a lease heartbeat.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseHeartbeatAnswer {
-    /// The duration of its vote hold.
+    /// The duration of the voter's vote hold.
     lasts: Duration,
-    /// What is left of its [promises](super::promises), by the owners' names.
+    /// The remaining time of the voter's [promises](super::promises), by the owners' names.
     promises: Vec<(String, Duration)>,
 }
 
@@ -81,7 +81,7 @@ struct LeaseHeartbeatState {
     measurements: Measurements,
     vote_hold: Mutex<VoteHold>,
     promises: Mutex<Promises>,
-    /// The longest extension of a vote hold that the next process would wait out.
+    /// The longest extension of a vote hold that the next process would wait for after a restart.
     stored_extension: Mutex<Duration>,
     backoff: Mutex<ElectionBackoff>,
     tie_break: Mutex<PreVoteTieBreak>,
@@ -95,7 +95,7 @@ struct LeaseHeartbeatState {
 }
 
 impl LeaseHeartbeats {
-    /// `runtime` is the one for leases, and `term` that of the stored vote.
+    /// `runtime` is the runtime for leases, and `term` is the term of the stored vote.
     pub(crate) fn new(
         runtime: Handle,
         timing: ElectionTiming,
@@ -131,15 +131,15 @@ impl LeaseHeartbeats {
         self.0.promises.lock()
     }
 
-    /// Holds the vote for the leader of `term` from `since` on, and returns until when. That leader
-    /// must read the [`Self::promises`] afterwards.
+    /// Holds the vote for the leader of `term` from `since` on, and returns the end of the vote
+    /// hold. That leader must read the [`Self::promises`] afterwards.
     pub(super) fn give_vote_hold(&self, term: u64, since: Instant) -> Option<Instant> {
         let until = self.vote_hold().give(term, since)?;
         self.promises().vote_held(term, until, Instant::now());
         Some(until)
     }
 
-    /// Makes a promise to a member, of a duration that the next process would wait out.
+    /// Makes a promise to a member, for no longer than the next process would wait after a restart.
     pub(crate) fn promise(&self, member: &str) -> Option<Promise> {
         let vote_hold = self.0.timing.election_max + *self.stored_extension();
         (self.promises()).give(member, vote_hold * VOTE_HOLDS_PER_PROMISE, Instant::now())
@@ -166,13 +166,13 @@ impl LeaseHeartbeats {
         self.0.stored_extension.lock()
     }
 
-    /// The time that an election takes at most, by what is measured: a vote and the new leader's
-    /// first message each need a round trip, and a write at both ends.
+    /// The time that an election takes at most, according to the measurements: a vote and the new
+    /// leader's first message each need a round trip, and a write at both ends.
     pub(crate) fn election_time(&self) -> Duration {
         self.0.timing.election_min + self.0.measurements.read().commit() * 4
     }
 
-    /// Whether the election that began `term`, in which this member is, may still succeed.
+    /// Whether the election for `term`, which is this member's current term, may still succeed.
     pub(crate) fn is_electing(&self, term: u64) -> bool {
         let (usual, now) = (self.election_time(), Instant::now());
         let mut backoff = self.backoff();
@@ -180,7 +180,7 @@ impl LeaseHeartbeats {
         backoff.is_running(usual, now)
     }
 
-    /// Takes a lease heartbeat from the leader at these addresses, and returns the answer if this
+    /// Handles a lease heartbeat from the leader at these addresses, and returns the answer if this
     /// member holds its vote.
     pub(crate) fn answer(
         &self,
@@ -205,8 +205,8 @@ impl LeaseHeartbeats {
         self.0.last.subscribe()
     }
 
-    /// Lets a request for a vote in this term through to Raft, unless this member is bound. A
-    /// leader that transfers the leadership has stopped relying on vote holds.
+    /// Lets a request for a vote in this term through to Raft, unless this member is bound by a
+    /// vote hold. A leader that transfers the leadership has stopped relying on vote holds.
     pub(crate) fn ballot(&self, term: u64, is_transfer: bool) -> Option<Ballot> {
         let mut vote_hold = self.vote_hold();
         if !is_transfer && vote_hold.binds(Instant::now()) {
@@ -249,7 +249,7 @@ pub(crate) struct Ballot {
 }
 
 impl Ballot {
-    /// Raft has not voted.
+    /// Records that Raft has not granted the vote.
     pub(crate) fn refused(mut self) {
         self.cast = None;
     }
@@ -328,7 +328,7 @@ impl<'a> Term<'a> {
         }
     }
 
-    /// Sends until it is dropped.
+    /// Sends lease heartbeats until the future is dropped.
     async fn send(&self) {
         let paths = self.voters.iter();
         let paths = paths.flat_map(|(id, node)| split(&node.address).map(move |at| (id, node, at)));
@@ -378,7 +378,8 @@ impl<'a> Term<'a> {
         }
     }
 
-    /// Notes a voter's promises. Its vote hold must not count before that.
+    /// Notes a voter's promises. The voter's vote hold must not count before its promises are
+    /// noted.
     fn learn(&self, promises: &[(String, Duration)]) {
         for (member, left) in promises {
             let mut members = self.leader_view.membership.nodes();
@@ -401,9 +402,9 @@ impl<'a> Term<'a> {
             if next.is_none() || next != awaited {
                 (awaited, since) = (next, Instant::now());
             }
-            // A slow disk is no reason for another leader, whose disk is likely the same.
+            // A slow disk is no reason to elect another leader, whose disk is likely the same.
             let slowness = self.cluster.measured().usual_write.min(STALLED) * 4;
-            // The only voter gets no acknowledgements, and has nobody to give way to.
+            // The only voter gets no acknowledgements, and has no possible successor.
             let has_successor = !self.voters.is_empty();
             let is_stalled = has_successor && silence.max(since.elapsed()) > limit + slowness;
             if !self.stalled.swap(is_stalled, Ordering::Relaxed) && is_stalled {
@@ -423,7 +424,7 @@ impl<'a> Term<'a> {
         (next <= metrics.last_log_index?).then_some(next)
     }
 
-    /// Whether to ask for vote holds. Without a quorum, they would only keep a minority from
+    /// Whether to ask for vote holds. Without a quorum, vote holds would only keep a minority from
     /// helping to elect a better leader; Raft's heartbeats then find out when a quorum is back.
     fn is_worth_keeping(&self, now: Instant) -> bool {
         let acked = self

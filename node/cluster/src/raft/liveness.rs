@@ -38,7 +38,7 @@ pub(super) fn spawn(
     shared: Arc<ReplicaContext>,
     (generation_guard, copy_guard): (GenerationGuard, Arc<CopyGuard>),
 ) {
-    // A member that is alone has nobody to talk to.
+    // A member that is alone has no other member to connect to.
     let Some(peers) = cluster.0.peers.clone() else {
         return;
     };
@@ -127,7 +127,7 @@ impl LinkWarmer {
     }
 
     /// Allows vote holds that are long enough for the most distant member. The next process must
-    /// wait for them to end, so their duration is stored first.
+    /// wait for the vote holds to end, so their duration is stored first.
     async fn extend_vote_holds(&self) {
         let (lease_heartbeats, timing) = (self.peers.lease_heartbeats(), self.cluster.timing());
         let needed = timing.extension(self.cluster.measured().round_trip);

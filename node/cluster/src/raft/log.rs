@@ -108,7 +108,7 @@ pub struct StoredIdentity {
     pub generation: Generation,
     /// A later generation that has begun.
     pub superseded: Option<Generation>,
-    /// For how long after its end the last process may have promised not to vote.
+    /// How long after its exit the previous process may have promised not to vote.
     pub vote_hold: Duration,
 }
 
@@ -212,7 +212,7 @@ impl LogStore {
             .find(|t| *t < term)
     }
 
-    /// The measurements to which the durations of writes go.
+    /// The measurements that record the durations of writes.
     pub(crate) fn measurements(&self) -> &Measurements {
         &self.measurements
     }
@@ -238,8 +238,8 @@ impl LogStore {
     }
 
     /// Prevents a restarted leader from resuming its term. Others may hold entries that never
-    /// became durable here, and it would reuse their indices. Resetting its vote to uncommitted
-    /// forces an election in a later term. Not for standalone members.
+    /// became durable here, and the leader would reuse their indices. Resetting its vote to
+    /// uncommitted forces an election in a later term. Not for standalone members.
     pub fn forget_leadership(&self, own: NodeId) {
         let mut log = self.shared.lock();
         if let Some((term, voted, _)) = log.vote.map(|v| vote_parts(&v))
@@ -249,10 +249,10 @@ impl LogStore {
         }
     }
 
-    /// Opens the log. If it can no longer be written, `failed` says why.
+    /// Opens the log. If the log can no longer be written, `failed` gives the reason.
     ///
     /// # Errors
-    /// If it cannot be used, or is damaged.
+    /// If the log cannot be used, or is damaged.
     pub(crate) fn open(
         storage: &Storage,
         mut opened: OpenedStore,
@@ -311,7 +311,7 @@ impl LogStore {
         self.ask(|done| Op::SetNodeId(node, done)).await
     }
 
-    /// Persists for how long this process promises not to vote, before it first does.
+    /// Persists for how long this process promises not to vote, before the first such promise.
     pub(crate) async fn set_vote_hold(&self, lasts: Duration) -> io::Result<()> {
         let ms = u64::try_from(lasts.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         self.ask(|done| Op::SetVoteHold(ms, done)).await
@@ -499,7 +499,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Becomes durable with the next append: it only has to be a lower bound.
+    /// The commit index becomes durable with the next append: it only has to be a lower bound.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.shared.lock().committed = committed;
         Ok(())

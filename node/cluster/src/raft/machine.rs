@@ -39,7 +39,7 @@ use zeroize::{Zeroize, Zeroizing};
 const FORMAT: u8 = 1;
 
 /// The last applied batch of a member. Batches are applied exactly once, in order of their numbers:
-/// one that is out of sequence is ignored, and its proposer resends it.
+/// a batch that is out of sequence is ignored, and its proposer resends it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProposerProgress {
     pub(super) incarnation: Incarnation,
@@ -187,7 +187,7 @@ impl SnapshotManager {
     }
 }
 
-/// Puts the last entry's ID and the membership, which are no secrets, before a sealed snapshot.
+/// Puts the last entry's ID and the membership, which are not secret, before a sealed snapshot.
 fn describe(meta: &SnapshotMeta, sealed: &[u8]) -> io::Result<Bytes> {
     let mut stored = postcard::to_stdvec(meta).map_err(io::Error::other)?;
     stored.extend(sealed);
@@ -214,7 +214,7 @@ impl StateMachine {
     /// after it.
     ///
     /// # Errors
-    /// If there is none.
+    /// If no snapshot covers `purged`.
     pub(crate) fn open(
         stored: Arc<dyn store::SnapshotStore>,
         shared: Arc<ReplicaContext>,
@@ -358,7 +358,7 @@ impl StateMachine {
         true
     }
 
-    /// Reports a process of this node that this disk does not remember.
+    /// Reports a process of this node that this disk has no record of.
     fn check_own(&self, member: NodeId, incarnation: Incarnation) {
         if member == self.own.member
             && super::rollback::is_forgotten(incarnation, self.own.incarnation)
@@ -559,7 +559,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         if let Some(meta) = self.kept.clone() {
-            // Raft takes only the description from here, and the bytes from the store.
+            // Raft reads only the metadata from here, and the bytes from the store.
             let snapshot = Bytes::new();
             return Ok(Snapshot { meta, snapshot });
         }

@@ -9,19 +9,22 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// What a member has measured of late.
+/// A member's recent measurements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Measured {
     /// The round-trip time to the most distant member.
     pub round_trip: Duration,
-    /// The duration of the last durable write to the log, or of the present one if that is longer.
+    /// The duration of the last durable write to the log, or of the current write if that is
+    /// longer.
     pub last_write: Duration,
-    /// The same with the shortest of the last three writes, which a single slow one does not raise.
+    /// Like `last_write`, but with the shortest of the last three writes, so that a single slow
+    /// write does not raise the value.
     pub usual_write: Duration,
 }
 
 impl Measured {
-    /// The time of one step that needs another member's disk, if that is like this member's.
+    /// The time of one step that needs another member's disk, assuming that its disk is as fast as
+    /// this member's.
     pub fn commit(&self) -> Duration {
         self.round_trip + self.last_write
     }
@@ -44,7 +47,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Writes {
-    /// The durations of the last ones, newest first.
+    /// The durations of the last writes, newest first.
     recent: [Duration; 3],
     running_since: Option<Instant>,
 }
@@ -89,7 +92,8 @@ impl Measurements {
         self.0.paths.lock()
     }
 
-    /// Takes the most distant of the members with these addresses as the measure from now on.
+    /// Uses the round-trip time to the most distant of the members with these addresses from now
+    /// on.
     pub(crate) fn survey<'a>(&self, members: impl Iterator<Item = &'a str>) {
         let times = members.map(|addresses| self.paths().round_trip(addresses));
         let farthest = times.max().unwrap_or_default();
@@ -109,12 +113,12 @@ impl Measurements {
         self.0.answered.notify_waiters();
     }
 
-    /// Returns the one of a member's addresses to use now.
+    /// Returns the address at which to reach a member now.
     pub(crate) fn choose<'a>(&self, addresses: &'a str) -> &'a str {
         self.paths().choose(addresses, Instant::now())
     }
 
-    /// Resolves when another of a member's addresses is to be used than this one.
+    /// Resolves when a different address of the member is to be used instead of this one.
     pub(crate) async fn displaced(&self, addresses: &str, used: &str) {
         if split(addresses).nth(1).is_none() {
             return std::future::pending().await;

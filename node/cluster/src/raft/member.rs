@@ -77,7 +77,7 @@ pub(crate) async fn start(
         .map_err(|e| JoinError::System("cannot start the raft thread", e))?;
     let (shared, cluster) = started
         .await
-        .map_err(|_| JoinError::Raft("it stopped during startup".into()))??;
+        .map_err(|_| JoinError::Raft("raft stopped during startup".into()))??;
     Ok((shared, cluster, signals))
 }
 
@@ -161,7 +161,7 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
             () = signals.abort.notified() => None,
         }
     });
-    // Nobody is left waiting, whatever happened.
+    // Whatever happened, no proposer is left waiting.
     let why = shared
         .failed
         .get()
@@ -381,8 +381,9 @@ fn forwarder(
     }
 }
 
-/// Holds proposals back until this process leads or is called. A clone knows the leader from its
-/// disk, and its first batch would make its member take itself for rolled back.
+/// Holds proposals back until this process is the leader or has been called by another member. A
+/// clone knows the leader from its disk, and its first batch would make the original member
+/// conclude that its own disk was rolled back.
 async fn forward_once_reached(mut forwarder: Forwarder, guard: Arc<CopyGuard>) {
     let own = forwarder.own.member;
     tokio::select! {

@@ -1,5 +1,5 @@
-//! The members allowed to call this one: Raft's membership or, until that exists, the configured or
-//! reported members.
+//! The members allowed to call this member: Raft's membership or, until that exists, the configured
+//! or reported members.
 
 use super::{
     machine::Raft,
@@ -55,7 +55,7 @@ impl KnownMembers {
     }
 
     /// Adopts a list reported by an authenticated member. This is how a lagging member learns of
-    /// new members it must elect a leader with.
+    /// new members with which it must elect a leader.
     pub(crate) fn update(&self, member_list: MemberList) {
         let mut reported = self.reported();
         if !member_list.nodes.is_empty() && member_list.at >= reported.at {

@@ -7,13 +7,13 @@
 //! - `transport`: RPC between members. `liveness`: keeps connections open, and probes them.
 //! - `lease_heartbeat`: keeps the leader's quorum lease while Raft is busy, and ranks its
 //!   successors.
-//! - `promises`: keep an owner's gateways from others while no leader grants leases.
-//! - `election`: when this member stands. `measurements`: the round trips and disk writes that
-//!   timers follow.
-//! - `succession`: elections after the certified death of a leader.
+//! - `promises`: keep an owner's gateways from being reassigned while no leader grants leases.
+//! - `election`: when this member starts an election. `measurements`: the round trips and disk
+//!   writes that timers follow.
+//! - `succession`: elections after the proven death of a leader.
 //! - `leader_view`: this member's role, without Raft's locks.
 //! - `admission`: join requests. `reconciler`: adds and removes members, on the leader.
-//!   `member_list`: the members allowed to call this one.
+//!   `member_list`: the members allowed to call this member.
 //! - `arbiter`: a voter without the cluster key. `pair`: the planned stop of one of two voters.
 //! - `rollback`: recognises a disk that was restored from an old copy.
 //! - `reseal`: retires old cluster keys.

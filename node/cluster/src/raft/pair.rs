@@ -1,8 +1,8 @@
 //! The planned stop of one of two voters.
 //!
-//! The other voter would be no majority. So the member that stops commits its intent, and the
-//! [reconciler](super::reconciler) makes it a learner until its next process has registered. Both
-//! steps are ordinary changes of the membership, to which both members agree.
+//! The other voter alone would not be a majority. So the member that stops commits its intent, and
+//! the [reconciler](super::reconciler) makes it a learner until its next process has registered.
+//! Both steps are ordinary changes of the membership, to which both members agree.
 
 use super::{Cluster, ClusterError, MemberStatus, cluster::is_pair};
 use crate::Replica;
@@ -41,7 +41,7 @@ impl Replica {
         let _ = timeout(PROMOTION + cluster.time_for_change(), promoted).await;
     }
 
-    /// Leaves the majority to the other voter, if there are two. The process `me` must be about to
+    /// Makes the other voter the only voter, if there are two. The process `me` must be about to
     /// end, and must have no gateways.
     pub async fn give_up_vote(&self, me: &Owner) {
         let cluster = self.cluster();

@@ -1,5 +1,5 @@
-//! Gathers the voters' [promises](evergate_ownership::Promises) for this member, and tells a leader
-//! of those that it must keep. Neither needs Raft or a disk.
+//! Gathers the voters' [promises](evergate_ownership::Promises) for this member, and informs a
+//! leader of the promises that it must keep. Neither needs Raft or a disk.
 
 use super::{Cluster, transport::MemberClients};
 use evergate_ownership::{Promise, paths::split};
@@ -41,7 +41,7 @@ impl Cluster {
         }
     }
 
-    /// The members whose gateways a leader must not reassign now, if it calls this after
+    /// The members whose gateways a leader must not reassign now, provided that it calls this after
     /// [`Self::quorum_vote_hold`].
     pub fn promised_members(&self) -> BTreeSet<String> {
         let running =

@@ -92,7 +92,7 @@ impl Drop for LeaderRoute {
 }
 
 impl Forwarder {
-    /// Sends until it is aborted.
+    /// Sends batches until the task is aborted.
     pub(super) async fn run(mut self) {
         // Signals that the channel to the leader broke.
         let broken = Arc::new(Notify::new());

@@ -52,7 +52,7 @@ enum MembershipStep {
         /// Nodes to remove, and whether each is a voter.
         gone: BTreeMap<NodeId, bool>,
     },
-    /// Make a learner of a voter that stops.
+    /// Demote a stopping voter to a learner.
     Demote(NodeId),
     /// Enrol a member as a voter again, after its stop.
     Resume(String, Enrolment),
@@ -65,7 +65,7 @@ struct MembershipView<'a> {
     state: &'a State,
     members: &'a [MemberStatus],
     own: NodeId,
-    /// Learners that have been there for long enough.
+    /// Learners that have been learners for long enough.
     promotable: &'a BTreeSet<NodeId>,
 }
 
@@ -81,7 +81,7 @@ impl MembershipView<'_> {
             EnrolmentStage::Invited { .. } | EnrolmentStage::Stopped { .. } => None,
         });
         let adding = coming.and_then(|(name, node, e)| self.add_member(name, node, e));
-        // The only member that can take the lead may have to regain its vote first.
+        // The only member that can become the leader may have to regain its vote first.
         if adding
             .as_ref()
             .is_some_and(|step| *step != MembershipStep::Transfer)
@@ -141,7 +141,7 @@ impl MembershipView<'_> {
             .then(|| MembershipStep::Resume(member.name.clone(), enrolment))
     }
 
-    /// Finds a node that was admitted while its member was away, and has never answered, now that
+    /// Finds a node that was admitted while its member was down, and has never answered, now that
     /// the member is back with its data.
     fn abandoned(&self) -> Option<NodeId> {
         let is_back = |name: &str| {
@@ -281,7 +281,7 @@ async fn finish(cluster: &Cluster, shared: &ReplicaContext) {
     );
     // An empty change only leaves the joint configuration.
     let nobody = ChangeMembers::AddVoterIds(BTreeSet::new());
-    // That would drop a member which was to become a learner.
+    // Leaving the joint configuration would drop a member which was to become a learner.
     let has_stopped = |id: &NodeId| {
         let member = cluster.members().into_iter().find(|m| m.id == *id);
         let stage = member.and_then(|m| shared.read(|s| Some(s.enrolment(&m.name)?.stage.clone())));
@@ -363,7 +363,7 @@ async fn take(
             cluster
                 .change(ChangeMembers::Batch(vec![
                     ChangeMembers::AddVoters(voters),
-                    // They are not kept as learners.
+                    // Removed voters are not kept as learners.
                     ChangeMembers::RemoveVoters(of(true)),
                     ChangeMembers::RemoveNodes(of(false)),
                 ]))

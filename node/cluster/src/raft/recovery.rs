@@ -36,9 +36,9 @@ pub struct OfflineStore {
 pub struct NewGeneration {
     /// The new generation.
     pub generation: Generation,
-    /// Its state: [`State::next_generation`].
+    /// The new generation's state: [`State::next_generation`].
     pub state: State,
-    /// Its only member.
+    /// The new generation's only member.
     pub member: RaftNode,
 }
 
@@ -47,7 +47,7 @@ impl OfflineStore {
     /// not. No other member is left to confirm those entries, and they may have been acknowledged.
     ///
     /// # Errors
-    /// If a process uses it, it is damaged, or it is sealed with another key.
+    /// If the store is in use by a process, is damaged, or is sealed with another key.
     pub async fn open(storage: &Storage, ring: &KeyRing) -> Result<Self, JoinError> {
         let mut opened = storage.open()?;
         let entries = std::mem::take(&mut opened.entries);
@@ -110,7 +110,7 @@ impl OfflineStore {
         self.meta().node
     }
 
-    /// The members of its cluster, and whether they vote.
+    /// The members of the stored cluster, and whether each is a voter.
     pub fn members(&self) -> Vec<(RaftNode, bool)> {
         let membership = self.machine.membership();
         let voters: Vec<u64> = membership.voter_ids().collect();
@@ -127,7 +127,8 @@ impl OfflineStore {
     /// Starts the new generation on this disk, replacing its contents.
     ///
     /// # Errors
-    /// If it cannot be written. Then it can be tried again, and no member starts from it meanwhile.
+    /// If the disk cannot be written. The call can then be repeated, and no member starts from the
+    /// disk meanwhile.
     pub fn start_generation(self, new_generation: &NewGeneration) -> Result<(), JoinError> {
         let prepared = self.prepare(new_generation)?;
         let PreparedRecovery {

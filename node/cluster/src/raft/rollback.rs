@@ -1,10 +1,10 @@
-//! The recognition of a disk that was put back to an earlier state, as by a snapshot of a virtual
-//! machine.
+//! Detection of a disk that was rolled back to an earlier state, for example by a snapshot of a
+//! virtual machine.
 //!
-//! Such a node has forgotten entries that it acknowledged, and perhaps votes. It shows when the
-//! leader refers to one of those entries, or when the log names a process of the node that the disk
-//! has not counted. The member then gives its node ID up and ends. Its next process is readmitted
-//! like one that has lost its disk.
+//! Such a node has forgotten entries that it acknowledged, and perhaps votes. The rollback is
+//! detected when the leader refers to one of those entries, or when the log names a process of the
+//! node that the disk has not counted. The member then gives up its node ID and exits. Its next
+//! process is readmitted like a member that has lost its disk.
 
 use super::{
     log::LogStore,
@@ -17,7 +17,7 @@ use evergate_store::{Meta, OpenedStore, Storage, StoreError};
 use evergate_sync::Mutex;
 use std::collections::BTreeMap;
 
-pub(super) const ROLLED_BACK: &str = "the state of this member is older than it has been: its disk was restored from a copy. It rejoins as a new node at its next start";
+pub(super) const ROLLED_BACK: &str = "the state of this member was rolled back: its disk was restored from a copy. The member rejoins as a new node at its next start";
 
 /// Whether the disk of the process `own` has forgotten another process of its node. Each start
 /// raises a count on the disk, so an equal count is a rollback too, whatever the random bits.
@@ -36,8 +36,9 @@ pub(crate) async fn give_up(log: &LogStore, failed: &FailureSignal) {
     failed.set(ROLLED_BACK);
 }
 
-/// Opens the storage, and empties it if its node has given itself up. Its log may differ from the
-/// cluster's in entries with the same term and index, which Raft would never replace.
+/// Opens the storage, and empties it if its node has given up its node ID. That node's log may
+/// differ from the cluster's in entries with the same term and index, which Raft would never
+/// replace.
 pub(super) fn open_storage(storage: &Storage) -> Result<OpenedStore, StoreError> {
     let mut opened = storage.open()?;
     let meta = opened.store.meta();
@@ -45,7 +46,7 @@ pub(super) fn open_storage(storage: &Storage) -> Result<OpenedStore, StoreError>
         opened.snapshots.clear()?;
         opened.store.truncate(0)?;
         opened.entries.clear();
-        // Last, so that the next process begins again after a crash.
+        // This step comes last, so that the next process starts over after a crash.
         opened.store.set_meta(Meta {
             vote: None,
             purged: None,

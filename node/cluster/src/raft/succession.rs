@@ -1,8 +1,8 @@
-//! Elections after the certified death of a leader, without a time-out.
+//! Elections after the proven death of a leader, without a timeout.
 //!
-//! A follower promises its leader to help elect no other for a while, so that the leader may grant
-//! leases meanwhile. A dead leader grants nothing, so each follower that has its proof takes
-//! its own promise back. The rest is an ordinary election.
+//! A follower promises its leader to help elect no other leader for a while, so that the leader may
+//! grant leases meanwhile. A dead leader grants nothing, so each follower that has the fence proof
+//! withdraws its own promise. The rest is an ordinary election.
 
 use super::{
     Cluster, DeathHandler, election, is_arbiter,
@@ -11,7 +11,7 @@ use super::{
 use openraft::errors::Fatal;
 use tokio::time::{Instant, sleep};
 
-/// Turns to stand for election in each heartbeat interval. A turn must outlast a round trip.
+/// Turns to start an election in each heartbeat interval. A turn must outlast a round trip.
 const TURNS: u32 = 4;
 
 impl Cluster {
@@ -21,7 +21,7 @@ impl Cluster {
     }
 
     /// Starts an election if this member still follows the leader of this term. The caller must
-    /// have proof that the process which led in it is dead.
+    /// have proof that the process which was the leader in that term is dead.
     pub fn replace_dead_leader(&self, term: u64) {
         // A failure of Raft is reported where it is observed.
         drop(self.0.runtime.spawn(succeed(self.clone(), term)));
@@ -41,8 +41,8 @@ async fn succeed(cluster: Cluster, term: u64) -> Result<(), Fatal<TypeConfig>> {
     }
     election::release(raft).await?;
 
-    // Voters take turns, so that they are seldom rivals. A pre-vote costs nothing if this
-    // member's log is too short, or the others have no proof yet.
+    // Voters take turns, so that they are seldom candidates at the same time. A pre-vote costs
+    // nothing if this member's log is too short, or the others have no fence proof yet.
     let mut voters: Vec<NodeId> = raft
         .voter_ids()
         .filter(|id| *id != dead && !is_arbiter(*id))

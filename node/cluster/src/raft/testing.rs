@@ -39,7 +39,7 @@ pub const WIDTH: usize = window::WIDTH;
 /// Opens the log in the given storage.
 ///
 /// # Errors
-/// If it is in use, cannot be used, is damaged, or is shorter than it was.
+/// If the log is in use, cannot be used, is damaged, or is shorter than it was.
 pub fn open_log(storage: &Storage) -> Result<OpenedLog, StoreError> {
     LogStore::open(storage, storage.open()?, FailureSignal::default())
 }
@@ -68,7 +68,7 @@ pub fn machine(
 /// The first of the two steps of [`OfflineStore::start_generation`].
 ///
 /// # Errors
-/// If it cannot be written.
+/// If the disk cannot be written.
 pub fn prepare(
     offline_store: OfflineStore,
     new_generation: &NewGeneration,
@@ -102,7 +102,7 @@ pub async fn stall_raft(cluster: &Cluster, time: Duration) {
 pub struct Caller(MemberClients);
 
 impl Caller {
-    /// With a certificate of this name.
+    /// Creates a client with a certificate of this name.
     ///
     /// # Errors
     /// If the credentials cannot be used, or are of another name.

@@ -18,7 +18,7 @@ pub(crate) type Incarnation = u128;
 pub struct ProposalBatch {
     /// The proposer.
     pub member: NodeId,
-    /// Its incarnation: a later one is greater.
+    /// The proposer's incarnation. A later incarnation is greater.
     pub incarnation: u128,
     /// Counts the batches of an incarnation from 1.
     pub number: u64,

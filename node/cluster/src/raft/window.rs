@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 /// commit; few, so proposals coalesce under load.
 pub(crate) const WIDTH: usize = 4;
 
-/// The time that a stopping member waits for room before it gives up the proposals that are left.
+/// The time that a stopping member waits for room before it abandons the remaining proposals.
 const STALLED: Duration = Duration::from_secs(1);
 
 /// The in-flight batches.
@@ -25,7 +25,8 @@ pub(crate) struct ProposalWindow {
     room: Condvar,
     /// Something was added or applied.
     pub(crate) changed: Notify,
-    /// The log has batches of a later process of this node, so it would ignore those of this one.
+    /// The log has batches of a later process of this node, so it would ignore the batches of this
+    /// process.
     pub(crate) outdated: Notify,
     /// The applied batches of all nodes, by which a rollback is recognised.
     pub(super) history: super::rollback::History,
@@ -148,7 +149,7 @@ impl ProposalWindow {
         }
     }
 
-    /// Completes the batches up to this one, which arrived in a snapshot and so have no known
+    /// Completes the batches up to this number, which arrived in a snapshot and so have no known
     /// outcomes.
     pub(crate) fn skipped(&self, number: u64) {
         while let Some(pending) = self.take(number) {
@@ -156,7 +157,7 @@ impl ProposalWindow {
         }
     }
 
-    /// The first batch, if it is this one or an earlier one.
+    /// The first batch, if its number is not greater than this number.
     fn take(&self, number: u64) -> Option<PendingBatch> {
         let mut inner = self.inner.lock();
         let pending = inner.in_flight.pop_front_if(|p| p.batch.number <= number)?;

@@ -29,11 +29,11 @@ const SETTLE: Duration = Duration::from_millis(50);
 /// A request to the writer.
 pub(super) enum Op {
     Append(Append),
-    /// Term, node, and whether the node leads.
+    /// Term, node, and whether the node is the leader.
     Vote((u64, NodeId, bool), Done),
     /// Remove all entries from this index on.
     Truncate(u64, Done),
-    /// Everything up to this one, by term and index, is in a snapshot.
+    /// Everything up to this entry, by term and index, is in a snapshot.
     Purge((u64, u64), Done),
     SetNodeId(NodeId, Done),
     /// For how many milliseconds this process promises not to vote.
@@ -132,7 +132,7 @@ impl RaftLogWriter {
                 }
             }
             self.settle_at = None;
-            // If it fails, the next append does, too.
+            // If this sync fails, the next append fails too.
             let _ = self.guarded(|store| store.settle());
         }
         ops.recv().ok()

@@ -19,7 +19,7 @@ evergate_catalog::limits! {
     const CALLS: usize = 64;
 }
 
-/// Takes connections to one server.
+/// Passes connections to one server.
 pub(super) type ConnectionSender = mpsc::Sender<io::Result<MemberConnection>>;
 
 /// The destinations of authenticated connections.

@@ -149,8 +149,8 @@ impl MemberClients {
         &self.acks
     }
 
-    /// Records that a member has answered a heartbeat or a lease heartbeat, and votes for no other
-    /// leader for as long as `lasts`.
+    /// Records that a member has answered a heartbeat or a lease heartbeat, and will vote for no
+    /// other leader for as long as `lasts`.
     pub(crate) fn vote_held(&self, member: NodeId, vote: &Vote, sent: Instant, lasts: Duration) {
         let counts_from = self.lease_heartbeats.vote_hold().counts_from(sent, lasts);
         if let Some(since) = counts_from {
@@ -292,7 +292,7 @@ impl MemberClients {
         if split(addresses).count() == 1 {
             return call(addresses).await;
         }
-        // The slower calls go on, because they show whether their paths work.
+        // The slower calls continue, because they show whether their paths work.
         let spawn = |address| self.lease_heartbeats.runtime().spawn(call(address));
         let mut calls: FuturesUnordered<_> = split(addresses).map(spawn).collect();
         let mut failure = Status::cancelled("this member is stopping").into();
@@ -305,7 +305,7 @@ impl MemberClients {
         Err(failure)
     }
 
-    /// Asks a voter for a promise, which it makes only if it has this `membership` too.
+    /// Asks a voter for a promise, which the voter makes only if it has the same `membership`.
     pub(crate) async fn ask_promise(
         &self,
         id: NodeId,
@@ -443,7 +443,7 @@ impl RemoteMember {
         reply
     }
 
-    /// Streams batches to the leader, in order, and returns the status with which it stops
+    /// Streams batches to the leader, in order, and returns the status with which the leader stops
     /// accepting them.
     pub(crate) async fn propose(
         &mut self,
@@ -479,7 +479,7 @@ impl RemoteMember {
     }
 
     /// Streams a gateway's packets, in order. Returns once the member is ready for them; the
-    /// returned future completes when it stops accepting.
+    /// returned future completes when the member stops accepting.
     pub(crate) async fn relay(
         &mut self,
         first: Bytes,

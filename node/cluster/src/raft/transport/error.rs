@@ -12,7 +12,8 @@ use tonic::{Code, Status};
 #[error("{}", self.message())]
 pub(crate) struct MemberCallError(Status);
 
-// `#[from]` would make the status the error's source, and a chain of causes would dump it.
+// `#[from]` would make the status the error's source, and a chain of causes would print the raw
+// status.
 impl From<Status> for MemberCallError {
     fn from(status: Status) -> Self {
         Self(status)
@@ -25,7 +26,7 @@ impl MemberCallError {
         self.0.message()
     }
 
-    /// Whether the other member does not accept this one as part of its cluster.
+    /// Whether the other member does not accept this member as part of its cluster.
     pub(crate) fn is_denied(&self) -> bool {
         self.0.code() == Code::PermissionDenied
     }
@@ -43,7 +44,7 @@ impl MemberCallError {
         !self.is_final()
     }
 
-    /// Whether the other member reports that this one was removed from the cluster.
+    /// Whether the other member reports that this member was removed from the cluster.
     pub(crate) fn is_removal(&self) -> bool {
         self.0.metadata().contains_key(REMOVED)
     }

@@ -1,4 +1,5 @@
-//! The leader's end of a stream of lease heartbeats. A stream costs far less than a call for each.
+//! The leader's end of a stream of lease heartbeats. A stream costs far less than one call per
+//! heartbeat.
 
 use super::{
     MemberClients, TO_NODE,
@@ -26,7 +27,7 @@ pub(crate) struct LeaseHeartbeatStream {
 }
 
 impl MemberClients {
-    /// Opens a stream to this node and no other. It fails if an answer misses the deadline.
+    /// Opens a stream to this node and no other. The stream fails if an answer misses the deadline.
     pub(crate) async fn open_lease_heartbeats(
         &self,
         id: NodeId,

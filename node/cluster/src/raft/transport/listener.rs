@@ -29,7 +29,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tonic::transport::server::Connected;
 
 evergate_catalog::limits! {
-    /// Timeout for a handshake with a member. Anyone can start one.
+    /// Timeout for a handshake with a member. Anyone can start a handshake.
     const HANDSHAKE: Duration = Duration::from_secs(3);
 }
 
@@ -77,8 +77,8 @@ pub(crate) async fn serve(
     }
 }
 
-/// Passes a connection to the server once the client has presented a certificate. A fencer
-/// presents none: it delivers a fence proof instead of a handshake.
+/// Passes a connection to the server once the client has presented a certificate. A fencer presents
+/// no certificate: it delivers a fence proof instead of a handshake.
 async fn accept_tls(
     tls: Tls,
     services: Services,
@@ -128,7 +128,7 @@ async fn handshake<'a>(
     let chain = chain.unwrap_or_default().to_vec();
     let certificate = chain.first().cloned();
     let certificate = certificate.ok_or_else(|| io::Error::other("no certificate"))?;
-    // The same CA certifies operators, who must not hold connections or places of members.
+    // The same CA certifies operators, who must not occupy the connection slots of members.
     if is_callers(&certificate) {
         return Err(io::Error::other("the certificate is not a member's"));
     }

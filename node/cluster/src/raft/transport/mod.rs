@@ -60,10 +60,10 @@ evergate_catalog::limits! {
 
 /// The refusal of a vote, or of a request for one, while a vote hold binds this member.
 fn vote_held() -> Status {
-    Status::failed_precondition("the leader was heard a moment ago")
+    Status::failed_precondition("a heartbeat from the leader arrived a moment ago")
 }
 
-/// The same while an election is under way.
+/// The same refusal while an election is in progress.
 fn electing() -> Status {
     Status::failed_precondition("an election is under way")
 }

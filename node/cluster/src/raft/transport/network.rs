@@ -41,7 +41,7 @@ use tonic::{Request, Response, Status};
 
 type RpcFailure = RPCError<TypeConfig>;
 
-/// Time for which the response to a heartbeat is awaited, whether or not Raft still does.
+/// How long the response to a heartbeat is awaited, even if Raft has stopped waiting.
 const LATE: Duration = Duration::from_millis(500);
 
 /// Time a member may take to persist entries before its stream is opened anew. A dead connection is
@@ -78,7 +78,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// Raft's connection to another member.
 pub(crate) struct RaftLink {
     node: RaftNode,
-    /// The target node; another may have replaced it at the same address.
+    /// The target node; another node may have replaced it at the same address.
     id: NodeId,
     purpose: Purpose,
     /// `None` on a member that is alone, which never calls.
@@ -137,8 +137,8 @@ impl RaftLink {
         }
     }
 
-    /// Reports that the node lacks an entry that it has acknowledged. Raft is not told, so its
-    /// heartbeats keep referring to that entry until the node has given itself up.
+    /// Reports that the node lacks an entry that it has acknowledged. Raft is not informed, so its
+    /// heartbeats keep referring to that entry until the node has given up its node ID.
     fn shrunk(&self) -> Status {
         if let Some(lease_heartbeats) = self.lease_heartbeats() {
             let mut copies = lease_heartbeats.measurements().copies();
@@ -148,14 +148,15 @@ impl RaftLink {
             log!(
                 MemberRolledBack,
                 member = self.node.name,
-                "the log of {:?} has shrunk, so its disk was restored from a copy: it does not count until it has rejoined",
+                "the log of {:?} has shrunk, so its disk was restored from a copy: that member does not count until it has rejoined",
                 self.node.name
             );
         }
         Status::data_loss("the log has shrunk")
     }
 
-    /// Passes the answer to entries on, unless it shows that the node's log has shrunk.
+    /// Passes on the response to an append, unless the response shows that the node's log has
+    /// shrunk.
     fn checked(
         &self,
         answer: StreamAppendResult<TypeConfig>,
@@ -232,8 +233,8 @@ impl RaftLink {
         }
     }
 
-    /// Sends a heartbeat. The response holds no vote, but shows that lease heartbeats are worth
-    /// sending, even if the caller has stopped waiting.
+    /// Sends a heartbeat. The response is not a vote hold, but shows that lease heartbeats are
+    /// worth sending, even if the caller has stopped waiting.
     async fn beat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -259,8 +260,8 @@ impl RaftLink {
         }
     }
 
-    /// Opens a stream of appends, answered in order. Returns it with the count of requests and the
-    /// address of its path.
+    /// Opens a stream of appends, answered in order. Returns the stream with the count of requests
+    /// and the address of its path.
     async fn open<S>(&self, input: S) -> Result<(Answers, Arc<AtomicU64>, &str), Status>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -270,7 +271,7 @@ impl RaftLink {
         let requests = input.map(move |request| {
             counter.fetch_add(1, Ordering::Relaxed);
             Payload {
-                // An empty one is refused by the other end, and so ends the stream.
+                // An empty request is refused by the other end, and so ends the stream.
                 value: encode(&request).unwrap_or_default(),
             }
         });
@@ -378,7 +379,7 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
         if let Some(lease_heartbeats) = self.lease_heartbeats() {
-            // First, so that no vote hold is given after the check.
+            // This comes first, so that no vote hold is given after the check.
             let (term, ..) = vote_parts(&request.vote);
             lease_heartbeats.vote_hold().voted(term);
             lease_heartbeats.backoff().entered(term, Instant::now());
@@ -414,11 +415,13 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
             |mut c, p| async move { c.pre_vote(p).await },
         );
         let answer: VoteResponse<TypeConfig> = asked.await?;
-        // A leader that was heard meanwhile would be deposed by the new term.
+        // A leader whose heartbeat arrived meanwhile would be deposed by the new term.
         self.may_stand()?;
         if let Some(lease_heartbeats) = self.lease_heartbeats().filter(|_| answer.vote_granted) {
             if (lease_heartbeats.tie_break()).should_yield(candidacy(&request), Instant::now()) {
-                return Err(unreachable(&Status::aborted("another member stands first")));
+                return Err(unreachable(&Status::aborted(
+                    "another candidate has priority in this election",
+                )));
             }
             lease_heartbeats.backed();
         }

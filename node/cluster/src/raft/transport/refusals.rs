@@ -1,7 +1,7 @@
-//! Reports the members with which connections keep failing over a certificate.
+//! Reports the members with which connections keep failing because of a certificate.
 //!
-//! In TLS 1.3 a client's handshake ends before the server has judged its certificate, so a refusal
-//! shows only as a connection that ends without a byte.
+//! In TLS 1.3 a client's handshake ends before the server has verified its certificate, so a
+//! refusal shows only as a connection that is closed without any data.
 
 use evergate_catalog::log;
 use evergate_sync::Mutex;
@@ -58,7 +58,7 @@ impl Attempt {
         all.remove(&self.address);
     }
 
-    /// Lets the first read from a stream decide the attempt.
+    /// Lets the first read from a stream decide whether the attempt succeeded.
     pub(super) fn decided_by<S>(self, stream: S) -> Observed<S> {
         let attempt = Some(self);
         Observed { stream, attempt }

@@ -80,7 +80,7 @@ pub(crate) struct RpcHandler {
     pub(crate) generation_guard: GenerationGuard,
     /// Recognises copies of a disk.
     pub(crate) copy_guard: Arc<CopyGuard>,
-    /// The configured members, which form the cluster, as a hello has them.
+    /// The configured members, which form the cluster, as encoded in a hello.
     pub(crate) founders: Bytes,
     /// The cluster keys; `None` on an arbiter.
     pub(crate) ring: Option<KeyRing>,
@@ -130,7 +130,7 @@ impl RpcHandler {
         Ok(raft)
     }
 
-    /// The caller's name, for a call beyond voting. Arbiters neither make nor take such calls.
+    /// The caller's name, for a call beyond voting. Arbiters neither make nor accept such calls.
     pub(super) fn serving_caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
         ensure_no_arbiter(request)?;
         self.ensure_serving()?;
@@ -145,7 +145,7 @@ impl RpcHandler {
         }
     }
 
-    /// The caller's name. It must be a member of this cluster and generation.
+    /// The caller's name. The caller must be a member of this cluster and generation.
     fn caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
         let name = self.known_caller(request)?;
         let theirs = request.metadata().get(GENERATION);
@@ -155,7 +155,7 @@ impl RpcHandler {
         Ok(name)
     }
 
-    /// The caller's name. It must be a current or initial member, of any generation.
+    /// The caller's name. The caller must be a current or initial member, of any generation.
     fn known_caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
         let refused = || Status::permission_denied("the certificate names no member");
         let certificate = certificate(request)?;
@@ -300,7 +300,8 @@ impl Member for RpcHandler {
         self.lease_heartbeats
             .tie_break()
             .note(candidacy(&rpc), Instant::now());
-        // This leader has no quorum, or it would be bound. Raft would refuse for much longer.
+        // This leader has no quorum, or it would be bound by a vote hold. Raft would refuse for
+        // much longer.
         let last = self.log.last();
         if raft.is_leader() && rpc.last_log_id >= last && rpc.vote > vote {
             return payload(&VoteResponse::<TypeConfig>::new(vote, last, true));
@@ -504,7 +505,7 @@ impl Member for RpcHandler {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        // An arbiter admits nobody, but may be the only one left in a member's configuration.
+        // An arbiter admits no member, but may be the only member left in a member's configuration.
         if self.ring.is_none() && self.known_caller(&request).is_ok() {
             return self.join_reply(false, &self.known.latest());
         }

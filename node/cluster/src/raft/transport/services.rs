@@ -30,8 +30,8 @@ pub type RelayHandler = Arc<
 /// failed.
 pub type StepDownHandler = Arc<dyn Fn(bool) + Send + Sync>;
 
-/// Handles a fence proof. Receives the incarnation that it names, which anybody may have made
-/// up, but not chosen.
+/// Handles a fence proof. Receives the incarnation that the proof names. Anybody can send a made-up
+/// proof, but cannot choose the incarnation that results from it.
 pub type DeathHandler = Arc<dyn Fn(u128) + Send + Sync>;
 
 /// A value that is set later and shared between clones.
