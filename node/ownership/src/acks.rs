@@ -1,7 +1,7 @@
 //! Tracks followers by their heartbeat acknowledgements.
 //!
-//! Answers count from the send time of their lease heartbeat or heartbeat, so a late one proves no
-//! more than it should.
+//! Answers count from the send time of their lease heartbeat or heartbeat, so a late answer does
+//! not extend the leader's quorum lease.
 
 use crate::election::NodeId;
 use evergate_sync::Mutex;
@@ -65,7 +65,7 @@ impl<Vote: Copy + PartialEq> Acks<Vote> {
         let acked = |set: &BTreeSet<NodeId>| {
             let mut times: Vec<Option<Instant>> = set.iter().map(of).collect();
             times.sort_unstable();
-            // The latest that a majority has reached.
+            // The latest send time that a majority has acknowledged.
             *times.get(times.len().checked_sub(1)? / 2)?
         };
         // A long vote hold is postdated.

@@ -2,23 +2,23 @@
 
 use std::time::{Duration, Instant};
 
-/// The longest that an election is waited for.
+/// The maximum time that a member waits for an election.
 const LONGEST: Duration = Duration::from_secs(20);
 
 /// Tracks elections that have not led to a leader yet.
 ///
-/// An election takes several round trips and disk writes, and a new term aborts it. Each one that
-/// fails therefore doubles the time for the next, until a leader is heard.
+/// An election takes several round trips and disk writes, and a new term aborts it. Each failed
+/// election therefore doubles the time for the next, until a message from a leader arrives.
 #[derive(Debug)]
 pub struct ElectionBackoff {
     term: u64,
-    /// The start of this term's election, until its leader is heard.
+    /// The start of this term's election, until a message from its leader arrives.
     since: Option<Instant>,
     failures: u32,
 }
 
 impl ElectionBackoff {
-    /// For a member whose stored vote is of this term.
+    /// Creates the back-off of a member whose stored vote is of this term.
     pub fn new(term: u64) -> Self {
         Self {
             term,

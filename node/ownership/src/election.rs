@@ -16,7 +16,7 @@ pub type NodeId = u64;
 pub struct RaftNode {
     /// The member's name, which is in its certificate.
     pub name: String,
-    /// The `host:port` at which other members reach it, or one for each of its
+    /// The `host:port` at which other members reach the node, or one for each of its
     /// [`paths`](crate::paths).
     pub address: String,
 }
@@ -25,16 +25,17 @@ pub struct RaftNode {
 const MAX_EXTENSION: Duration = Duration::from_secs(1);
 const EXTENSION_STEP_MS: u128 = 50;
 
-/// Election timing on a fast network with fast disks; what is measured is added to it. A silent
-/// leader's first successor stands after `election_max`, and leads a few round trips and disk
-/// writes later. Should all successors fail, members try again after random times.
+/// Election timing on a fast network with fast disks; measured round trips and disk writes are
+/// added to it. If the leader stops responding, its first successor starts an election after
+/// `election_max`, and becomes the leader a few round trips and disk writes later. Should all
+/// successors fail, members try again after random times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionTiming {
     /// The interval between lease heartbeats.
     pub heartbeat: Duration,
-    /// The time that an election is given at least.
+    /// The minimum time that an election is given to succeed.
     pub election_min: Duration,
-    /// The time for which a member keeps following a silent leader.
+    /// The time for which a member keeps following an unresponsive leader.
     pub election_max: Duration,
 }
 
@@ -50,9 +51,9 @@ impl ElectionTiming {
         Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(MAX_EXTENSION)
     }
 
-    /// The time between lease heartbeats to a voter whose vote holds last this long. Shorter ones
-    /// than this member's own need more lease heartbeats in proportion, or they would run out
-    /// between two.
+    /// The time between lease heartbeats to a voter whose vote holds last this long. Vote holds
+    /// that are shorter than this member's own need proportionally more lease heartbeats, or they
+    /// would expire between two heartbeats.
     pub fn lease_heartbeat_interval(&self, vote_hold: Duration) -> Duration {
         if vote_hold >= self.election_max {
             return self.heartbeat;

@@ -18,7 +18,8 @@ const SAMPLES: usize = 4;
 /// Time beyond two round trips after which a path that does not answer is down.
 const SILENCE: Duration = Duration::from_millis(100);
 
-/// Maximum number of addresses; far more than a cluster has. Beyond it all are forgotten.
+/// Maximum number of addresses; far more than a cluster has. Beyond this number, all addresses are
+/// forgotten.
 const MAX_KNOWN: usize = 256;
 
 /// Splits the addresses of a member, each `host:port`.
@@ -29,11 +30,11 @@ pub fn split(addresses: &str) -> impl Iterator<Item = &str> + Clone {
 /// The state of one path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathStatus {
-    /// The other member's address on it.
+    /// The other member's address on this path.
     pub address: String,
-    /// Its round-trip time, once it has been measured.
+    /// The path's round-trip time, once it has been measured.
     pub round_trip: Option<Duration>,
-    /// For how long it has not answered, if it is down.
+    /// For how long the path has not answered, if it is down.
     pub down_for: Option<Duration>,
 }
 
@@ -74,7 +75,8 @@ impl PathTable {
         self.path(address).waiting_since.get_or_insert(now);
     }
 
-    /// Notes an answer from an address, with its round-trip time if it has waited for nothing else.
+    /// Notes an answer from an address, with its round-trip time if the request has waited for
+    /// nothing else.
     pub fn answered(&mut self, address: &str, took: Option<Duration>) {
         let path = self.path(address);
         path.waiting_since = None;

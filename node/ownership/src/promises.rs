@@ -1,13 +1,14 @@
-//! Promises: a voter's word to an owner that no leader will reassign its gateways for a while.
+//! Promises: a voter's guarantee to an owner that no leader will reassign its gateways for a while.
 //!
-//! An owner that cannot see a successor may go on without a lease only while there can be none.
-//! A leader reassigns only while a majority [holds its votes](crate::VoteHold), and each vote hold
+//! An owner that cannot see a successor may go on without a lease only while there can be none. A
+//! leader reassigns only while a majority [holds its votes](crate::VoteHold), and each vote hold
 //! carries the voter's promises. So if half of the voters have promised, every leader either knows
-//! of a promise, or relies on an earlier vote hold. The owner is told when those vote holds end,
-//! and accepts the promises only if it was protected until then ([`Holder::promised`]).
+//! of a promise, or relies on an earlier vote hold. The owner learns when those vote holds end, and
+//! accepts the promises only if it was protected until then ([`Holder::promised`]).
 //!
-//! Promises need no disk: a member that restarts waits for as long as one lasts. They hold for the
-//! owner's membership. If the voters change, the last promises run out without binding new voters.
+//! Promises need no disk: a member that restarts waits for as long as a promise lasts. Promises
+//! hold for the owner's membership. If the voters change, the last promises run out without binding
+//! new voters.
 //!
 //! [`Holder::promised`]: crate::lease::Holder::promised
 
@@ -25,23 +26,23 @@ evergate_catalog::limits! {
     pub const VOTE_HOLDS_PER_PROMISE: u32 = 3;
 }
 
-/// The longest promise that is believed; far above what any timers yield.
+/// The longest promise that is accepted; far above what any timers yield.
 const LONGEST: Duration = Duration::from_secs(600);
 
 /// A voter's answer to an owner, or what several have answered together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
-    /// Its duration.
+    /// The promise's duration.
     pub lasts: Duration,
     /// The time until the voter's earlier vote holds end; zero if they have.
     pub vote_held_for: Duration,
-    /// The time since they have ended; zero if they have not.
+    /// The time since the voter's earlier vote holds ended; zero if they have not.
     pub free_since: Duration,
 }
 
 impl Promise {
-    /// What the voters have promised together, if the others are no majority of any of the `sets`
-    /// of a membership.
+    /// What the voters have promised together, if the others are not a majority of any of the
+    /// `sets` of a membership.
     pub fn of_enough(given: &BTreeMap<NodeId, Self>, sets: &[BTreeSet<NodeId>]) -> Option<Self> {
         let is_blocked = |set: &BTreeSet<NodeId>| {
             set.iter().filter(|voter| given.contains_key(voter)).count() * 2 >= set.len()
@@ -55,8 +56,8 @@ impl Promise {
     }
 }
 
-/// The promises that a member has made or, as a leader, has been told of. Callers pass only the
-/// names of members, which bounds their number.
+/// The promises that a member has made or, as a leader, has learnt of. Callers pass only the names
+/// of members, which bounds their number.
 #[derive(Debug)]
 pub struct Promises {
     /// The end of the last promise to each owner, by its member's name.
@@ -69,7 +70,8 @@ pub struct Promises {
 }
 
 impl Promises {
-    /// For a process that starts `now`, and waits for the vote holds of its predecessor to end.
+    /// Creates the promises of a process that starts `now`, and waits for the vote holds of its
+    /// predecessor to end.
     pub fn new(now: Instant) -> Self {
         Self {
             until: BTreeMap::new(),

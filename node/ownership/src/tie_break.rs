@@ -1,8 +1,8 @@
 //! Breaks the tie between members that ask for pre-votes at the same time.
 //!
-//! A pre-vote binds nobody, so two such members grant each other's. Both then vote for themselves,
-//! and the next election waits for a time-out. Taking turns does not prevent that when a message is
-//! slower than a turn. So the member that ranks lower does not act on its pre-votes.
+//! A pre-vote is not binding, so two such members grant each other's pre-votes. Both then vote for
+//! themselves, and the next election waits for a timeout. Taking turns does not prevent that when a
+//! message is slower than a turn. So the member that ranks lower does not act on its pre-votes.
 
 use crate::election::NodeId;
 use std::{
@@ -11,37 +11,37 @@ use std::{
 };
 
 /// A member yields in only one of so many equal periods. A rival that can send but not receive
-/// keeps asking, and must not keep everybody from standing.
+/// keeps asking, and must not keep all other members from starting an election.
 const PERIODS: u32 = 8;
 
 /// A request for pre-votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidacy {
-    /// The term in which its sender would stand.
+    /// The term in which the sender would be a candidate.
     pub term: u64,
-    /// Term and index of the last entry in its log.
+    /// Term and index of the last entry in the sender's log.
     pub log: Option<(u64, u64)>,
-    /// Its sender.
+    /// The sender of the request.
     pub node: NodeId,
 }
 
 impl Candidacy {
-    /// The greater one goes first. Like Raft, it prefers the longer log.
+    /// The candidacy with the greater rank goes first. Like Raft, the rank prefers the longer log.
     fn rank(&self) -> impl Ord {
         (self.term, self.log, Reverse(self.node))
     }
 }
 
-/// The other members that have lately asked this one for a pre-vote.
+/// The other members that have recently asked this member for a pre-vote.
 #[derive(Debug)]
 pub struct PreVoteTieBreak {
     patience: Duration,
-    /// The one that ranks highest, and when the first of its term was heard.
+    /// The highest-ranking candidacy, and the time when the first candidacy of its term arrived.
     best: Option<(Candidacy, Instant)>,
 }
 
 impl PreVoteTieBreak {
-    /// For a member that leaves a rival this much time to win.
+    /// Creates the tie-break of a member that gives a rival this much time to win.
     pub fn new(patience: Duration) -> Self {
         Self {
             patience,

@@ -1,13 +1,13 @@
-//! A member's promise to its leader not to elect another for a while.
+//! A member's promise to its leader not to elect another leader for a while.
 //!
-//! Raft's own promise has a fixed duration, and is made only after the disk has caught up.
-//! A vote hold needs no disk: a member that restarts waits for as long as one lasts.
+//! Raft's own promise has a fixed duration, and is made only after the disk has caught up. A vote
+//! hold needs no disk: a member that restarts waits for as long as a vote hold lasts.
 
 use std::time::{Duration, Instant};
 
 /// A member's promise, and the leaders to which it can still make one.
 ///
-/// Every vote of the member must pass through it, including those for itself.
+/// Every vote of the member must pass through this type, including votes for itself.
 #[derive(Debug)]
 pub struct VoteHold {
     lasts: Duration,
@@ -29,8 +29,8 @@ impl VoteHold {
         }
     }
 
-    /// Promises the leader of `term` not to vote from `since` on, and returns until when. `None` if
-    /// this member has voted in a later term, or may be doing so.
+    /// Promises the leader of `term` not to vote from `since` on, and returns the end of the vote
+    /// hold. `None` if this member has voted in a later term, or may be doing so.
     #[must_use]
     pub fn give(&mut self, term: u64, since: Instant) -> Option<Instant> {
         if self.ballots > 0 || term < self.term {
@@ -47,8 +47,8 @@ impl VoteHold {
     }
 
     /// From when a leader may count the vote hold of a member that was asked at `sent`, if it lasts
-    /// for `theirs`. A leader reckons with its own duration, so a shorter one is backdated, and a
-    /// longer one postdated, less a sixteenth for the drift of clocks.
+    /// for `theirs`. A leader calculates with its own duration, so a shorter vote hold is
+    /// backdated, and a longer one postdated, less a sixteenth for the drift of clocks.
     pub fn counts_from(&self, sent: Instant, theirs: Duration) -> Option<Instant> {
         match theirs.checked_sub(self.lasts) {
             Some(longer) => sent.checked_add(longer - longer / 16),
@@ -82,7 +82,8 @@ impl VoteHold {
         self.term = self.term.max(term);
     }
 
-    /// Ends the promise to the leader of this term, which is known to rely on it no more.
+    /// Ends the promise to the leader of this term, which is known not to rely on the promise any
+    /// more.
     pub fn release(&mut self, term: u64) {
         if self.term <= term {
             (self.term, self.until) = (term.saturating_add(1), None);

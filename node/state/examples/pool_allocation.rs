@@ -1,6 +1,7 @@
-//! Prints what a lease costs beside 1, 1,000 and 60,000 others, in a /16 and in a /64.
+//! Prints the cost of one address lease with 1, 1,000 and 60,000 existing leases, in a /16 and in a
+//! /64.
 //!
-//! `cargo xtask measure pools` runs it.
+//! `cargo xtask measure pools` runs this program.
 //!
 //! Each step applies two commands: a peer that was never seen gets an address, and the oldest lease
 //! ends. Before anything is timed, as many peers come and go as the state remembers, so that each

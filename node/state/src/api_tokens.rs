@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 /// The role of a caller of the administration API, which sets its permissions. Each role includes
-/// those before it.
+/// the permissions of the roles before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ApiRole {
     /// Sees the state, but no secrets.
@@ -26,7 +26,7 @@ impl ApiRole {
     /// Every role, lowest first.
     pub const ALL: [Self; 3] = [Self::Reader, Self::Operator, Self::Administrator];
 
-    /// Its name in certificates and on the command line.
+    /// The role's name in certificates and on the command line.
     pub fn label(self) -> &'static str {
         match self {
             Self::Reader => "reader",
@@ -35,7 +35,7 @@ impl ApiRole {
         }
     }
 
-    /// The URI that grants it, as a subject alternative name of a certificate.
+    /// The URI that grants the role, as a subject alternative name of a certificate.
     pub fn uri(self) -> String {
         format!("urn:evergate:role:{self}")
     }
@@ -52,16 +52,17 @@ impl fmt::Display for ApiRole {
 pub struct ApiToken {
     /// SHA-256 of the token.
     pub digest: [u8; 32],
-    /// The role that it grants.
+    /// The role that the token grants.
     pub role: ApiRole,
     /// Expiry time, on the cluster's clock.
     pub until: UnixMillis,
-    /// Its creator.
+    /// The token's creator.
     pub creator: String,
-    /// The digest of the token that made it. It ends with that one.
+    /// The digest of the parent token, which created this token. This token is revoked together
+    /// with its parent.
     pub parent: Option<[u8; 32]>,
-    /// The certificates, in DER, of the caller who made it or the first of its parents; none for a
-    /// caller on the socket. It is valid only while they are.
+    /// The certificates, in DER, of the caller who created this token or its first ancestor; empty
+    /// for a caller on the socket. The token is valid only while these certificates are.
     pub chain: Vec<Vec<u8>>,
 }
 
@@ -69,7 +70,7 @@ pub struct ApiToken {
 pub type CertificateTag = [u8; 16];
 
 impl State {
-    /// The tokens by name. Expired ones stay until their name or their place is needed.
+    /// The tokens by name. Expired tokens stay until their name or their place is needed.
     pub fn api_tokens(&self) -> impl Iterator<Item = (&str, &ApiToken)> {
         self.body.api_tokens.iter().map(|(n, t)| (n.as_str(), t))
     }
@@ -79,7 +80,8 @@ impl State {
         &self.body.api_revocations
     }
 
-    /// Adds as many as there is room for. None is ever removed, so no old file undoes a revocation.
+    /// Adds as many revoked certificates as there is room for. No entry is ever removed, so an old
+    /// CRL file cannot undo a revocation.
     pub(crate) fn revoke_api_certificates(&mut self, tags: &[CertificateTag]) -> Outcome {
         let revoked = Arc::make_mut(&mut self.body.api_revocations);
         for tag in tags {
@@ -117,7 +119,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// Removes a token, those that it made, and theirs.
+    /// Removes a token, and all tokens that were created with it, directly or indirectly.
     pub(crate) fn revoke_api_token(&mut self, name: &str) -> Result<Outcome, Refusal> {
         let tokens = &mut self.body.api_tokens;
         let unknown = || Refusal::UnknownApiToken(name.to_owned());

@@ -197,7 +197,7 @@ impl State {
                 epoch,
                 usage,
             } => self.record_ike_usage(*gateway, *epoch, usage),
-            // The remaining commands are no such reports.
+            // The remaining commands are not traffic reports.
             _ => Ok(Outcome::Applied),
         }
     }
@@ -616,7 +616,7 @@ fn raise(record: &mut Arc<Record>, counted: &Counters) {
     if counted.inbound_next > record.inbound.next {
         Arc::make_mut(record).inbound.skip_to(counted.inbound_next);
     }
-    // A request that changes something is finished only by a record that says so.
+    // A request that changes state is completed only by a new record.
     if counted.outbound_next > record.outbound.accounted() {
         let outbound = &mut Arc::make_mut(record).outbound;
         outbound.skip_to(counted.outbound_next);

@@ -1,7 +1,7 @@
 //! Debug assertions on the state, which every simulated seed and every drill checks.
 //!
-//! They run for each command, so none takes time in proportion to the number of SAs. The property
-//! tests compare whole tables.
+//! The assertions run for each command, so none takes time in proportion to the number of SAs. The
+//! property tests compare whole tables.
 
 use crate::{apply::spis_of, state::State};
 use evergate_ike::record::Record;

@@ -1,4 +1,4 @@
-//! The audit log: the latest changes that were asked of the administration API.
+//! The audit log: the latest changes that were requested through the administration API.
 
 use crate::{
     command::Outcome,
@@ -12,7 +12,7 @@ use std::{
     sync::Arc,
 };
 
-/// One call. It is written when the call begins, and replaced when the result is known.
+/// One call. The entry is written when the call begins, and replaced when the result is known.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
     /// Chosen at random by the member; the same in both writes.
@@ -31,9 +31,9 @@ pub struct AuditEntry {
     pub request_id: String,
     /// The name of the call.
     pub call: String,
-    /// Its arguments, without secrets.
+    /// The call's arguments, without secrets.
     pub arguments: String,
-    /// `None` while it runs, and for good if the member died meanwhile.
+    /// `None` while the call runs, and permanently if the member died during the call.
     pub result: Option<AuditResult>,
 }
 
@@ -81,8 +81,9 @@ impl AuditLog {
         Outcome::Applied
     }
 
-    /// Makes room for a refusal at the cost of the caller who has the most. A caller who may change
-    /// nothing can thus erase neither the record of those who did, nor that of others who tried.
+    /// Makes room for a refused call by dropping one of the caller with the most refused calls. A
+    /// caller without write permission can thus erase neither the entries of successful changes nor
+    /// the refused calls of other callers.
     fn limit_refusals(&mut self) {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for (_, entry) in self.entries.iter().filter(|(_, e)| e.is_refusal()) {

@@ -53,7 +53,7 @@ impl MemberCapabilities {
         Self(self.0 & other.0)
     }
 
-    /// All but these.
+    /// This set without the given capabilities.
     #[must_use]
     pub fn without(self, these: Self) -> Self {
         Self(self.0 & !these.0)

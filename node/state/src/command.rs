@@ -49,7 +49,7 @@ pub enum Command {
     RemoveMember {
         /// The member's name.
         member: String,
-        /// Its process, which is known to have exited.
+        /// The member's process, which is known to have exited.
         incarnation: u128,
     },
     /// Sets whether a member should be drained of virtual gateways before it leaves.
@@ -59,7 +59,7 @@ pub enum Command {
         /// Whether to drain it.
         draining: bool,
     },
-    /// Makes virtual gateways redirect all new peers, whatever their connections say.
+    /// Makes virtual gateways redirect all new peers, regardless of their connections' settings.
     Evacuate {
         /// The gateways.
         gateways: Vec<GatewayId>,
@@ -73,23 +73,23 @@ pub enum Command {
         gateway: GatewayId,
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
         /// The epoch that the proposer saw; 0 if the gateway was never assigned.
         expected_epoch: u32,
     },
-    /// The owner releases a virtual gateway. It has already stopped using the addresses and sending
-    /// under the epoch, so the next owner need not wait for the lease to expire.
+    /// The owner releases a virtual gateway. The owner has already stopped using the addresses and
+    /// sending under the epoch, so the next owner need not wait for the lease to expire.
     ReleaseGateway {
         /// The gateway to release.
         gateway: GatewayId,
         /// The owner's epoch.
         epoch: u32,
     },
-    /// Writes SA records atomically. Each must have the revision after the stored one (1 if there
-    /// is none).
+    /// Writes SA records atomically. Each record must have the revision after the stored one (1 if
+    /// there is none).
     PutSas {
-        /// The epoch of the gateway under which they were made.
+        /// The epoch of the gateway under which the records were made.
         epoch: u32,
         /// The records.
         records: Vec<Arc<Record>>,
@@ -99,7 +99,7 @@ pub enum Command {
     Counters {
         /// The gateway.
         gateway: GatewayId,
-        /// The epoch of the gateway under which they were counted.
+        /// The epoch of the gateway under which the Message IDs were counted.
         epoch: u32,
         /// The Message IDs per SA.
         counters: Vec<Counters>,
@@ -161,27 +161,27 @@ pub enum Command {
         v4: Option<IpAddr>,
         /// Whether an IPv6 address is wanted, and which (unspecified: any).
         v6: Option<IpAddr>,
-        /// Whether the SA will displace those of the same peer, so that it may have an address that
-        /// they hold.
+        /// Whether the SA will displace the other SAs of the same peer, so that it may get an
+        /// address that they hold.
         takes_over: bool,
         /// The peer's own addresses, and its device.
         terms: Box<evergate_ike::policy::AddressTerms>,
     },
     /// A new policy document.
     SetPolicy {
-        /// The version that it replaces.
+        /// The version that the new policy replaces.
         expected: u64,
         /// The document.
         #[serde(with = "document")]
         policy: Arc<Policy>,
-        /// The caller that applies it.
+        /// The caller that applies the policy.
         author: String,
     },
     /// Replaces a cluster-wide secret. Has no effect if another member has just done so.
     RotateSecret {
-        /// Its purpose.
+        /// The secret's purpose.
         purpose: SecretPurpose,
-        /// The serial of the secret that it replaces.
+        /// The serial of the secret that is replaced.
         expected: u64,
         /// The new secret.
         secret: Secret,
@@ -200,7 +200,7 @@ pub enum Command {
     DescribePlane {
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
         /// The capabilities.
         capabilities: MemberCapabilities,
@@ -215,7 +215,7 @@ pub enum Command {
         gateway: GatewayId,
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
         /// The epoch that the leader saw; 0 if the gateway was never assigned.
         expected_epoch: u32,
@@ -224,7 +224,7 @@ pub enum Command {
     AnnounceFormatVersion {
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
         /// The format version.
         version: FormatVersion,
@@ -233,7 +233,7 @@ pub enum Command {
     ReportLoad {
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
         /// The load.
         load: MemberLoad,
@@ -242,7 +242,7 @@ pub enum Command {
     AnnounceKeys {
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
         /// The keys.
         keys: MemberKeys,
@@ -288,7 +288,7 @@ pub enum Command {
     PlaceMember {
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
         /// The zone and weight.
         placement: MemberPlacement,
@@ -299,7 +299,7 @@ pub enum Command {
         gateway: GatewayId,
         /// The epoch of the gateway.
         epoch: u32,
-        /// Each session's first IKE SA, and the news of it.
+        /// Each session's first IKE SA, and the update for that session.
         updates: Vec<(SaId, SessionUpdate)>,
     },
     /// Ends sessions, or changes their terms.
@@ -308,27 +308,27 @@ pub enum Command {
     ReportSilentServers {
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
-        /// Their names and ports.
+        /// The servers' names and ports.
         servers: Vec<String>,
     },
     /// Reports the addresses of a member's host.
     ReportAddresses {
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
-        /// All of them.
+        /// All addresses of the host.
         addresses: BTreeSet<IpAddr>,
-        /// The ports at which the member listens there.
+        /// The ports at which the member listens on these addresses.
         ports: crate::MemberPorts,
     },
     /// Declares how long the leases of a process last, in the entry that registers it.
     DeclareLeaseTerms {
         /// The member's name.
         member: String,
-        /// Its process, which must be the one that is registered.
+        /// The member's process, which must be the registered one.
         incarnation: u128,
         /// The durations.
         terms: LeaseTerms,
@@ -341,12 +341,13 @@ pub enum Command {
     Audit(Arc<AuditEntry>),
     /// Adds a token of the administration API.
     AddApiToken {
-        /// Its name, which no valid token may have.
+        /// The token's name, which must differ from that of every valid token.
         name: String,
         /// The token.
         token: ApiToken,
     },
-    /// Removes the token of the administration API with this name, and those that it made.
+    /// Removes the token of the administration API with this name, and the tokens that were created
+    /// with it.
     RevokeApiToken(String),
     /// Makes all members refuse these certificates at the administration API.
     RevokeApiCertificates(Vec<CertificateTag>),
@@ -361,20 +362,20 @@ pub enum Command {
     },
     /// Lifts the [`Bar`](crate::Bar) on the user of this name.
     LiftBar(String),
-    /// Suspends the user of this name until [`Command::LiftBar`], whatever a policy says.
+    /// Suspends the user of this name until [`Command::LiftBar`], regardless of the policy.
     SuspendUser(String),
     /// Asks whether a peer may learn the result of a login, and counts a failure.
     AttemptLogin {
         /// The origin of the attempt.
         attempt: LoginAttempt,
-        /// Whether the guess was wrong, or is yet to be judged.
+        /// Whether the guess was wrong, or has yet to be checked.
         failed: bool,
     },
-    /// Takes back attempts that were counted as failures before a RADIUS server accepted them.
+    /// Refunds attempts that were counted as failures before a RADIUS server accepted them.
     RefundLogin {
-        /// Their origin.
+        /// The origin of the attempts.
         attempt: LoginAttempt,
-        /// Their number.
+        /// The number of attempts.
         count: u8,
     },
     /// Like [`Command::PutSas`] for an SA that stays half-open, with only what has changed.
@@ -386,36 +387,37 @@ pub enum Command {
     },
     /// Forgets the failed logins that this scope [covers](LoginScope::covers).
     ForgetLoginFailures(LoginScope),
-    /// Ends SAs, and those that replace them, whoever serves them: with a Delete at once, and a
-    /// [deadline](evergate_ike::record::Deadline) for their packets.
+    /// Ends SAs, and the SAs that replace them, whichever member serves them: with a Delete at
+    /// once, and a [deadline](evergate_ike::record::Deadline) for their packets.
     Terminate(Vec<SaKey>),
-    /// Notes that a RADIUS server has accepted a login, so that it gets a Stop in any case.
+    /// Notes that a RADIUS server has accepted a login, so that the server gets an accounting Stop
+    /// in any case.
     AcceptLogin(Box<crate::AcceptedLogin>),
-    /// Notes that Accounting-On was sent, or given up.
+    /// Notes that Accounting-On was sent, or was abandoned.
     AnnounceNas {
         /// The RADIUS group.
         group: String,
         /// The NAS address.
         nas: IpAddr,
     },
-    /// Notes the result of an attempt to extend a lease from a DHCP server, unless the address has
-    /// changed hands or is lost already.
+    /// Notes the result of an attempt to extend a lease from a DHCP server, unless the address now
+    /// belongs to another peer, or the lease is already lost.
     UpdateDhcpLease {
-        /// The identity that it is leased to.
+        /// The identity that the address is leased to.
         identity: Identity,
         /// The lease as it is now.
         lease: Box<evergate_ike::policy::DhcpLease>,
     },
     /// Like [`Command::SetPolicy`], but the new version must be confirmed in time.
     TryPolicy {
-        /// The version that it replaces.
+        /// The version that the new policy replaces.
         expected: u64,
         /// The document.
         #[serde(with = "document")]
         policy: Arc<Policy>,
-        /// The caller that applies it.
+        /// The caller that applies the policy.
         author: String,
-        /// The time for the confirmation.
+        /// The time within which the policy must be confirmed.
         within: std::time::Duration,
     },
     /// Keeps this version of the policy, which awaits its confirmation.
@@ -438,7 +440,7 @@ pub struct Counters {
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was applied.
+    /// The command was applied.
     Applied,
     /// Records were written and displaced these SAs, whose peer has authenticated again.
     Displaced(Vec<SaId>),
@@ -451,8 +453,8 @@ pub enum Outcome {
     Reserved(Vec<(u32, Range<u64>)>),
     /// Addresses were leased.
     Leased(Vec<IpAddr>),
-    /// Nothing was leased yet: these SAs of the same peer have what it should get, and are asked
-    /// whether they are alive.
+    /// Nothing was leased yet: these SAs of the same peer hold the addresses that the peer should
+    /// get, and get a liveness check (DPD) first.
     Contested(Vec<SaId>),
     /// Nothing was leased yet: the DHCP servers of a pool must be asked first.
     NeedsDhcp {
@@ -461,14 +463,14 @@ pub enum Outcome {
         /// The slot of the identity to ask for.
         slot: u8,
     },
-    /// It was refused and changed nothing.
+    /// The command was refused and changed nothing.
     Refused(Refusal),
 }
 
 /// The reason why a command was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The epoch is not the current one: somebody else has the gateway.
+    /// The epoch is not the current one: another process owns the gateway.
     #[error("epoch {given} of the gateway has ended; the current epoch is {current}")]
     StaleEpoch {
         /// The gateway.
@@ -506,7 +508,7 @@ pub enum Refusal {
         /// The stored revision.
         current: u64,
     },
-    /// The peer has another SA, and its connection keeps that
+    /// The peer has another SA, and its connection keeps the existing SA
     /// ([`Unique::Keep`](evergate_ike::policy::Unique)).
     #[error("the peer already has SA {0}, which is kept")]
     NotUnique(SaId),
@@ -534,9 +536,9 @@ pub enum Refusal {
     #[error("address {0} is leased to another SA")]
     AddressInUse(IpAddr),
     /// A user's address is already that of another user, identity or gateway.
-    #[error("address {0} is already fixed for somebody else")]
+    #[error("address {0} is already fixed for another user, identity or gateway")]
     AddressFixed(IpAddr),
-    /// An SA belongs to another gateway than the command says.
+    /// An SA belongs to another gateway than the one in the command.
     #[error("SA {sa} belongs to another gateway")]
     WrongGateway {
         /// The SA.
@@ -547,10 +549,10 @@ pub enum Refusal {
     /// A limit was reached.
     #[error("limit reached: {0}")]
     Limit(&'static str),
-    /// The leader that issued the command no longer led when it was logged.
-    #[error("it was decided in term {given}, and logged in another")]
+    /// The leader that issued the command was no longer the leader when the command was logged.
+    #[error("the command was issued in term {given}, and logged in another")]
     StaleTerm {
-        /// The term of the leader that decided it.
+        /// The term of the leader that issued the command.
         given: u64,
     },
     /// There is no token for a member.

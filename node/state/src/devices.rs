@@ -1,5 +1,6 @@
-//! The limit on the IKE SAs of one user or identity (`max_devices`), so that nobody takes a whole
-//! pool. Like [uniqueness](crate::peers) it is decided in log order, for all virtual gateways.
+//! The limit on the IKE SAs of one user or identity (`max_devices`), so that no user can take a
+//! whole pool. Like [uniqueness](crate::peers) the limit is enforced in log order, for all virtual
+//! gateways.
 
 use crate::{
     apply::RecordBatch,
@@ -34,8 +35,8 @@ impl DeviceIndex {
     }
 }
 
-/// The user whom an SA counts for. Neither another spelling nor another identity of ours makes
-/// it another.
+/// The user that an SA is counted for. A different spelling of the name, or a different local
+/// identity, does not make it a different user.
 fn holder(record: &Record) -> Option<String> {
     let established = record.phase.established().filter(|e| !e.initiated)?;
     Some(match &established.login {
@@ -51,8 +52,7 @@ fn is_successor(old: &Record, new: &Record) -> bool {
 }
 
 impl State {
-    /// The established SAs that the peer of this one has initiated, whichever identity of ours they
-    /// are for.
+    /// The established SAs that the peer of this SA has initiated, for any local identity.
     pub fn tunnels_like(&self, record: &Record) -> impl Iterator<Item = &Arc<Record>> {
         let name = holder(record);
         let key = name.as_ref().map(digest);
@@ -67,8 +67,8 @@ impl State {
         connection.map_or(0, |c| c.max_devices.into())
     }
 
-    /// The SAs that must make room for one that has just authenticated, beside those that it
-    /// displaces `anyway`: the one that it replaces, or else the oldest.
+    /// The SAs that must end to make room for an SA that has just authenticated, in addition to the
+    /// SAs that it displaces `anyway`: the SA that it replaces, or else the oldest.
     pub(crate) fn surplus_devices(
         &self,
         new: &Record,

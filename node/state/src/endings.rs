@@ -1,5 +1,6 @@
-//! Decisions that SAs end (invariant 11). Any member can commit one, and apply makes those for
-//! displaced SAs and ended sessions. The gateway's owner, whoever it is by then, carries it out.
+//! Decisions to end SAs (invariant 11). Any member can commit such a decision, and apply makes them
+//! itself for displaced SAs and ended sessions. The member that owns the gateway at that time
+//! carries out the decision.
 
 use crate::{apply::RecordBatch, command::Outcome, state::State};
 use evergate_ike::record::{AnyPhase, CloseReason, Deadline, Phase};
@@ -58,14 +59,14 @@ impl State {
         is_open
     }
 
-    /// The deadlines that the SAs of a batch inherit from those that they replace. Call it before
-    /// the batch is written.
+    /// The deadlines that the SAs of a batch inherit from the SAs that they replace. Call this
+    /// function before the batch is written.
     pub(crate) fn inherited_endings(&self, batch: &RecordBatch<'_>) -> Vec<(SaKey, Deadline)> {
         let mut inherited = Vec::new();
         if self.body.endings.is_empty() {
             return inherited;
         }
-        // A batch is one step of one IKE SA, which has created the new ones, or undoes a rekey.
+        // A batch is one step of one IKE SA, which has created the new SAs, or undoes a rekey.
         let of_creator = batch.keys().find_map(|id| self.ending(SaKey::Ike(*id)));
         for record in batch.values() {
             let before = self.sa(record.id);
@@ -89,7 +90,7 @@ impl State {
         }
     }
 
-    /// The SA that a rekey has created in place of this one.
+    /// The SA that a rekey has created in place of this SA.
     fn heir_of(&self, sa: SaKey) -> Option<SaKey> {
         let record = self.sa(self.ike_sa_of(sa)?)?;
         match sa {

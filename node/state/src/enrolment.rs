@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 /// A pending join, removed once the member has its intended role.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolment {
-    /// The `host:port` at which other members reach it.
+    /// The `host:port` at which other members reach the joining member.
     pub address: String,
-    /// Whether it stays a learner. Otherwise it is promoted once nearly caught up.
+    /// Whether the member stays a learner. Otherwise it is promoted once nearly caught up.
     pub learner: bool,
-    /// The member that it replaces.
+    /// The member that the joining member replaces.
     pub replaces: Option<String>,
     /// The current stage.
     pub stage: EnrolmentStage,
@@ -60,7 +60,7 @@ pub enum EnrolmentStage {
 pub struct MemberPlacement {
     /// Failure domain; empty if not configured.
     pub zone: String,
-    /// Its share of the gateways, in proportion to that of others.
+    /// The member's share of the gateways, relative to the weights of the other members.
     pub weight: u32,
 }
 
@@ -129,7 +129,7 @@ impl State {
     /// Validates a join token.
     ///
     /// # Errors
-    /// If it is unknown, wrong, expired or already used.
+    /// If the token is unknown, wrong, expired or already used.
     pub fn check_token(
         &self,
         name: &str,

@@ -1,8 +1,8 @@
 //! The latest events of the whole cluster, and the alerts that are raised.
 //!
-//! Apply numbers the events, so a number means the same event on every member. What happens in
-//! apply itself (members, assignments, the policy, alerts) is noted there, exactly once. What
-//! happens in a process is reported by that process afterwards, in batches.
+//! Apply numbers the events, so a number means the same event on every member. An event of apply
+//! itself (members, assignments, the policy, alerts) is noted there, exactly once. An event in a
+//! process is reported by that process afterwards, in batches.
 
 use crate::{
     command::{Outcome, Refusal},
@@ -29,7 +29,7 @@ macro_rules! event_kinds {
             /// Every kind.
             pub const ALL: &[Self] = &[$(Self::$kind),*];
 
-            /// Its name in the API.
+            /// The event kind's name in the API.
             pub fn label(self) -> &'static str {
                 match self {
                     $(Self::$kind => $label,)*
@@ -97,11 +97,11 @@ event_kinds! {
 /// Something that happened in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// When, on the cluster's clock.
+    /// The time of the event, on the cluster's clock.
     pub at: UnixMillis,
     /// The kind of event.
     pub kind: EventKind,
-    /// The member where it happened or that it concerns; empty if none.
+    /// The member where the event happened or that it concerns; empty if none.
     pub member: String,
     /// The virtual gateway and its epoch.
     pub gateway: Option<(GatewayId, u32)>,
@@ -118,7 +118,7 @@ pub struct Event {
 pub struct EventSa {
     /// The IKE SA.
     pub ike: SaId,
-    /// Its connection.
+    /// The SA's connection.
     pub connection: String,
     /// The peer's address and port.
     pub remote: SocketAddr,
@@ -166,14 +166,14 @@ pub struct Alert {
     pub name: String,
     /// The affected object: a member, a gateway, a pool or a certificate.
     pub subject: String,
-    /// The condition when it was raised, in a sentence.
+    /// The condition when the alert was raised, in a sentence.
     pub text: String,
-    /// The time when it was raised.
+    /// The time when the alert was raised.
     pub since: UnixMillis,
 }
 
 impl Alert {
-    /// Whether both are the same condition of the same thing.
+    /// Whether both alerts have the same name and subject.
     pub fn is_same(&self, other: &Self) -> bool {
         self.name == other.name && self.subject == other.subject
     }
@@ -222,7 +222,7 @@ impl State {
         self.body.events.push(Arc::new(event));
     }
 
-    /// Notes an event of a member. `what` continues a sentence that begins with its name.
+    /// Notes an event of a member. `what` continues a sentence that begins with the member's name.
     pub(crate) fn note_member(&mut self, kind: EventKind, member: &str, what: &str) {
         let text = format!("{member} {what}");
         self.note(Event::new(self.clock(), kind, member, text));

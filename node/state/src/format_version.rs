@@ -36,9 +36,9 @@ use std::fmt;
 pub struct FormatVersion(pub u16);
 
 impl FormatVersion {
-    /// The first one, and the oldest that can be read.
+    /// The first version, and the oldest that can be read.
     pub const FIRST: Self = Self(1);
-    /// The latest that this program understands.
+    /// The latest version that this program understands.
     pub const LATEST: Self = Self::FIRST;
 }
 

@@ -1,4 +1,4 @@
-//! A set of numbers that knows its gaps: finds the lowest absent one of a range in logarithmic
+//! A set of numbers that knows its gaps: finds the lowest absent number in a range in logarithmic
 //! time, however wide the range.
 
 use std::collections::BTreeMap;

@@ -30,9 +30,9 @@ impl fmt::Debug for KeyId {
 /// The keys of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberKeys {
-    /// The keys it holds. The first is its preferred sealing key.
+    /// The keys that the member holds. The first is its preferred sealing key.
     pub has: Vec<KeyId>,
-    /// The keys needed to open everything on its disk.
+    /// The keys needed to open everything on the member's disk.
     pub needs: Vec<KeyId>,
 }
 
@@ -55,8 +55,8 @@ impl State {
         self.body.keys.by_member.get(member)
     }
 
-    /// The key with which all members seal; `None` if they never agreed on one: then each uses its
-    /// first.
+    /// The key with which all members seal; `None` if they never agreed on one, in which case each
+    /// member uses its own first key.
     pub fn sealing_key(&self) -> Option<KeyId> {
         self.body.keys.sealing
     }

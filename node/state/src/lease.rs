@@ -42,19 +42,20 @@ evergate_catalog::limits! {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressLease {
     identity: Identity,
-    /// The device of its latest holder.
+    /// The device of the address's latest holder.
     device: DeviceId,
     holders: BTreeSet<SaId>,
     pending: Option<PendingLease>,
 }
 
-/// Tells the devices of one user apart, in less room than the identity that each claims. It is
-/// replicated, so it is a hash that no release changes (FNV-1a).
+/// Distinguishes the devices of one user, in less memory than the identity that each device claims.
+/// The ID is replicated, so it is a hash that no release changes (FNV-1a).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeviceId(u64);
 
 impl DeviceId {
-    /// The device that claims this identity. Peers without a login have none, and are all alike.
+    /// The device that claims this identity. Peers without a login claim no identity, and all count
+    /// as the same device.
     pub(crate) fn of(claimed: Option<&Identity>) -> Self {
         let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         let hash = |id: &Identity| {
@@ -75,18 +76,18 @@ struct PendingLease {
 }
 
 impl AddressLease {
-    /// The identity it is leased to.
+    /// The identity that the address is leased to.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The SAs whose records have it: two while an IKE SA is being rekeyed, none while it is
-    /// pending.
+    /// The SAs whose records have the address: two while an IKE SA is being rekeyed, none while the
+    /// lease is pending.
     pub fn holders(&self) -> impl Iterator<Item = SaId> {
         self.holders.iter().copied()
     }
 
-    /// The SA that it waits for, and until when.
+    /// The SA that the lease waits for, and until when.
     pub fn pending(&self) -> Option<(SaId, UnixMillis)> {
         self.pending.map(|p| (p.sa, p.until))
     }
@@ -115,14 +116,15 @@ pub(crate) struct LeaseRequest<'a> {
     pub(crate) names: &'a [String],
     pub(crate) v4: Option<IpAddr>,
     pub(crate) v6: Option<IpAddr>,
-    /// It may have an address that other SAs of the identity hold.
+    /// Whether the SA may get an address that other SAs of the identity hold.
     pub(crate) takes_over: bool,
     pub(crate) terms: &'a AddressTerms,
     /// The session that the SA resumes.
     pub(crate) resumes: Option<&'a SavedSession>,
-    /// The SAs of the identity that hold an address and are of the requesting device.
+    /// The SAs of the identity that hold an address and belong to the requesting device.
     pub(crate) same_device: Vec<SaId>,
-    /// Those that hold one at another gateway, and that it will not displace.
+    /// The SAs of the identity that hold an address at another gateway, and that the requesting SA
+    /// will not displace.
     pub(crate) beyond_reach: Vec<SaId>,
 }
 
@@ -131,9 +133,9 @@ pub(crate) struct LeaseRequest<'a> {
 pub(crate) struct AddressLeases {
     by_address: BTreeMap<IpAddr, AddressLease>,
     vacancies: Vacancies,
-    /// The SAs that must prove that they are alive, each with the time until which somebody waits.
+    /// The SAs that must pass a liveness check, each with the time until which a new SA waits.
     contested: BTreeMap<SaId, UnixMillis>,
-    /// What DHCP servers have granted for those of the leased addresses that come from them.
+    /// The DHCP leases of the leased addresses that come from DHCP servers.
     dhcp: BTreeMap<IpAddr, DhcpLease>,
     #[serde(skip)]
     index: LeaseIndex,
@@ -308,7 +310,7 @@ impl AddressLeases {
         })
     }
 
-    /// Ends a lease, and remembers who had it.
+    /// Ends a lease, and remembers its last holder.
     fn close(&mut self, address: IpAddr) {
         if let Some(lease) = self.by_address.remove(&address) {
             let key = digest(&lease.identity);

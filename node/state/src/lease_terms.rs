@@ -1,5 +1,5 @@
 //! The lease duration of each process. Members may be configured differently, as they are while an
-//! operator changes the value, so a leader cannot go by its own (invariant 2).
+//! operator changes the value, so a leader cannot rely on its own setting (invariant 2).
 
 use crate::{
     Owner,
@@ -12,9 +12,9 @@ use std::time::Duration;
 /// For how long a process goes on using the addresses of its gateways without a renewal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTerms {
-    /// From its request for a lease.
+    /// Counted from the process's request for a lease.
     pub grant: Duration,
-    /// From the end of its quorum lease, if it leads.
+    /// Counted from the end of the process's quorum lease, if it is the leader.
     pub overlap: Duration,
 }
 
@@ -30,8 +30,8 @@ impl LeaseTerms {
 }
 
 impl State {
-    /// Terms that outlast those of every owner of a gateway, even one whose member has started
-    /// again with others, or belongs to the generation before.
+    /// Terms that outlast those of every owner of a gateway, even an owner whose member has
+    /// restarted with other terms, or belongs to the generation before.
     pub fn longest_lease_terms(&self) -> LeaseTerms {
         let all = self.gateways().map(|(_, gateway)| gateway.terms);
         all.fold(LeaseTerms::default(), LeaseTerms::max)

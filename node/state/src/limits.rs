@@ -47,7 +47,7 @@ evergate_catalog::limits! {
     pub const MAX_FORMER_IDENTITY: usize = 512;
 
     /// Pending address leases that one entry of the log frees. No entry may be slow after a long
-    /// silence.
+    /// idle period.
     pub const MAX_EXPIRED_PER_ENTRY: usize = 1024;
 
     /// Sequence numbers that one extension of a reservation adds. Seconds at the highest rate, so
@@ -61,7 +61,8 @@ evergate_catalog::limits! {
     /// Outstanding join tokens. A cluster grows by only a few members at a time.
     pub const MAX_INVITATIONS: usize = 16;
 
-    /// Removed nodes that are remembered. They are notified when they return.
+    /// Removed nodes that are remembered. A remembered node is notified of its removal when it
+    /// returns.
     pub const MAX_DISMISSED: usize = 64;
 
     /// Length of the name, address or zone of a member, in bytes. Names of hosts have at most 255.
@@ -81,7 +82,7 @@ evergate_catalog::limits! {
     /// 27 a second without a pause.
     pub const MAX_ORDERS: usize = 16_384;
 
-    /// Events that are kept. About 3 MB; a slower reader is told what it missed.
+    /// Events that are kept. About 3 MB; a slower reader is notified that it missed events.
     pub const MAX_EVENTS: usize = 8192;
 
     /// Alerts at a time. More would tell an operator nothing new.
@@ -113,8 +114,8 @@ evergate_catalog::limits! {
     /// Names and sources whose failed logins are counted. An unauthenticated peer chooses both.
     pub const MAX_LOGIN_COUNTS: usize = 32_768;
 
-    /// IKE SAs that are asked at one time whether they still need their virtual address. Beyond
-    /// that, a new SA gets an address that is free.
+    /// IKE SAs that get a liveness check at the same time because their virtual address is
+    /// contested. Beyond that, a new SA gets an address that is free.
     pub const MAX_CONTESTED: usize = 1024;
 
     /// Pairs of a RADIUS group and a NAS address for which Accounting-On is sent. Each pair is

@@ -3,9 +3,9 @@
 //! Failures are counted for the name, for the source, and for both together. Each count allows a
 //! burst, then one attempt per interval (a leaky bucket), so nothing stays locked. One source is
 //! slowed long before it could use up a name's attempts, and however many sources do that, the user
-//! still gets in from where the last login came. Names count whether or not they exist.
+//! can still log in from the source of the last login. Names count whether or not they exist.
 //!
-//! A guess that a RADIUS server judges counts as a failure before it leaves, and is refunded if it
+//! A guess that a RADIUS server checks counts as a failure before it is sent, and is refunded if it
 //! was right.
 
 use crate::{
@@ -25,14 +25,14 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 /// Prefix length of an IPv6 source: what a provider gives one customer.
 const IPV6_SOURCE: u8 = 56;
 
-/// Interval at which counts that have run down are removed.
+/// Interval at which counts that have drained to zero are removed.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
 
 /// Attempts of a name that are left to the sources which have not failed with it lately, so that a
-/// few guessing addresses do not keep the user out of a new place.
+/// few guessing addresses cannot stop the user from logging in from a new address.
 const RESERVED_ATTEMPTS: u32 = 5;
 
-/// Time for which a count is remembered after it has run down.
+/// Time for which a count is remembered after it has drained to zero.
 const LATELY: Duration = Duration::from_secs(3600);
 
 /// The origin of a login attempt.
@@ -59,7 +59,7 @@ pub struct LoginScope {
 /// The recent failures.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LoginLimits {
-    /// The time when each count will have run down.
+    /// The time when each count will have drained to zero.
     counts: BTreeMap<LoginScope, UnixMillis>,
     /// The source of each user's last login.
     familiar: BTreeMap<String, IpNet>,
@@ -73,7 +73,8 @@ fn source_of(address: IpAddr) -> IpNet {
 }
 
 impl LoginScope {
-    /// The failures that go unhindered, and the time between further attempts.
+    /// The number of failures that are allowed without delay, and the time between further
+    /// attempts.
     fn allowance(&self) -> (u32, Duration) {
         match (&self.user, self.source) {
             (Some(_), Some(_)) => (5, Duration::from_secs(30)),
@@ -82,7 +83,7 @@ impl LoginScope {
         }
     }
 
-    /// The time until the next attempt, if the count runs down at `until`.
+    /// The time until the next attempt, if the count drains to zero at `until`.
     fn wait(&self, until: UnixMillis, now: UnixMillis) -> Duration {
         let (burst, interval) = self.allowance();
         until.since(now).saturating_sub(interval * (burst - 1))
@@ -112,8 +113,8 @@ impl LoginLimits {
         }
     }
 
-    /// Drops the quarter of the counts that run down first, so that a flood of names displaces its
-    /// own counts and not those that hold somebody back.
+    /// Drops the quarter of the counts that drain first, so that a flood of names displaces its own
+    /// counts and not the counts that are throttling an attacker.
     fn make_room(&mut self) {
         let mut all: Vec<_> = self
             .counts
@@ -200,7 +201,7 @@ impl State {
         Outcome::Applied
     }
 
-    /// Remembers where a user logs in from, just before the record that says so is written.
+    /// Remembers where a user logs in from, just before the record of the login is written.
     pub(crate) fn track_login(&mut self, record: &Record) {
         let Some(login) = record.phase.established().and_then(|e| e.login.as_ref()) else {
             return;

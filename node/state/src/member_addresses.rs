@@ -9,18 +9,18 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// The TCP ports at which a member listens for others than peers.
+/// The TCP ports at which a member listens for clients other than IKE peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberPorts {
-    /// Those whose answers bypass the tunnels, and that therefore no tunnel may reach.
+    /// The ports whose answers bypass the tunnels, and that therefore no tunnel may reach.
     pub closed: BTreeSet<u16>,
-    /// Those that a setting can open to sources within tunnels.
+    /// The ports that a setting can open to sources within tunnels.
     pub management: BTreeSet<u16>,
 }
 
 impl State {
-    /// The addresses that members last reported, each with its member. Those of a member that is
-    /// down stay, since its host may still have them.
+    /// The addresses that members last reported, each with its member. The addresses of a member
+    /// that is down stay, since its host may still have them.
     pub fn member_addresses(&self) -> impl Iterator<Item = (&str, IpAddr)> {
         let members = self.members();
         members.flat_map(|(name, member)| member.addresses.iter().map(move |a| (name, *a)))

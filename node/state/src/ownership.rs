@@ -85,8 +85,8 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// Starts an epoch. The leader assigns the gateways of silent owners; otherwise an owner hands
-    /// over, or a restarted process succeeds its predecessor.
+    /// Starts an epoch. The leader assigns the gateways of unresponsive owners; otherwise an owner
+    /// hands over, or a restarted process succeeds its predecessor.
     pub(crate) fn assign(
         &mut self,
         gateway: GatewayId,

@@ -62,8 +62,8 @@ impl State {
         })
     }
 
-    /// Whether an older IKE SA of the same peer has a Child SA for the same traffic as this one, as
-    /// when the peer has lost its state and does not say so.
+    /// Whether an older IKE SA of the same peer has a Child SA for the same traffic as this record,
+    /// as when the peer has lost its state and does not report that.
     pub fn has_older_twin(&self, new: &Record) -> bool {
         /// Thousands of peers may share an identity.
         const LOOKED_AT: usize = 32;
@@ -128,8 +128,9 @@ impl State {
         own.collect()
     }
 
-    /// The address that an SA asks for. One that has followed a redirect and names none means that
-    /// of the tunnel which it replaces: one of `own`, from the same host, that we asked to leave.
+    /// The address that an SA asks for. If the SA has followed a redirect and names no address,
+    /// this is the address of the tunnel that it replaces: an SA in `own`, from the same host, that
+    /// we redirected.
     pub(crate) fn address_before_redirect(&self, sa: SaId, own: &[SaId], wanted: IpAddr) -> IpAddr {
         let has_followed = |r: &&Arc<Record>| r.redirect.support == RedirectSupport::Redirected;
         let Some(new) = (self.sa(sa).filter(has_followed)).filter(|_| wanted.is_unspecified())
@@ -170,13 +171,13 @@ impl State {
             && matches!(record.phase, Phase::Established(_))
     }
 
-    /// Whether a new SA displaces its peer's SA at another gateway. It can if we chose where either
-    /// is: to the peer, the two gateways are one then.
+    /// Whether a new SA displaces its peer's SA at another gateway. It does if we chose the gateway
+    /// of either SA, because the peer then sees the two gateways as one.
     fn reaches_across(&self, new: &Record, old: &Record, unique: Unique) -> bool {
         let (Some(fresh), Some(stale)) = (new.phase.established(), old.phase.established()) else {
             return false;
         };
-        // A peer that we asked to leave deletes the old SA itself, if the new one is of use to it.
+        // A peer that we redirected deletes the old SA itself, if it can use the new SA.
         let replaces = unique == Unique::Replace && old.redirect.sent().is_none();
         (fresh.initial_contact || replaces)
             && !(fresh.initiated || stale.initiated)
@@ -190,8 +191,8 @@ impl State {
             || connection.is_some_and(|c| c.redirect == RedirectPolicy::Load)
     }
 
-    /// The SAs of an identity that hold addresses at other gateways, and that a new SA at this one
-    /// cannot displace. Their addresses are not its to share.
+    /// The SAs of an identity that hold addresses at other gateways, and that a new SA at this
+    /// gateway cannot displace. The new SA must not share their addresses.
     pub(crate) fn tunnels_beyond_reach(
         &self,
         (gateway, new): (GatewayId, Option<&Record>),
@@ -237,8 +238,9 @@ impl State {
             .filter(|r| self.same_trust(&r.connection, &record.connection))
             .collect();
         // The peer cannot have forgotten an SA that authenticated after this one started. So when
-        // two SAs are set up concurrently, a late INITIAL_CONTACT does not delete the other (RFC
-        // 7296 §2.4). Nor can one of a user's devices speak for another.
+        // two SAs are set up concurrently, a late INITIAL_CONTACT does not delete the other
+        // (RFC 7296 §2.4). Nor does INITIAL_CONTACT from one of a user's devices affect another
+        // device.
         let known = |r: &Record| match &r.phase {
             _ if is_other_device(r, record) => true,
             Phase::Established(other) => {
@@ -277,7 +279,7 @@ impl State {
         Ok(displaced)
     }
 
-    /// Gives displaced SAs their deadlines, those that still exist.
+    /// Sets the deadlines of the displaced SAs that still exist.
     pub(crate) fn displace(&mut self, displaced: BTreeMap<SaId, Displaced>) -> Outcome {
         let now = self.clock();
         let ids: Vec<SaId> = (displaced.into_iter())

@@ -55,8 +55,8 @@ impl Reservation {
         self.esn
     }
 
-    /// The numbers. Empty when the space of the SA is used up. Nothing at or above its end was ever
-    /// reserved.
+    /// The reserved sequence numbers. Empty when the space of the SA is used up. Nothing at or
+    /// above its end was ever reserved.
     pub fn range(&self) -> Range<u64> {
         self.range.clone()
     }
@@ -78,7 +78,8 @@ impl Reservation {
         self.grow(INITIAL);
     }
 
-    /// More numbers for the same epoch, right after those that it has. Returns what was added.
+    /// Reserves more sequence numbers for the same epoch, directly after the current range. Returns
+    /// the added range.
     pub(crate) fn grow(&mut self, count: u64) -> Range<u64> {
         let from = self.range.end;
         self.range.end = from

@@ -17,9 +17,9 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 pub struct Revision {
     /// The number of times that the policy had been set, this time included.
     pub version: u64,
-    /// The time when it was applied.
+    /// The time when this version was applied.
     pub at: UnixMillis,
-    /// The caller that applied it.
+    /// The caller that applied this version.
     pub author: String,
     /// The document.
     #[serde(with = "document")]
@@ -75,7 +75,7 @@ impl State {
         std::iter::once(current).chain(former)
     }
 
-    /// The trial of the current version, if that awaits its confirmation.
+    /// The trial of the current version, if the version awaits its confirmation.
     pub fn policy_trial(&self) -> Option<&PolicyTrial> {
         self.body.revisions.trial.as_ref()
     }

@@ -64,7 +64,8 @@ impl SecretRing {
         self.serial
     }
 
-    /// The secret to issue with. There is one before any member serves a gateway.
+    /// The secret with which new cookies, tickets or tokens are issued. It exists before any member
+    /// serves a gateway.
     pub fn current(&self) -> Option<&Secret> {
         self.current.as_ref()
     }
@@ -106,8 +107,8 @@ impl ClusterSecrets {
         })
     }
 
-    /// Returns the secrets that the next generation inherits: nothing to issue with, and only what
-    /// it needs to tell peers that their SAs are gone.
+    /// Returns the secrets that the next generation inherits: no current secret, and only the
+    /// secrets that it needs to notify peers that their SAs are gone.
     pub(crate) fn inherited(&self) -> Self {
         let purpose = SecretPurpose::QcdTokens;
         let mut ring = self.of(purpose).clone();

@@ -1,7 +1,7 @@
 //! The whole state as bytes.
 //!
-//! The bytes hold secrets in the clear: whoever stores or sends them seals them first, and wipes
-//! them afterwards.
+//! The bytes hold secrets in the clear: code that stores or sends them must seal them first, and
+//! wipe them afterwards.
 
 use crate::{
     format_version::FormatVersion,
@@ -11,8 +11,8 @@ use crate::{
 /// The prefix of every snapshot.
 const MAGIC: [u8; 4] = *b"EVGS";
 
-/// Version of the base layout, shared by all format versions. Others are refused: a member never
-/// guesses at state.
+/// Version of the base layout, shared by all format versions. Other versions are refused: a member
+/// never guesses at state.
 const VERSION: u16 = 12;
 
 /// An error decoding a snapshot.
@@ -21,7 +21,7 @@ pub enum SnapshotError {
     /// The data is not a snapshot.
     #[error("not a snapshot")]
     NotASnapshot,
-    /// Another version of the program wrote it.
+    /// Another version of the program wrote the snapshot.
     #[error("snapshot format {0} is not known here, only {VERSION}")]
     UnknownVersion(u16),
     /// The cluster uses a later format version.
@@ -66,13 +66,13 @@ impl State {
         if version != VERSION {
             return Err(SnapshotError::UnknownVersion(version));
         }
-        let undecodable = |_| SnapshotError::Damaged("it cannot be decoded");
+        let undecodable = |_| SnapshotError::Damaged("the content cannot be decoded");
         let (mut body, rest) = postcard::take_from_bytes::<Body>(rest).map_err(undecodable)?;
         if body.format_version > known {
             return Err(SnapshotError::UnknownFormatVersion(body.format_version));
         }
         if !rest.is_empty() {
-            return Err(SnapshotError::Damaged("it has trailing data"));
+            return Err(SnapshotError::Damaged("there is trailing data"));
         }
         let policy = &body.revisions.current.policy;
         body.leases.restore(policy, body.users.values());

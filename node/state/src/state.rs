@@ -43,14 +43,14 @@ use std::{
 pub struct GatewayOwnership {
     /// Grows by one with every assignment; the first is 1.
     pub epoch: u32,
-    /// The process to which it was assigned last, unless it gave it up.
+    /// The process to which the gateway was last assigned, unless that process has released it.
     pub owner: Option<Owner>,
-    /// The time when it was last taken from a process that had not given it up, and so had not
-    /// reported its final replay edges.
+    /// The time when the gateway was last taken over from a process that had not released it, and
+    /// so had not reported its final replay edges.
     pub taken_over: Option<UnixMillis>,
-    /// Whether this very epoch began that way.
+    /// Whether the current epoch began with such a takeover.
     pub by_takeover: bool,
-    /// The lease terms that its owner has declared.
+    /// The lease terms that the gateway's owner has declared.
     pub(crate) terms: LeaseTerms,
 }
 
@@ -59,33 +59,33 @@ pub struct GatewayOwnership {
 pub struct Owner {
     /// The member's name.
     pub member: String,
-    /// Its process.
+    /// The incarnation of the member's process.
     pub incarnation: u128,
 }
 
 /// A registered member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegisteredMember {
-    /// Its latest process.
+    /// The member's latest process.
     pub incarnation: u128,
     /// Earlier processes, oldest first, kept so that a late duplicate registration cannot revive
     /// them.
     pub(crate) former: Vec<u128>,
-    /// Whether it should have no virtual gateways.
+    /// Whether the member should have no virtual gateways.
     pub draining: bool,
-    /// Its data plane's capabilities.
+    /// The capabilities of the member's data plane.
     pub capabilities: MemberCapabilities,
-    /// The highest format version its process supports.
+    /// The highest format version that the member's process supports.
     pub format_version: FormatVersion,
-    /// The load that its process last reported.
+    /// The load that the member's process last reported.
     pub(crate) load: MemberLoad,
-    /// The RADIUS servers that do not answer it.
+    /// The RADIUS servers that do not answer the member.
     pub silent_servers: Vec<String>,
-    /// The addresses of its host, without those of virtual gateways.
+    /// The addresses of the member's host, without those of virtual gateways.
     pub addresses: BTreeSet<IpAddr>,
-    /// The ports at which it listens there.
+    /// The ports at which the member listens on these addresses.
     pub ports: crate::MemberPorts,
-    /// The lease terms that its process has declared.
+    /// The lease terms that the member's process has declared.
     pub(crate) terms: LeaseTerms,
 }
 
@@ -136,7 +136,7 @@ pub(crate) struct Body {
     pub(crate) api_tokens: BTreeMap<String, ApiToken>,
     pub(crate) api_revocations: Arc<BTreeSet<CertificateTag>>,
     pub(crate) users: BTreeMap<String, User>,
-    /// Number of times that one of them was added, changed or removed.
+    /// Number of times that one of these users was added, changed or removed.
     pub(crate) user_changes: u64,
     pub(crate) bars: Bars,
     pub(crate) logins: LoginLimits,
@@ -202,7 +202,8 @@ impl State {
         self.body.sas.values()
     }
 
-    /// The records after an ID, or all, ordered by ID. It lets a reader go on where it stopped.
+    /// The records after an ID, or all, ordered by ID. This lets a reader continue where it
+    /// stopped.
     pub fn sas_after(&self, id: Option<SaId>) -> impl Iterator<Item = &Arc<Record>> {
         let start = id.map_or(Bound::Unbounded, Bound::Excluded);
         let rest = self.body.sas.range((start, Bound::Unbounded));
@@ -256,7 +257,7 @@ impl State {
         self.body.leases.iter()
     }
 
-    /// The leased addresses after this one, or all, in order: IPv4 before IPv6.
+    /// The leased addresses after this address, or all, in order: IPv4 before IPv6.
     pub fn leases_after(
         &self,
         address: Option<IpAddr>,

@@ -24,9 +24,9 @@ const SWEEP_INTERVAL_MS: u64 = 60_000;
 /// The tickets of interrupted IKE SAs.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SuspendedTickets {
-    /// Those that we issued.
+    /// The tickets that we issued.
     issued: BTreeMap<SaId, IssuedTicket>,
-    /// The newest one that we hold for each connection.
+    /// The newest ticket that we hold for each connection.
     held: BTreeMap<String, HeldTicket>,
 }
 
@@ -86,7 +86,8 @@ impl State {
     /// Updates the tickets just before a record is written.
     pub(crate) fn track_tickets(&mut self, record: &Record) {
         match &record.phase {
-            // Only silence leaves our ticket as it is. IKE_AUTH may use it up without our knowing.
+            // Only a lack of response leaves our ticket valid. IKE_AUTH may use it up without our
+            // knowing.
             Phase::InitSent(_) | Phase::AuthSent(_) if !record.keeps_ticket() => {
                 self.body.tickets.held.remove(&record.connection);
             }

@@ -21,13 +21,13 @@ static REMOVED: User = User {
     disabled: true,
 };
 
-/// The reason why a user is kept out, other than `disabled` in its entry.
+/// The reason why a user cannot log in, other than `disabled` in its entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bar {
     /// The user was removed. A certificate, a key or a RADIUS server may still vouch for the name.
     Removed,
-    /// The user has lost a connection, and would get one with other networks; or an operator has
-    /// disabled a user of the policy.
+    /// The user has lost access to a connection, and would match a connection with other networks;
+    /// or an operator has disabled a user of the policy.
     Suspended,
 }
 
@@ -36,9 +36,9 @@ pub enum Bar {
 pub(crate) struct Bars {
     /// Names that have no entry.
     pub(crate) removed: BTreeSet<String>,
-    /// With a copy of each entry that is disabled.
+    /// The suspended users, each with a disabled copy of its entry.
     suspended: BTreeMap<String, User>,
-    /// The names that an operator has suspended. No change of the policy ends that.
+    /// The names that an operator has suspended. No change of the policy ends such a suspension.
     by_operator: BTreeSet<String>,
 }
 
@@ -66,8 +66,8 @@ impl Bars {
         self.removed.insert(name.to_owned());
     }
 
-    /// Whether no further names are taken. The removal of a user is never refused, and no name is
-    /// forgotten to make room: either would leave a way in.
+    /// Whether no further names are accepted. The removal of a user is never refused, and no name
+    /// is forgotten to make room: either would let a removed user log in.
     fn is_full(&self) -> bool {
         self.removed.len() >= MAX_REMOVED_USERS
     }
@@ -83,7 +83,7 @@ impl State {
         entry.or_else(|| removed.contains(name).then_some(&REMOVED))
     }
 
-    /// The entry of this name. One that the policy has hides one that the API has added.
+    /// The entry of this name. An entry in the policy hides an entry that the API has added.
     pub fn user_entry(&self, name: &str) -> Option<&User> {
         let configured = self.policy().users.get(name);
         configured.or_else(|| self.body.users.get(name))
@@ -103,7 +103,7 @@ impl State {
         self.user(name).is_some_and(|user| user.disabled)
     }
 
-    /// A value that changes whenever a user may have.
+    /// A value that changes whenever a user may have changed.
     pub fn users_version(&self) -> (u64, u64) {
         (self.policy_version(), self.body.user_changes)
     }
@@ -141,8 +141,8 @@ impl State {
         })
     }
 
-    /// The bars under a new policy: also on the users whom it removes, or would give more by taking
-    /// something away.
+    /// The bars under a new policy: including bars on the users that the policy removes, and on
+    /// users that would gain access because something was removed.
     fn bars_under(&self, policy: &Policy) -> Bars {
         let mut bars = self.body.bars.clone();
         for (name, user, shift) in self.access_under(policy) {
@@ -181,7 +181,8 @@ impl State {
         Ok(())
     }
 
-    /// Replaces a user that still is as the proposer saw it, so that no other change is lost.
+    /// Replaces a user, provided that the entry is still as the proposer saw it, so that no
+    /// concurrent change is lost.
     pub(crate) fn set_user(
         &mut self,
         name: &str,
@@ -214,7 +215,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// Keeps a user out, whatever a policy says, until the bar is lifted.
+    /// Blocks a user's logins, regardless of the policy, until the bar is lifted.
     pub(crate) fn suspend_user(&mut self, name: &str) -> Result<Outcome, Refusal> {
         let user = self.user_entry(name).cloned();
         let user = user.ok_or_else(|| Refusal::StaleUser(name.to_owned()))?;
@@ -234,7 +235,8 @@ impl State {
     }
 }
 
-/// Merges two sequences that are ordered by name. Of two with the same name, the first's stays.
+/// Merges two sequences that are ordered by name. If both have a name, the item of the first
+/// sequence is kept.
 fn merged<'a>(
     first: impl Iterator<Item = (&'a String, &'a User)>,
     second: impl Iterator<Item = (&'a String, &'a User)>,

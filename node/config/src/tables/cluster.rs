@@ -471,7 +471,7 @@ mod tests {
             ),
             (
                 document("election_max = '10ms'", GATEWAYS),
-                "3:1: error: the election time-out",
+                "3:1: error: the election timeout",
             ),
             (
                 document("", twice),

@@ -17,7 +17,7 @@ const TOLERATED: f64 = 1.05;
 /// Established peers are moved only from a member with this factor more than another.
 const OVERLOADED: f64 = 1.25;
 
-/// Setups per second that any member handles in passing.
+/// Setups per second that any member handles with ease.
 const EASY_SETUPS: u32 = 50;
 
 /// CPU use, in percent, up to which a member has its full weight.
@@ -26,22 +26,23 @@ const EASY_CPU: u32 = 50;
 /// A member that owns gateways.
 #[derive(Clone, Debug)]
 pub struct LoadedMember {
-    /// Its configured weight.
+    /// The member's configured weight.
     pub weight: u32,
-    /// Its last report.
+    /// The member's last load report.
     pub load: MemberLoad,
-    /// Its gateways.
+    /// The member's gateways.
     pub gateways: Vec<LoadedGateway>,
 }
 
 /// A gateway that has an owner.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadedGateway {
-    /// Its ID.
+    /// The gateway's ID.
     pub id: GatewayId,
-    /// Its established IKE SAs. Half-open ones do not count, because anyone can create them.
+    /// The gateway's established IKE SAs. Half-open SAs do not count, because anyone can create
+    /// them.
     pub sas: u32,
-    /// Whether it takes peers.
+    /// Whether the gateway accepts new peers.
     pub is_open: bool,
 }
 
@@ -108,7 +109,7 @@ impl Balancer {
         (self.members, self.now) = (members, now);
     }
 
-    /// Whether a gateway has an owner and takes peers.
+    /// Whether a gateway has an owner and accepts peers.
     pub fn is_open(&self, gateway: GatewayId) -> bool {
         let mut all = self.members.iter().flat_map(|m| &m.gateways);
         all.any(|g| g.id == gateway && g.is_open)
@@ -126,7 +127,7 @@ impl Balancer {
             let best = balancer.best(reachable)?;
             match balancer.standing(here) {
                 Some(own) if own.gateway.is_open && !own.yields_to(&best) => {
-                    // It stays with this member, though maybe not with this gateway.
+                    // The peer stays with this member, though maybe not with this gateway.
                     let is_own = |id| own.owner.gateways.iter().any(|g| g.id == id);
                     let sibling = balancer.best(&|id| is_own(id) && reachable(id));
                     Some(
@@ -171,7 +172,8 @@ impl Balancer {
         reachable: Reachable<'_>,
     ) -> Option<GatewayId> {
         let (mut own, best) = (self.standing(here)?, self.best(reachable)?);
-        // Only real SAs count here, so that forged requests cannot drive anybody out.
+        // Only real SAs count here, so that forged requests cannot cause established peers to be
+        // redirected.
         let sas: u32 = own.owner.gateways.iter().map(|g| g.sas).sum();
         own.owner_peers = sas.saturating_sub(leaving).into();
         let has_excess = own.share(0.0) > best.share(1.0) * TOLERATED && own.yields_to(&best);

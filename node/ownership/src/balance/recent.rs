@@ -1,5 +1,5 @@
-//! A balancer's memory of its own choices. Unauthenticated peers cause these, so the memory has a
-//! fixed size and fades.
+//! A balancer's memory of its own choices. Unauthenticated peers cause these choices, so the memory
+//! has a fixed size and its entries expire.
 
 use evergate_model::GatewayId;
 use std::{collections::BTreeMap, time::Duration};
@@ -16,7 +16,7 @@ const REPEATED_FOR: Duration = Duration::from_secs(30);
 /// The peers that were sent to a gateway and are not among its SAs yet.
 #[derive(Debug, Default)]
 pub(super) struct Expected {
-    /// Those of the previous and of the current interval.
+    /// The counts of the previous and of the current interval.
     counts: [u32; 2],
     interval: u64,
     sas: u32,
@@ -31,7 +31,7 @@ impl Expected {
         self.counts[1] = self.counts[1].saturating_add(1);
     }
 
-    /// Takes new SAs for arrivals, and gives up on peers that are overdue.
+    /// Counts new SAs as arrivals, and stops expecting peers that are overdue.
     pub(super) fn update(&mut self, sas: u32, now: Duration) {
         let mut arrived = sas.saturating_sub(self.sas);
         for count in &mut self.counts {

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 /// A process that returns twice within this time is held down for as long.
 const HOLD_DOWN: Duration = Duration::from_secs(120);
 
-/// The returns of each process that has had a lease in this term.
+/// The reconnection times of each process that has had a lease in this term.
 #[derive(Debug, Default)]
 pub(super) struct Flapping(BTreeMap<Owner, Returns>);
 

@@ -73,11 +73,12 @@ pub struct Renewal {
 pub enum MoveRefusal {
     /// The member has no lease.
     Down,
-    /// Its links are worse than another member's, so the gateway would move on at once.
+    /// The member's uplink health is worse than another member's, so the gateway would move on at
+    /// once.
     Unfit,
 }
 
-/// What a leader goes by, beside the replicated state.
+/// The inputs of a leader's decisions, apart from the replicated state.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderSettings {
     /// The time in which every live member has asked a new leader for leases.
@@ -93,7 +94,8 @@ pub struct Leadership {
     /// The time from which requests were granted.
     since: BootTime,
     grantor: Grantor,
-    /// The time until which silent owners keep their gateways, unless they are known to be dead.
+    /// The time until which unresponsive owners keep their gateways, unless they are known to be
+    /// dead.
     awaited_until: BootTime,
     /// The members that keep their gateways because a voter has promised it.
     promised: BTreeSet<String>,
@@ -111,8 +113,8 @@ pub struct Leadership {
     calm: bool,
 }
 
-/// Decides when gateways are rebalanced: once after each change among the candidates, so that it
-/// does not undo an operator's move.
+/// Decides when gateways are rebalanced: once after each change among the candidates, so that
+/// rebalancing does not undo an operator's move.
 #[derive(Debug, Default)]
 struct Rebalancing {
     /// The candidates at the last decision, without their uplink health, and the time of their last
@@ -120,8 +122,8 @@ struct Rebalancing {
     candidates: Vec<Candidate>,
     changed: BootTime,
     pending: bool,
-    /// Whether gateways were placed while members differed in uplink health. They are balanced
-    /// again once that is over.
+    /// Whether gateways were placed while members differed in uplink health. The gateways are
+    /// rebalanced once the difference has ended.
     displaced: bool,
 }
 
@@ -146,7 +148,8 @@ fn are_equally_fit(live: &[Candidate]) -> bool {
 }
 
 impl Leadership {
-    /// For a leader that has applied all entries of earlier terms, and grants from `now` on.
+    /// Creates the state of a leader that has applied all entries of earlier terms, and grants from
+    /// `now` on.
     pub fn new(grantor: Grantor, settings: LeaderSettings, now: BootTime) -> Self {
         Self {
             settings,
@@ -246,8 +249,8 @@ impl Leadership {
         Ok(epoch)
     }
 
-    /// Begins what is due in a cluster of this many members, and returns it. `fenced` are the
-    /// processes that are certified as dead. The caller must commit each assignment and then call
+    /// Starts and returns the actions that are due in a cluster of this many members. `fenced` are
+    /// the processes that are proven dead. The caller must commit each assignment and then call
     /// [`Self::assigned`]; owners learn of handovers from [`Self::renew`].
     pub fn decide(
         &mut self,
@@ -269,7 +272,7 @@ impl Leadership {
         // Live members contact a new leader at once; first assignments wait longer. While a member
         // that has not made contact may still serve gateways, the least loaded one is unknown.
         let unheard = placements.iter().any(|s| s.holding == Holding::Uncertain);
-        // Nobody waits for a member that is certified as dead.
+        // The leader does not wait for a member that is proven dead.
         let dead = self.grantor.fenced().filter(|dead| state.is_current(dead));
         let all_known = live.len() + dead.count() >= members;
         let has_waited = |wait| now >= self.since.after(wait);
@@ -283,7 +286,7 @@ impl Leadership {
                     && self.grantor.reassign(*gateway, *epoch, owner, now)
                     && self.assigning.insert(*gateway)
             }
-            // Its lease outlasts the process.
+            // A process that is leaving still has a lease, which outlasts the process.
             PlacementAction::Move { to, .. } if self.leaving.contains(to) => false,
             PlacementAction::Move {
                 gateway, epoch, to, ..
@@ -325,8 +328,8 @@ impl Leadership {
         let targets = self.moving.iter().map(|(id, (h, _))| (*id, h.to.clone()));
         let moving: BTreeMap<GatewayId, Owner> = targets.collect();
         let is_due = self.rebalancing.is_due(live, complete, now) && moving.is_empty();
-        // A forwarded gateway works at another member only once somebody has told its load
-        // balancer, which may be impossible just now. It moves only if it must.
+        // A forwarded gateway works at another member only once its load balancer has been updated,
+        // which may be impossible just now. The gateway moves only if it must.
         let forwarded = placements
             .iter()
             .any(|s| state.policy().is_forwarded(s.gateway));
@@ -359,8 +362,8 @@ impl Leadership {
         });
     }
 
-    /// Returns the live processes. One that flaps gets no gateway while another can have it, but
-    /// keeps those that it has.
+    /// Returns the live processes. A process that flaps gets no gateway while another process can
+    /// take it, but keeps the gateways that it has.
     fn candidates(&self, state: &State, now: BootTime) -> Vec<Candidate> {
         let live = self.grantor.live(now).filter(|o| state.is_current(o));
         let candidate = |owner: &Owner| Candidate {

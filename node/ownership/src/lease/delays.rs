@@ -8,7 +8,7 @@ evergate_catalog::limits! {
     const HOURS: u64 = 24;
 }
 
-/// Longer delays are outages, which a takeover should end and no lease outlast.
+/// Longer delays are outages, which should end in a takeover, so no lease should outlast them.
 const OUTAGE: Duration = Duration::from_secs(2);
 
 /// The shortest lease that is recommended, and the steps above it, in milliseconds.
@@ -63,8 +63,9 @@ impl Delays {
     }
 }
 
-/// The lease that outlasts twice this delay, both in milliseconds. With the timers that follow from
-/// it, a leader keeps its own lease through a delay of two thirds of it.
+/// The lease that outlasts twice this delay, both in milliseconds. With the timers that are derived
+/// from the lease, a leader keeps its own lease through a delay of two thirds of the lease
+/// duration.
 pub fn recommended_ms(delay_ms: u64) -> u64 {
     let steps = delay_ms.saturating_mul(3).div_ceil(STEP_MS);
     steps.saturating_mul(STEP_MS).max(SHORTEST_MS)

@@ -11,7 +11,7 @@ pub enum Denied {
     /// The leader has not heard from a quorum for too long: there may be another leader.
     #[error("the leader may have lost its leadership")]
     NoQuorum,
-    /// It is about to hand leadership over.
+    /// The leader is about to transfer its leadership.
     #[error("leadership is being transferred")]
     Stopped,
 }
@@ -31,9 +31,9 @@ pub struct Grantor {
     former: Option<(Owner, BootTime)>,
     /// Lease expiry of each process that asked in this term.
     until: BTreeMap<Owner, BootTime>,
-    /// Gateways that are being assigned to somebody else, with the epoch that ends.
+    /// Gateways that are being assigned to another process, with the epoch that ends.
     ending: BTreeSet<(GatewayId, u32)>,
-    /// Processes that are certified as dead and fenced.
+    /// Processes that are proven dead and fenced.
     fenced: BTreeSet<Owner>,
     stopped: bool,
 }
@@ -116,13 +116,13 @@ impl Grantor {
         self.stopped = true;
     }
 
-    /// Names the processes that are certified as dead and fenced. Their leases are over, whoever
-    /// granted them, and requests of theirs that are still under way do not revive them.
+    /// Names the processes that are proven dead and fenced. Their leases have ended, whichever
+    /// leader granted them, and their requests that are still in flight do not renew the leases.
     pub fn set_fenced(&mut self, fenced: BTreeSet<Owner>) {
         self.fenced = fenced;
     }
 
-    /// The processes that are certified as dead and fenced.
+    /// The processes that are proven dead and fenced.
     pub fn fenced(&self) -> impl Iterator<Item = &Owner> {
         self.fenced.iter()
     }
@@ -160,7 +160,7 @@ impl Grantor {
         running.min().copied()
     }
 
-    /// Starts reassigning a gateway from a silent owner (`None`: unowned). The owner gets no
+    /// Starts reassigning a gateway from an unresponsive owner (`None`: unowned). The owner gets no
     /// further lease for this epoch, even if it asks before the assignment commits. Returns false
     /// and does nothing while its lease may still be valid.
     ///

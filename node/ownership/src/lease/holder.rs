@@ -56,15 +56,15 @@ impl Holder {
         }
     }
 
-    /// A request that is sent *after* `now`, for the gateways that the applied state says are this
-    /// process's own.
+    /// A request that is sent *after* `now`, for the gateways that this process owns according to
+    /// the applied state.
     pub fn request(&mut self, now: BootTime, gateways: Vec<(GatewayId, u32)>) -> RenewalRequest {
         let id = self.next;
         self.next += 1;
         if self.sent.len() >= OUTSTANDING {
             self.sent.pop_front();
         }
-        // A new leader takes its first grant to outlast all earlier ones.
+        // A new leader assumes that its first grant outlasts all earlier grants.
         let lease = self.timing.grant.max(now.until(self.requested_until));
         debug_assert!(
             now.after(lease) >= self.requested_until,
@@ -137,8 +137,8 @@ impl Holder {
     }
 
     /// Records what enough voters have promised, in answer to a request that was sent after
-    /// `asked`. It counts for the gateways that no earlier vote hold can have let a leader
-    /// reassign.
+    /// `asked`. The promise applies only to gateways that no leader can have reassigned on the
+    /// basis of an earlier vote hold.
     pub fn promised(&mut self, promise: Promise, asked: BootTime, now: BootTime) {
         let at_least = |span: Duration| span.saturating_sub(self.timing.drift(span));
         let vote_held_until = now.after(self.timing.with_drift(promise.vote_held_for));
@@ -152,7 +152,7 @@ impl Holder {
         }
     }
 
-    /// The time for which promises rule a successor out, or zero.
+    /// The time for which promises rule out a successor, or zero.
     pub fn promised_for(&self, gateway: GatewayId, epoch: u32, now: BootTime) -> Duration {
         let held = self.leases.get(&gateway).filter(|h| h.epoch == epoch);
         held.map_or(Duration::ZERO, |h| now.until(h.promised))

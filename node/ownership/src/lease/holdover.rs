@@ -2,9 +2,9 @@
 //! successor or a time limit passes (invariants 2 and 12).
 //!
 //! The owner must see a successor's announcement, so it watches the gateway's links from before the
-//! end of the lease. It is allowed one lease duration at a time, so the dead-man switch still
-//! silences a process that is stopped. An owner that cannot watch goes on only for as long as
-//! voters [promise](crate::Promises) that it has no successor.
+//! end of the lease. The owner is permitted to send for one lease duration at a time, so the
+//! dead-man switch still blocks a stopped process from sending. An owner that cannot watch goes on
+//! only for as long as voters [promise](crate::Promises) that it has no successor.
 
 use super::{BootTime, LeaseTiming};
 use std::time::Duration;
@@ -18,15 +18,15 @@ evergate_catalog::limits! {
 /// What an owner may do for a gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
-    /// It may send for this long, on its lease alone.
+    /// The owner may send for this long, on its lease alone.
     Lease(Duration),
-    /// It may send for this long, provided that it watches for a successor.
+    /// The owner may send for this long, provided that it watches for a successor.
     Watched(Duration),
-    /// It may send for this long, because voters have promised that it has no successor.
+    /// The owner may send for this long, because voters have promised that it has no successor.
     Promised(Duration),
-    /// It may not send yet, and must watch for a successor.
+    /// The owner must not send yet, and must watch for a successor.
     Probing,
-    /// It may not send until it has a lease.
+    /// The owner must not send until it has a lease.
     Silent,
 }
 
@@ -44,7 +44,8 @@ pub struct Holdover {
 }
 
 impl Holdover {
-    /// For an owner that may go on for `limit` after the end of a lease. Zero forbids holdover.
+    /// Creates the holdover of an owner that may keep forwarding for `limit` after the end of a
+    /// lease. Zero forbids holdover.
     pub fn new(timing: LeaseTiming, limit: Duration) -> Self {
         Self {
             timing,
@@ -56,8 +57,8 @@ impl Holdover {
         }
     }
 
-    /// Decides what the owner may do from `now` on, with this much of its `lease` left. It must be
-    /// called at every renewal interval.
+    /// Decides what the owner may do from `now` on, with this much of its `lease` left. This
+    /// function must be called at every renewal interval.
     pub fn permission(&mut self, now: BootTime, lease: Duration) -> Permission {
         let is_late = lease <= (self.timing.renew * 3).min(self.timing.grant / 2);
         self.is_ruled_out &= is_late;

@@ -11,14 +11,15 @@
 //! - The leader ([`Grantor`]) grants only while its quorum lease is valid
 //!   ([`LeaseTiming::quorum_until`]), so it has stopped by the time another leader is elected. A
 //!   lease may outlive its leader: a new leader grants at once on request, and does not reassign
-//!   from silent owners while a lease from its predecessor may be valid.
+//!   from unresponsive owners while a lease from its predecessor may be valid.
 //! - A leader's own leases outlast its quorum lease by [`LeaseTiming::overlap`], so it keeps them
-//!   if followers are briefly silent: in that time it is re-elected, or a new leader renews them. A
-//!   new leader waits that long before reassigning its predecessor's gateways, provided it knows
-//!   that the predecessor applied this bound: see [`Holder::lead`] and [`Holder::former_leader`].
+//!   if followers are briefly unresponsive: in that time it is re-elected, or a new leader renews
+//!   them. A new leader waits that long before reassigning its predecessor's gateways, provided it
+//!   knows that the predecessor applied this bound: see [`Holder::lead`] and
+//!   [`Holder::former_leader`].
 //! - Members may have different timing. Every duration is that of the process which is bound by it:
-//!   a request names its lease, the state has the [`LeaseTerms`] of silent owners, and a follower's
-//!   answer says how long it holds its vote.
+//!   a request names its lease, the state has the [`LeaseTerms`] of unresponsive owners, and a
+//!   follower's answer states how long it holds its vote.
 //!
 //! Pure: time is an argument. Times come from a clock that keeps running during suspend
 //! (`CLOCK_BOOTTIME`), and mean nothing on another machine.
@@ -64,10 +65,11 @@ use evergate_state::{LeaseTerms, Owner};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The unit by which measurements lengthen a lease. On a fast network they add nothing.
+/// The unit by which measurements lengthen a lease. On a fast network the measurements add nothing.
 const LENGTHENING_STEP: Duration = Duration::from_millis(100);
 
-/// The most that they add: enough for round trips of 150 ms and syncs of a second.
+/// The most that measurements add to a lease: enough for round trips of 150 ms and syncs of a
+/// second.
 const MAX_LENGTHENING: Duration = Duration::from_secs(7);
 
 /// A point in time on the boot-time clock of one machine.
@@ -101,8 +103,8 @@ pub struct LeaseTiming {
     pub renew: Duration,
     /// Maximum rate difference between two clocks, in parts per million.
     pub drift_ppm: u32,
-    /// Raft's longest election time-out, which is how long its followers refuse votes after they
-    /// heard of a leader.
+    /// Raft's longest election timeout, which is how long its followers refuse votes after they
+    /// last heard from a leader.
     pub election_timeout_max: Duration,
     /// Safety margin subtracted from the leader's quorum lease, for delays not bounded elsewhere.
     pub margin: Duration,
@@ -148,8 +150,8 @@ impl LeaseTiming {
     }
 
     /// Time by which a leader's own leases outlast its quorum lease, to cover an election: one more
-    /// timeout for followers to stand, and the rest for the votes and its request to the new
-    /// leader.
+    /// timeout for followers to start an election, and the rest for the votes and its request to
+    /// the new leader.
     pub fn overlap(&self) -> Duration {
         self.election_timeout_max * 2
     }
@@ -169,15 +171,15 @@ impl LeaseTiming {
     }
 
     /// The shortest lease that outlasts an election: one timeout in which followers still trust the
-    /// dead leader, one to stand for election, and one for the votes, the first entry and the
+    /// dead leader, one to start an election, and one for the votes, the first entry and the
     /// request to the new leader. The last renewal may also be one interval old.
     pub fn shortest_grant(&self) -> Duration {
         self.election_timeout_max * 3 + self.renew
     }
 
     /// The lease that suits a cluster with this `round_trip` and `sync` time, in steps of 100 ms.
-    /// It allows for the way of a renewal. For an owner without holdover it also outlasts an
-    /// election, which needs about six round trips and syncs.
+    /// It allows for the transit time of a renewal. For an owner without holdover it also outlasts
+    /// an election, which needs about six round trips and syncs.
     pub fn suitable_grant(
         &self,
         round_trip: Duration,
@@ -196,7 +198,7 @@ impl LeaseTiming {
     /// Validates the values.
     ///
     /// # Errors
-    /// A message for the operator.
+    /// If a value is invalid. The error is a message for the operator.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.renew.is_zero() || self.renew * 3 > self.grant {
             return Err("a lease must last for at least three renewals");
@@ -205,7 +207,7 @@ impl LeaseTiming {
             return Err("clock rates must not differ by more than 20 %");
         }
         if self.election_timeout_max <= self.margin * 2 {
-            return Err("the election time-out leaves a leader no time to grant anything");
+            return Err("the election timeout leaves a leader no time to grant leases");
         }
         if self.grant < self.shortest_grant() {
             return Err(
@@ -228,12 +230,12 @@ pub struct RenewalRequest {
     pub id: u64,
     /// The requesting process.
     pub owner: Owner,
-    /// The gateways it believes it owns, with their epochs. If empty, the request only signals
-    /// liveness.
+    /// The gateways that the process believes it owns, with their epochs. If empty, the request
+    /// only signals liveness.
     pub gateways: Vec<(GatewayId, u32)>,
-    /// Time since it sent the latest request that was answered.
+    /// Time since the process sent the latest request that was answered.
     pub unheard: Duration,
-    /// For how long it will use a grant.
+    /// How long the process will use a grant.
     pub lease: Duration,
 }
 
@@ -254,7 +256,7 @@ pub struct Grant {
     pub term: u64,
     /// The leader.
     pub leader: Owner,
-    /// The gateways that it may act for. Those that it asked for and did not get are somebody
-    /// else's.
+    /// The gateways that the process may act for. Requested gateways that are missing here belong
+    /// to another process.
     pub gateways: Vec<(GatewayId, u32)>,
 }

@@ -19,7 +19,7 @@ use std::{
 pub struct GatewayPlacement {
     /// The gateway's ID.
     pub gateway: GatewayId,
-    /// Its epoch; 0 if it was never assigned.
+    /// The gateway's epoch; 0 if it was never assigned.
     pub epoch: u32,
     /// Current ownership.
     pub holding: Holding,
@@ -30,9 +30,9 @@ pub struct GatewayPlacement {
 pub enum Holding {
     /// Unowned, or the owner's lease has certainly expired.
     Free,
-    /// The owner is silent but its lease may still be valid, so the leader must wait.
+    /// The owner is unresponsive but its lease may still be valid, so the leader must wait.
     Uncertain,
-    /// A live process.
+    /// A live process owns the gateway.
     Held(Owner),
 }
 
@@ -41,11 +41,11 @@ pub enum Holding {
 pub struct Candidate {
     /// The process.
     pub owner: Owner,
-    /// It should have no gateways.
+    /// Whether the member should have no gateways.
     pub draining: bool,
-    /// Its zone and weight.
+    /// The member's zone and weight.
     pub placement: MemberPlacement,
-    /// The state of its links.
+    /// The member's uplink health.
     pub uplink_health: UplinkHealth,
 }
 
@@ -83,7 +83,8 @@ pub enum PlacementAction {
 /// A free gateway goes to the member with the smallest resulting share for its weight; ties are
 /// broken by zone share, then by lowest name. Draining members are used only if there are no
 /// others. [`UplinkHealth`] comes before shares: a gateway goes to the healthiest members, leaves
-/// one that another relieves, and is not moved for balance to one that is less fit than another.
+/// its owner if another member has been healthier for long enough, and is not moved for balance to
+/// a member that is less healthy than another.
 pub fn plan(
     placements: &[GatewayPlacement],
     candidates: &[Candidate],
@@ -224,7 +225,8 @@ impl<'a> Plan<'a> {
         self.least_by(|_| ())
     }
 
-    /// The same among the members that are healthiest for a gateway.
+    /// The member with the smallest resulting share, among the members that are healthiest for a
+    /// gateway.
     fn best_for(&self, gateway: GatewayId) -> Option<&'a Owner> {
         self.least_by(|uplink_health| uplink_health.of(gateway))
     }
@@ -333,7 +335,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Drops the members that have lately been less fit than another for some gateway.
+    /// Drops the members that have recently been less healthy than another for some gateway.
     fn leave_out_the_unfit(&mut self) {
         let all: Vec<&UplinkHealth> = self.load.values().map(|load| load.uplink_health).collect();
         self.load.retain(|_, load| {

@@ -2,8 +2,8 @@
 //!
 //! Uplink health is only ever compared between members. A fault that all of them have moves
 //! nothing, and leaves no gateway unserved. Two rules keep gateways from going back and forth: a
-//! fault counts against an owner only once it has lasted, and against a successor until it is long
-//! over.
+//! fault counts against an owner only once it has persisted, and against a successor until well
+//! after it has ended.
 
 use evergate_model::GatewayId;
 use serde::{Deserialize, Serialize};
@@ -14,9 +14,10 @@ use std::{
 
 /// Time for which a link must be down to cost its member a gateway.
 const LINK_GRACE: Duration = Duration::from_secs(1);
-/// The same for peers out of reach. When a router dies, members notice it up to two seconds apart.
+/// Time for which peers must be unreachable to cost their member a gateway. When a router fails,
+/// members notice it up to two seconds apart.
 const REACH_GRACE: Duration = Duration::from_secs(3);
-/// Time for which a fault that is over still keeps gateways from a member.
+/// Time for which a fault that has ended still keeps gateways from a member.
 const HOLD_DOWN: Duration = Duration::from_secs(10);
 
 /// The faults on a member's path to a gateway's peers. Less is better, and links weigh most.
@@ -33,16 +34,16 @@ pub struct Impairment {
 /// A member's impairment for one gateway, over time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Condition {
-    /// The part that has lasted.
+    /// The part of the impairment that has persisted.
     pub lasting: Impairment,
-    /// The worst of late.
+    /// The worst recent impairment.
     pub recent: Impairment,
 }
 
 /// A member's condition for all gateways.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UplinkHealth {
-    /// Whether it has looked long enough to have found a fault that is there.
+    /// Whether the member has run its checks for long enough to have found any existing fault.
     pub is_observed: bool,
     /// The gateways for which anything is or was wrong.
     pub gateways: BTreeMap<GatewayId, Condition>,
@@ -54,7 +55,8 @@ impl UplinkHealth {
         self.gateways.get(&gateway).copied().unwrap_or_default()
     }
 
-    /// Whether a gateway is better off with this member than with that one, and has been for long.
+    /// Whether a gateway is better off with this member than with `other`, and has been for long
+    /// enough.
     pub fn relieves(&self, other: &Self, gateway: GatewayId) -> bool {
         self.is_observed && self.of(gateway).recent < other.of(gateway).lasting
     }
@@ -68,7 +70,7 @@ pub struct UplinkHealthTracker {
 }
 
 impl UplinkHealthTracker {
-    /// Adds an observation at a time since any origin. Sound gateways may be left out.
+    /// Adds an observation at a time since any origin. Gateways without a fault may be left out.
     pub fn observe(
         &mut self,
         now: Duration,
@@ -95,7 +97,7 @@ impl UplinkHealthTracker {
         for (gateway, condition) in &mut gateways {
             condition.lasting = Impairment {
                 links: self.least(*gateway, now.saturating_sub(LINK_GRACE), |i| i.links),
-                // A stall is reported only once it has lasted.
+                // A stall is reported only once it has persisted.
                 is_stalled: self.least(*gateway, now, |i| i.is_stalled.into()) > 0,
                 peers: self.least(*gateway, now.saturating_sub(REACH_GRACE), |i| i.peers),
             };
@@ -107,7 +109,7 @@ impl UplinkHealthTracker {
         }
     }
 
-    /// The least of a count since a time, including the observation that was current then.
+    /// The minimum of a count since a time, including the observation that was current then.
     fn least(&self, gateway: GatewayId, since: Duration, count: fn(&Impairment) -> u8) -> u8 {
         let later = self.samples.partition_point(|(at, _)| *at <= since);
         let samples = self.samples.iter().skip(later.saturating_sub(1));

@@ -8,9 +8,10 @@ impl LeaseRequest<'_> {
         DeviceId::of(self.terms.device.as_ref())
     }
 
-    /// Whether the SA may have an address beside its present holders. One that displaces them may,
-    /// since to the peer it is the same tunnel. So may one that names the address: it
-    /// reauthenticates, and will delete the old SA. Another device of the user is another tunnel.
+    /// Whether the SA may share an address with its present holders. An SA that displaces the
+    /// holders may, since to the peer it is the same tunnel. So may an SA that requests this
+    /// address: it is reauthenticating, and will delete the old SA. Another device of the user
+    /// counts as another tunnel.
     fn may_share(&self, lease: &AddressLease, is_named: bool) -> bool {
         let displaces_all = self.takes_over && self.terms.across_devices;
         let succeeds = self.takes_over || (is_named && self.resumes.is_none());
@@ -22,15 +23,15 @@ impl LeaseRequest<'_> {
         lease.identity == *self.identity && !stays && (displaces_all || (succeeds && is_own))
     }
 
-    /// Whether the SA that this one resumes holds a lease.
+    /// Whether the SA that the requesting SA resumes holds a lease.
     fn resumes_holder_of(&self, lease: &AddressLease) -> bool {
         self.resumes.is_some_and(|s| lease.holders.contains(&s.sa))
     }
 }
 
 impl AddressLeases {
-    /// The address of `wanted`'s family for an SA: the one that it has, its peer's own, or one of
-    /// its pools.
+    /// The address of `wanted`'s family for an SA: the address that the SA has, the peer's fixed
+    /// address, or an address from its pools.
     pub(super) fn choose(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Option<IpAddr> {
         let has = self.index.by_sa.get(&request.sa).into_iter().flatten();
         let has = has.copied().find(|a| a.is_ipv4() == wanted.is_ipv4());
@@ -65,8 +66,9 @@ impl AddressLeases {
             .find(is_available)
     }
 
-    /// An address of its pools that the peer knows: that of the session which it resumes, of the SA
-    /// which it succeeds, one that it had before, or the one that it asks for.
+    /// An address from the request's pools that the peer already knows: the address of the resumed
+    /// session or of the replaced SA, an address that the peer had before, or the address that it
+    /// requests.
     fn familiar_address(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Option<IpAddr> {
         let (v4, identity) = (wanted.is_ipv4(), request.identity);
         let in_pools = |a: &IpAddr| a.is_ipv4() == v4 && self.is_in_pools(request, *a);

@@ -1,8 +1,9 @@
 //! Addresses that a peer should get, and that an older tunnel of its own still holds.
 //!
 //! That tunnel may be dead, as when a laptop was opened on another network, or belong to a second
-//! device. The state lists it as contested; the owner of its gateway has it prove that it is alive,
-//! and the new SA asks again when the older one is gone or [`CONTEST_WAIT`] is over.
+//! device. The state lists the older tunnel as contested, the owner of its gateway runs a liveness
+//! check (DPD) on it, and the new SA asks again when the older one is gone or [`CONTEST_WAIT`] is
+//! over.
 
 use super::{AddressLease, AddressLeases, LeaseRequest};
 use crate::{limits::MAX_CONTESTED, state::State};
@@ -10,8 +11,8 @@ use evergate_ike::sa::PROOF_OF_LIFE;
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use std::{net::IpAddr, time::Duration};
 
-/// The time for which a new SA waits: for the proof, for the other owner to hear of the contest,
-/// and for the commit of the end.
+/// The time for which a new SA waits: for the liveness check, for the other gateway's owner to
+/// learn of the contest, and for the commit that ends the old SA.
 pub const CONTEST_WAIT: Duration = PROOF_OF_LIFE.saturating_add(Duration::from_millis(800));
 
 evergate_catalog::limits! {
@@ -21,7 +22,7 @@ evergate_catalog::limits! {
 }
 
 impl AddressLeases {
-    /// Lists as contested the SAs that stand between a request and its addresses, and returns them.
+    /// Lists as contested the SAs that hold addresses which a request should get, and returns them.
     pub(crate) fn contest(&mut self, request: &LeaseRequest<'_>, now: UnixMillis) -> Vec<SaId> {
         if !request.terms.may_contest || self.contested.len() >= MAX_CONTESTED {
             return Vec::new();
@@ -37,9 +38,9 @@ impl AddressLeases {
         rivals
     }
 
-    /// The addresses of `wanted`'s family that the peer would rather have than what it can get now:
-    /// its own, under whichever name it holds that; the one of its identity's that it names; or any
-    /// of those if it can get none.
+    /// The addresses of `wanted`'s family that the peer would prefer to what it can get now: its
+    /// fixed address, under whichever name it holds that address; the address of its identity that
+    /// it requests; or any address of its identity if it can get no other.
     fn missed(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Vec<IpAddr> {
         let (chosen, terms) = (self.choose(request, wanted), request.terms);
         let own = terms.granted.iter().chain(&terms.fixed).copied();
@@ -63,8 +64,8 @@ impl AddressLeases {
 }
 
 impl State {
-    /// The SAs of a gateway that must prove that they are alive, each with the time until which
-    /// another SA waits for its address.
+    /// The SAs of a gateway that must pass a liveness check, each with the time until which another
+    /// SA waits for its address.
     pub fn contested(&self, gateway: GatewayId) -> impl Iterator<Item = (SaId, UnixMillis)> {
         let all = self.body.leases.contested.iter();
         let here = all.filter(move |(sa, _)| self.sa(**sa).is_some_and(|r| r.gateway == gateway));

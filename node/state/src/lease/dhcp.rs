@@ -26,7 +26,8 @@ impl AddressLeases {
         Some(Outcome::NeedsDhcp { pool, slot })
     }
 
-    /// The address that the request brings from a server, unless it is somebody else's here.
+    /// The address that the request brings from a server, unless the state has assigned it to
+    /// another peer.
     pub(super) fn granted_by_dhcp(&self, request: &LeaseRequest<'_>) -> Option<IpAddr> {
         let address = request.terms.dhcp.as_ref()?.address.into();
         (self.of(address).is_none() && !self.vacancies.is_fixed(address)).then_some(address)

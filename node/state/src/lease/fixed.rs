@@ -1,4 +1,4 @@
-//! The addresses that no pool gives away: those of virtual gateways, and those that the policy or a
+//! The addresses that no pool may assign: those of virtual gateways, and those that the policy or a
 //! user's entry keeps for one peer.
 
 use super::AddressLeases;
@@ -20,7 +20,8 @@ impl AddressLeases {
         self.refix(fixed_by(before), fixed_by(after));
     }
 
-    /// Follows a change of a user, unless it takes an address that is kept for somebody else.
+    /// Follows a change of a user, unless the user takes an address that is reserved for another
+    /// peer.
     pub(crate) fn change_user(
         &mut self,
         before: Option<&User>,
@@ -60,7 +61,7 @@ impl State {
         self.lease_of(address).is_some() || self.body.leases.vacancies.is_fixed(address)
     }
 
-    /// Whether a pool may have an address for somebody new.
+    /// Whether a pool may have an address for a new peer.
     pub fn has_room(&self, pool: &Pool) -> bool {
         pool.dhcp.is_some() || self.body.leases.vacancies.spare(pool).next().is_some()
     }
@@ -72,13 +73,13 @@ impl State {
         all.filter(move |address| !gateways.contains(address))
     }
 
-    /// A number that changes when an address becomes fixed or ceases to be. It means nothing to
-    /// another process.
+    /// A number that changes when an address becomes fixed or ceases to be. The number is
+    /// meaningful only within this process.
     pub fn fixed_digest(&self) -> u64 {
         self.body.leases.vacancies.fixed_digest()
     }
 
-    /// The addresses that are not leased, and that a pool cannot give all the same.
+    /// The addresses that are not leased, but that a pool still must not assign.
     pub fn withheld_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let all = self.body.leases.vacancies.fixed();
         all.filter(|address| self.lease_of(*address).is_none())

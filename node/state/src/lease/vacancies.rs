@@ -1,8 +1,9 @@
-//! The addresses that are not leased: who had them last, and which are kept for somebody.
+//! The addresses that are not leased: their last holders, and which of them are reserved for a
+//! peer.
 //!
-//! A pool first gives what nobody has had, and then what has been vacant for longest, so people get
-//! their address back for as long as the pool's size allows. No step depends on that size, and each
-//! is a few lookups in ordered sets.
+//! A pool first assigns addresses that were never used, and then the address that has been vacant
+//! for longest, so users get their address back for as long as the pool's size allows. No step
+//! depends on that size, and each is a few lookups in ordered sets.
 
 use super::{DeviceId, MAX_LOOKED_AT};
 use crate::{
@@ -22,14 +23,14 @@ use std::{
 struct FormerHolder {
     identity: Identity,
     device: DeviceId,
-    /// The time when it left, as a count of ended leases.
+    /// The time when the holder released the address, as a count of ended leases.
     stamp: u64,
 }
 
 /// The state kept on vacant addresses.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Vacancies {
-    /// None of these is leased or fixed.
+    /// None of these addresses is leased or fixed.
     former: BTreeMap<IpAddr, FormerHolder>,
     stamps: u64,
     #[serde(skip)]
@@ -41,9 +42,9 @@ pub(super) struct Vacancies {
 struct VacancyIndex {
     /// The addresses that are leased, fixed or remembered, for IPv4 and for IPv6.
     spoken_for: [Intervals; 2],
-    /// The addresses that pools must not give, with the number of places that say so.
+    /// The addresses that pools must not assign, each with the number of settings that reserve it.
     fixed: BTreeMap<IpAddr, usize>,
-    /// The sum of their digests.
+    /// The sum of the digests of the fixed addresses.
     fixed_digest: u64,
     /// The first and last address of each pool.
     pools: BTreeMap<IpAddr, IpAddr>,
@@ -55,7 +56,7 @@ struct VacancyIndex {
 }
 
 impl Vacancies {
-    /// The addresses of a pool for somebody who has none to return to, the best first.
+    /// The addresses of a pool for a peer that has no former address, the best first.
     pub(super) fn spare(&self, pool: &Pool) -> impl Iterator<Item = IpAddr> {
         let (v4, last) = (pool.first.is_ipv4(), number(pool.last));
         let spoken_for = &self.index.spoken_for[usize::from(!v4)];
@@ -120,22 +121,22 @@ impl Vacancies {
         }
     }
 
-    /// Whether pools must not give an address.
+    /// Whether pools must not assign an address.
     pub(super) fn is_fixed(&self, address: IpAddr) -> bool {
         self.index.fixed.contains_key(&address)
     }
 
-    /// All such addresses, in order.
+    /// All fixed addresses, in order.
     pub(super) fn fixed(&self) -> impl Iterator<Item = IpAddr> {
         self.index.fixed.keys().copied()
     }
 
-    /// A number that changes with them.
+    /// A number that changes with the set of fixed addresses.
     pub(super) fn fixed_digest(&self) -> u64 {
         self.index.fixed_digest
     }
 
-    /// Keeps an address from the pools, until it is unfixed as often.
+    /// Withholds an address from the pools, until each of these calls has been undone.
     pub(super) fn fix(&mut self, address: IpAddr) {
         let places = self.index.fixed.entry(address).or_default();
         *places += 1;
@@ -210,7 +211,7 @@ impl VacancyIndex {
         &mut self.spoken_for[usize::from(address.is_ipv6())]
     }
 
-    /// The first address of the pool that spans this one.
+    /// The first address of the pool that spans this address.
     fn pool(&self, address: IpAddr) -> Option<IpAddr> {
         let (first, last) = self.pools.range(..=address).next_back()?;
         (address <= *last).then_some(*first)

@@ -1,5 +1,5 @@
-//! Logins that a RADIUS server has accepted. It may have counted a session or reserved an address
-//! by then, so it gets a Stop even if the IKE SA is never established.
+//! Logins that a RADIUS server has accepted. The server may have counted a session or reserved an
+//! address by then, so it gets a Stop even if the IKE SA is never established.
 
 use super::{AccountingSession, EndCause, SessionStage, Sessions};
 use crate::{command::Outcome, state::State};
@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 /// A login that a server has accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AcceptedLogin {
-    /// Its half-open IKE SA.
+    /// The login's half-open IKE SA.
     pub sa: SaId,
     /// The name of the user.
     pub user: String,
-    /// The RADIUS group that has accepted the user, and that keeps accounts.
+    /// The RADIUS group that has accepted the user, and that does the accounting.
     pub group: String,
     /// The values of Class that accounting returns.
     pub class: Vec<Vec<u8>>,

@@ -6,8 +6,8 @@ use crate::{command::Outcome, limits::MAX_ANNOUNCED, state::State};
 use std::net::IpAddr;
 
 impl State {
-    /// Whether a group has yet to be told that the NAS of this address has no sessions. That is
-    /// never so while the server could know of one, be it through another group.
+    /// Whether a group has yet to be notified that the NAS of this address has no sessions. This is
+    /// never the case while the server could know of a session, even through another group.
     pub fn owes_accounting_on(&self, group: &str, nas: IpAddr) -> bool {
         let (sessions, policy) = (&self.body.sessions, self.policy());
         let is_known = |session: &super::AccountingSession| {

@@ -12,32 +12,32 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// The maximum offset of a Disconnect or CoA request's timestamp from ours, in either direction
-/// (RFC 5176 §6.3). A request is remembered for as long as it could be taken.
+/// (RFC 5176 §6.3). A request is remembered for as long as it could be accepted.
 pub const ORDER_WINDOW: Duration = Duration::from_secs(300);
 
 /// An update from the owner of a gateway about one of its sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionUpdate {
-    /// Its traffic since it began.
+    /// The session's traffic since its start.
     Traffic(Traffic),
-    /// It must end.
+    /// The session must end.
     Terminate(EndCause),
-    /// All its traffic is reported.
+    /// All traffic of the session has been reported.
     Settle,
-    /// A server has acknowledged its Start or an interim update.
+    /// A server has acknowledged the session's Start or an interim update.
     Accounted,
-    /// A server has acknowledged its Stop.
+    /// A server has acknowledged the session's Stop.
     Stopped,
 }
 
 /// A Disconnect or CoA request (RFC 5176), which any member may receive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionOrder {
-    /// Identifies the request. One that is repeated or replayed does nothing.
+    /// Identifies the request. A repeated or replayed request has no effect.
     pub id: [u8; 16],
-    /// The sessions that it matches; there may be none.
+    /// The sessions that the request matches; there may be none.
     pub sessions: Vec<SessionKey>,
-    /// Their new terms; `None` to end them.
+    /// The sessions' new terms; `None` to end them.
     pub terms: Option<SessionTerms>,
 }
 
@@ -87,7 +87,7 @@ impl State {
         servers: &[String],
     ) -> Result<Outcome, Refusal> {
         if servers.len() > MAX_ALERTS {
-            return Err(Refusal::Limit("silent RADIUS servers"));
+            return Err(Refusal::Limit("unresponsive RADIUS servers"));
         }
         self.current(member, incarnation)?.silent_servers = servers.to_vec();
         Ok(Outcome::Applied)
@@ -120,7 +120,7 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// Terminates the IKE SAs of those of these sessions that are ending.
+    /// Terminates the IKE SAs of the given sessions, if those sessions are ending.
     fn end_sessions(&mut self, keys: impl Iterator<Item = SessionKey>) {
         let ending = keys
             .filter_map(|key| self.session(key))

@@ -1,10 +1,10 @@
-//! The sessions that RADIUS knows of: those of users whom it has accepted, and those that it keeps
-//! accounts of.
+//! The sessions that RADIUS knows of: sessions of users that a RADIUS server has accepted, and
+//! sessions with RADIUS accounting.
 //!
 //! Apply opens and ends a session in the very entry that establishes or closes its IKE SA. Each
-//! therefore begins once and ends once, whoever dies. One that has ended stays until a server has
-//! acknowledged its Stop. A login that a server has accepted, and that never completes, has only a
-//! Stop.
+//! session therefore begins once and ends once, whichever member fails. A session that has ended
+//! stays until a server has acknowledged its Stop. A login that a server has accepted, and that
+//! never completes, has only a Stop.
 
 mod accepted;
 mod announced;
@@ -30,11 +30,11 @@ pub type SessionKey = (GatewayId, SaId);
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sessions {
     pub(crate) all: BTreeMap<SessionKey, AccountingSession>,
-    /// The first IKE SA of each open session, by its latest.
+    /// The first IKE SA of each open session, by the session's latest IKE SA.
     open: BTreeMap<SaId, SaId>,
     /// The logins that a server has accepted, by their IKE SAs, which are still half-open.
     accepted: BTreeMap<SaId, AccountingSession>,
-    /// The groups and NAS addresses for which Accounting-On is no longer owed.
+    /// The groups and NAS addresses for which Accounting-On is no longer due.
     announced: BTreeSet<(String, IpAddr)>,
     /// Recent orders: until when each is remembered, and whether it found a session.
     orders: BTreeMap<[u8; 16], (UnixMillis, bool)>,
@@ -102,7 +102,7 @@ impl State {
         own.map(|((_, id), session)| (*id, session))
     }
 
-    /// The first IKE SA of the session that this IKE SA carries on.
+    /// The first IKE SA of the session that this IKE SA continues.
     pub fn session_of(&self, sa: SaId) -> Option<SaId> {
         self.body.sessions.open.get(&sa).copied()
     }
@@ -164,7 +164,7 @@ impl State {
     }
 
     /// Ends the sessions of gateways that the policy no longer has, and leaves their Stops to the
-    /// first gateway, because nobody will own theirs again.
+    /// first gateway, because no member will own their gateways again.
     pub(crate) fn adopt_sessions(&mut self) {
         let (gateways, now) = (self.policy().gateway_ids(), self.clock());
         let (Some(&successor), body) = (gateways.first(), &mut self.body) else {

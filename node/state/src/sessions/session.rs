@@ -1,4 +1,4 @@
-//! One session: a peer's stay from its authentication to the end of its last IKE SA.
+//! One session: the time from a peer's authentication to the end of its last IKE SA.
 
 use evergate_ike::{
     policy::Policy,
@@ -8,25 +8,25 @@ use evergate_model::{SaId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{net::IpAddr, time::Duration};
 
-/// The least time between interim updates that a server can ask for (RFC 2869 §5.16).
+/// The minimum time between interim updates that a server can ask for (RFC 2869 §5.16).
 const MIN_INTERIM: Duration = Duration::from_secs(60);
 
 /// A session that RADIUS knows of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountingSession {
-    /// Its latest IKE SA.
+    /// The session's latest IKE SA.
     pub sa: SaId,
-    /// Its connection.
+    /// The session's connection.
     pub connection: String,
     /// The proven name of the user, or else the peer's identity.
     pub user: String,
     /// The RADIUS group that has accepted the user.
     pub accepted_by: Option<String>,
-    /// The RADIUS group that keeps its account.
+    /// The RADIUS group that receives the session's accounting records.
     pub accounted_by: Option<String>,
-    /// Our outer address when it began.
+    /// Our outer address when the session began.
     pub local: IpAddr,
-    /// The peer's outer address when it began.
+    /// The peer's outer address when the session began.
     pub remote: IpAddr,
     /// The peer's virtual addresses.
     pub addresses: Vec<IpAddr>,
@@ -34,32 +34,33 @@ pub struct AccountingSession {
     pub class: Vec<Vec<u8>>,
     /// Start time.
     pub started: UnixMillis,
-    /// Its traffic in all epochs, as far as it was reported.
+    /// The session's traffic in all epochs, as far as it was reported.
     pub traffic: Traffic,
-    /// The time when its traffic last grew, or when its idle timeout was set.
+    /// The time when the session's traffic last grew, or when its idle timeout was set.
     pub active_at: UnixMillis,
-    /// The time when it must end.
+    /// The time when the session must end.
     pub expires_at: Option<UnixMillis>,
-    /// The time that it may be without traffic.
+    /// How long the session may be without traffic.
     pub idle_timeout: Option<Duration>,
     /// The time between interim updates that the server has asked for.
     pub interim_interval: Option<Duration>,
-    /// The time when a server last acknowledged a record of it; `None` while its Start is owed.
+    /// The time when a server last acknowledged a record of the session; `None` until its Start is
+    /// acknowledged.
     pub accounted_at: Option<UnixMillis>,
-    /// Its stage on the way to its end.
+    /// The stage of the session's life cycle.
     pub stage: SessionStage,
 }
 
 /// The stages of a session, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionStage {
-    /// Its IKE SA is established.
+    /// The session's IKE SA is established.
     Live,
-    /// Its IKE SA is to be deleted.
+    /// The session's IKE SA is to be deleted.
     Ending(EndCause),
-    /// Its IKE SA was closed at this time. The owner has yet to report the last traffic.
+    /// The session's IKE SA was closed at this time. The owner has yet to report the last traffic.
     Ended(EndCause, UnixMillis),
-    /// Nothing of it changes any more, and its Stop is owed.
+    /// The session no longer changes, and its Stop has yet to be acknowledged.
     Settled(EndCause, UnixMillis),
 }
 
@@ -68,17 +69,17 @@ pub enum SessionStage {
 pub enum EndCause {
     /// The peer deleted its IKE SA.
     UserRequest = 1,
-    /// The peer fell silent, or lost its state.
+    /// The peer stopped responding, or lost its state.
     LostCarrier = 2,
-    /// It had no traffic for too long.
+    /// The session had no traffic for too long.
     IdleTimeout = 4,
-    /// Its time was over.
+    /// The session timeout expired.
     SessionTimeout = 5,
-    /// An operator or a Disconnect-Request ended it.
+    /// An operator or a Disconnect-Request ended the session.
     AdminReset = 6,
-    /// Another IKE SA took its place, or its gateway was removed.
+    /// Another IKE SA replaced the session's IKE SA, or the session's gateway was removed.
     NasRequest = 10,
-    /// The server accepted the login, but no IKE SA came of it.
+    /// The server accepted the login, but no IKE SA was established.
     ServiceUnavailable = 15,
 }
 
@@ -122,12 +123,13 @@ impl Traffic {
     }
 }
 
-/// New terms for a session. What is `None` stays, and a zero duration lifts a limit.
+/// New terms for a session. A field that is `None` is left unchanged, and a zero duration lifts a
+/// limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionTerms {
     /// The time that is left from now.
     pub session_timeout: Option<Duration>,
-    /// The time that it may be without traffic, counted from now.
+    /// How long the session may be without traffic, counted from now.
     pub idle_timeout: Option<Duration>,
     /// The time between interim updates.
     pub interim_interval: Option<Duration>,
@@ -147,7 +149,8 @@ impl From<&Entitlements> for SessionTerms {
 }
 
 impl AccountingSession {
-    /// The session of a peer that has just authenticated, if RADIUS has a part in it.
+    /// The session of a peer that has just authenticated, if RADIUS authenticates it or does its
+    /// accounting.
     pub(super) fn of(record: &Record, policy: &Policy, now: UnixMillis) -> Option<Self> {
         let established = record.phase.established()?;
         let login = established.login.as_deref();
@@ -194,12 +197,12 @@ impl AccountingSession {
         }
     }
 
-    /// Whether it still has an IKE SA.
+    /// Whether the session still has an IKE SA.
     pub fn is_open(&self) -> bool {
         matches!(self.stage, SessionStage::Live | SessionStage::Ending(_))
     }
 
-    /// Returns the time when it will have been idle for too long, unless it has traffic.
+    /// Returns the time when the session will have been idle for too long, unless it has traffic.
     pub fn idle_at(&self) -> Option<UnixMillis> {
         self.idle_timeout.map(|timeout| self.active_at + timeout)
     }
@@ -220,14 +223,14 @@ impl AccountingSession {
         }
     }
 
-    /// Has its IKE SA deleted. The first cause stays.
+    /// Requests the deletion of the session's IKE SA. The first cause is kept.
     pub(super) fn terminate(&mut self, cause: EndCause) {
         if self.stage == SessionStage::Live {
             self.stage = SessionStage::Ending(cause);
         }
     }
 
-    /// Takes the traffic that the owner reports, until the session is settled.
+    /// Records the traffic that the owner reports, until the session is settled.
     pub(super) fn count(&mut self, traffic: Traffic, now: UnixMillis) {
         let traffic = self.traffic.combine(traffic, u64::max);
         if traffic != self.traffic && !matches!(self.stage, SessionStage::Settled(..)) {
