@@ -1,4 +1,5 @@
-//! Records that DNSSEC proves. Validation happens here, so the name servers need not be trusted.
+//! Lookups of records that are validated by DNSSEC. Validation happens here, so the name servers
+//! need not be trusted.
 
 use crate::names::{self, Marked};
 use hickory_resolver::{
@@ -13,20 +14,20 @@ use hickory_resolver::{
 use std::{net::IpAddr, sync::Arc, time::Duration};
 use tokio::task;
 
-/// Timeout for a name server's response. It may have to ask several others first.
+/// Timeout for a name server's response. The server may have to ask several others first.
 const ANSWER: Duration = Duration::from_secs(2);
 
 /// The reason why there are no proven records.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DnssecError {
     /// The name has no such records.
-    #[error("there are none")]
+    #[error("no such DNS record")]
     NoRecords,
-    /// They are in a zone without DNSSEC, or an alias that leads to them is.
-    #[error("they are not signed")]
+    /// The records, or an alias that leads to them, are in a zone without DNSSEC.
+    #[error("the DNS records are not signed")]
     Insecure,
     /// Validation failed. That includes keys of a zone that cannot be fetched.
-    #[error("validation failed")]
+    #[error("DNSSEC validation failed")]
     Bogus,
     /// No name server gave an answer.
     #[error("{0}")]
@@ -46,18 +47,19 @@ impl From<NetError> for DnssecError {
 /// The records of one name and type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProvenRecords {
-    /// The RDATA of each; never empty.
+    /// The RDATA of each record; never empty.
     pub rdata: Vec<Vec<u8>>,
-    /// The time for which they may be used. It ends no later than their signatures.
+    /// The time for which the records may be used. This time ends no later than their signatures
+    /// expire.
     pub ttl: Duration,
 }
 
 /// A request for records of a type that is not parsed here.
 #[derive(Debug)]
 pub struct SecureQuery<'a> {
-    /// Their name, with the final dot.
+    /// The name of the records, with the final dot.
     pub owner: &'a str,
-    /// Their type.
+    /// The record type.
     pub kind: u16,
     /// Zone, algorithm and key of each trust anchor; empty for the keys of the Internet's root.
     pub anchors: Vec<(&'a str, u8, &'a [u8])>,
@@ -77,7 +79,8 @@ impl SecureQuery<'_> {
         options.timeout = ANSWER;
         options.use_hosts_file = ResolveHosts::Never;
         options.preserve_intermediates = true;
-        // A resolver remembers up to a million validations, so each lasts for one lookup only.
+        // A resolver remembers up to a million validations, so each resolver is used for one lookup
+        // only.
         let resolver = Resolver::builder_with_config(self.config().await?, Marked::new(mark))
             .with_options(options)
             .with_trust_anchor(Arc::new(self.trust_anchors()?))

@@ -187,7 +187,7 @@ fn udp_socket(from: SocketAddr, mark: u32) -> io::Result<UdpSocket> {
     UdpSocket::from_std(socket.into())
 }
 
-/// Even the mark zero would take a privilege.
+/// Even setting the mark to zero would need a privilege.
 fn set_mark(socket: &Socket, mark: u32) -> io::Result<()> {
     match mark {
         0 => Ok(()),

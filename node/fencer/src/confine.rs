@@ -1,5 +1,5 @@
-//! Takes from a fencer what it does not need. All of it concerns only the calling thread, so a
-//! fencer that is the member's parent can still start the member.
+//! Drops the privileges that a fencer does not need. The restrictions apply to only the calling
+//! thread, so a fencer that is the member's parent can still start the member.
 
 use crate::{FencerError, error::cannot};
 use evergate_confinement::{
@@ -12,11 +12,11 @@ use std::io;
 use tracing::debug;
 
 /// Leaves the calling thread one capability, no file to read and no program to run. If the system
-/// allows, it also runs before all ordinary threads, which are busy tearing a process down when it
-/// is needed.
+/// allows, the thread also gets real-time priority, because ordinary threads are busy tearing down
+/// the dead process just when the fencer is needed.
 ///
 /// # Errors
-/// If it does not have that capability.
+/// If the thread does not have that capability.
 pub(crate) fn confine() -> Result<(), FencerError> {
     if let Err(error) = raise_thread() {
         debug!(%error, "the fencer has no real-time priority");

@@ -1,4 +1,5 @@
-//! Sends a fence proof to several members at once, so that one that is gone too delays none.
+//! Sends a fence proof to several members at once, so that an unreachable member does not delay the
+//! others.
 
 use evergate_interconnect::FenceProof;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -11,8 +12,8 @@ use std::{
 };
 use tracing::debug;
 
-/// Connects to each member with a firewall mark, and returns those to which the proof has
-/// left within the limit.
+/// Connects to each member with a firewall mark, and returns the members to which the fence proof
+/// was sent within the time limit.
 pub(crate) fn deliver(
     proof: &FenceProof,
     members: &[SocketAddr],

@@ -6,7 +6,7 @@ use std::io;
 /// Error that keeps a fencer from doing its work.
 #[derive(Debug, thiserror::Error)]
 pub enum FencerError {
-    /// The system refused something.
+    /// The system refused an operation.
     #[error("cannot {0}: {1}")]
     System(&'static str, io::Error),
     /// The kernel refused a change of the network.

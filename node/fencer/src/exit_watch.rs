@@ -1,12 +1,12 @@
-//! Shows another process the death of one thread, as soon as the kernel knows of it.
+//! Signals the death of one thread to another process, as soon as the kernel knows of it.
 //!
 //! A pidfd, a pipe or a socket reports a death only after the address space is torn down, and a
 //! pidfd only after all devices and sockets are closed, which waits for RCU grace periods. A robust
 //! futex (`set_robust_list(2)`) is marked before all that. The thread that writes the dead-man
 //! switch holds one, in a page that the fencer shares.
 //!
-//! A thread that returns or panics releases it first. The mark therefore means that the whole
-//! process is being killed or is exiting, and that no refresh of the switch is under way.
+//! A thread that returns or panics releases the futex first. The mark therefore means that the
+//! whole process is being killed or is exiting, and that no refresh of the switch is under way.
 #![allow(unsafe_code)]
 
 use crate::Ending;
@@ -94,13 +94,13 @@ impl ExitWatch {
         }
     }
 
-    /// Dismisses the fencer.
+    /// Releases the exit watch, so that the fencer does not fence.
     pub fn release(&self) {
         self.word().store(RELEASED, Ordering::SeqCst);
         self.futex(libc::FUTEX_WAKE, i32::MAX.cast_unsigned(), None);
     }
 
-    /// Whether it was cut or released.
+    /// Whether the exit watch has fired or was released.
     pub fn ending(&self) -> Option<Ending> {
         ending(self.word().load(Ordering::SeqCst))
     }
@@ -120,7 +120,7 @@ impl ExitWatch {
         let limit = limit.map(nix::sys::time::TimeSpec::from_duration);
         let limit: Option<&libc::timespec> = limit.as_ref().map(AsRef::as_ref);
         let (word, limit) = (self.word(), limit.map_or(ptr::null(), ptr::from_ref));
-        // SAFETY: the word and the time-out, if any, outlive the call.
+        // SAFETY: the word and the timeout, if any, outlive the call.
         unsafe { libc::syscall(libc::SYS_futex, word.as_ptr(), operation, value, limit) };
     }
 }

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-/// Milliseconds between looks at the channel and the pidfd. The exit watch wakes the fencer at
+/// Milliseconds between checks of the channel and the pidfd. The exit watch wakes the fencer at
 /// once.
 const LOOK_MS: u16 = 100;
 
@@ -29,14 +29,14 @@ const LOOK_MS: u16 = 100;
 /// second, when the leases have run out anyway.
 const ATTEMPTS_MS: [u64; 4] = [20, 40, 80, 160];
 
-/// Time within which a caller of a fencer that stands alone must send its fence order.
+/// Time within which a member that connects to a standalone fencer must send its fence order.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Watches the member at the other end of a channel until it has died or left. The calling thread
 /// loses its privileges.
 ///
 /// # Errors
-/// If it lacks `CAP_NET_ADMIN`, or cannot read the fence order.
+/// If the fencer lacks `CAP_NET_ADMIN`, or cannot read the fence order.
 pub fn run_as_child(channel: FencerChannel) -> Result<(), FencerError> {
     confine()?;
     watch(channel)
@@ -46,7 +46,7 @@ pub fn run_as_child(channel: FencerChannel) -> Result<(), FencerError> {
 /// thread, which is as confined as the first.
 ///
 /// # Errors
-/// If it cannot listen there, or lacks `CAP_NET_ADMIN`.
+/// If the fencer cannot listen on the socket, or lacks `CAP_NET_ADMIN`.
 pub fn serve(
     path: &Path,
     beside: impl FnOnce() + Send + 'static,
@@ -143,8 +143,9 @@ impl FenceHost for LinuxFenceHost {
 
     fn fence(&mut self) -> Result<(), FencerError> {
         let closed = self.trigger.iter().try_for_each(DeadManTrigger::pull);
-        // The addresses go even if that failed: with the tables gone, nothing else silences them.
-        // The switch keeps an address silent that cannot be removed, as it does without a fencer.
+        // Remove the addresses even if that failed: with the tables gone, nothing else blocks them.
+        // If an address cannot be removed, the dead-man switch keeps blocking it, as it does
+        // without a fencer.
         let removed = self.addresses.set(&[], &self.contacts.addresses);
         for e in removed.map_or_else(|e| vec![e], |changes| changes.errors) {
             log!(

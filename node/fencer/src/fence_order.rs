@@ -1,8 +1,8 @@
-//! The fence order that a member leaves to its fencer, and the socket that carries it.
+//! The fence order that a member sends to its fencer, and the socket that carries it.
 //!
 //! The fence order names no process ID: it carries descriptors, which mean the same process in any
-//! namespace and after any reuse of its number. They wait in the socket until they are read, so a
-//! member may die before its fencer has started.
+//! namespace and after any reuse of its number. The descriptors wait in the socket until they are
+//! read, so a member may die before its fencer has started.
 
 use crate::{ExitWatch, FencerError, error::cannot};
 use evergate_host::DeadManTrigger;
@@ -27,7 +27,7 @@ const VERSION: u8 = 1;
 /// Maximum size of a message: thousands of addresses.
 const MAX_MESSAGE: usize = 1 << 17;
 
-/// All that a fencer knows of its member. There is no key in it.
+/// All that a fencer knows of its member. A fence order contains no key.
 #[derive(Debug)]
 pub struct FenceOrder {
     pub(crate) proof: FenceProof,
@@ -39,7 +39,7 @@ pub struct FenceOrder {
     pub(crate) process: OwnedFd,
 }
 
-/// The part of a fence order that is no descriptor.
+/// The part of a fence order that is not a file descriptor.
 #[derive(Serialize, Deserialize)]
 struct Text<'a> {
     version: u8,
@@ -96,7 +96,7 @@ impl FencerChannel {
     /// Takes the channel that is this process's standard input, which its children do not get.
     ///
     /// # Errors
-    /// If the standard input is no socket.
+    /// If the standard input is not a socket.
     pub fn inherited() -> io::Result<Self> {
         let socket = Socket::from(io::stdin().as_fd().try_clone_to_owned()?);
         socket.r#type()?;
@@ -104,10 +104,10 @@ impl FencerChannel {
         Ok(Self(socket))
     }
 
-    /// Connects to a fencer that stands alone, without blocking.
+    /// Connects to a standalone fencer, without blocking.
     ///
     /// # Errors
-    /// If none listens there.
+    /// If no fencer listens on the socket.
     pub fn connect(path: &Path) -> io::Result<Self> {
         let socket = Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None)?;
         socket.connect(&SockAddr::unix(path)?)?;
@@ -146,7 +146,7 @@ impl FencerChannel {
         self.send(contacts, &[])
     }
 
-    /// Tells the member that its fence order was understood.
+    /// Confirms to the member that its fence order was understood.
     pub(crate) fn confirm(&self) -> io::Result<()> {
         self.send(&VERSION, &[])
     }
@@ -154,10 +154,10 @@ impl FencerChannel {
     /// Reads the fencer's only message, without blocking.
     ///
     /// # Errors
-    /// If there is none (`WouldBlock`), or the fencer is gone.
+    /// If there is no message (`WouldBlock`), or the fencer is gone.
     pub fn confirmation(&self) -> io::Result<()> {
         match recv(self.0.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT)? {
-            0 => Err(io::Error::other("it has ended")),
+            0 => Err(io::Error::other("the fencer has exited")),
             _ => Ok(()),
         }
     }
@@ -206,7 +206,7 @@ impl FencerChannel {
         let mut files = Vec::new();
         for control in message.cmsgs()? {
             if let ControlMessageOwned::ScmRights(numbers) = control {
-                // SAFETY: the kernel has just opened them for this process.
+                // SAFETY: the kernel has just opened these descriptors for this process.
                 let own = |number| unsafe { OwnedFd::from_raw_fd(number) };
                 files.extend(numbers.into_iter().map(own));
             }
@@ -226,7 +226,7 @@ impl FencerChannel {
                     let contacts = read.ok().and_then(|_| postcard::from_bytes(&bytes).ok());
                     latest = contacts.or(latest);
                 }
-                // A member that died before it read the confirmation. Its messages come next.
+                // The member died before it read the confirmation. Its messages come next.
                 Err(Errno::ECONNRESET) => {}
                 _ => return latest,
             }

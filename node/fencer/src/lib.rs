@@ -1,12 +1,13 @@
-//! The fencer: a second process of a member, which says when the first is dead.
+//! The fencer: a second process of a member, which fences the member when it dies and notifies the
+//! other members.
 //!
-//! The member leaves it a [`FenceOrder`]. When the member's [`ExitWatch`] fires, the fencer closes
-//! the dead-man switch, removes the addresses, and only then sends the member's fence proof to
-//! the others ([`fence_and_notify`]), so that they need not wait for a lease. If any of that fails,
-//! leases decide as if there were no fencer.
+//! The member sends the fencer a [`FenceOrder`]. When the member's [`ExitWatch`] fires, the fencer
+//! closes the dead-man switch, removes the addresses, and only then sends the member's fence proof
+//! to the others ([`fence_and_notify`]), so that they need not wait for a lease. If any of that
+//! fails, leases decide as if there were no fencer.
 //!
-//! A fencer is the member's child or stands alone ([`run_as_child`], [`serve`]), or it is its
-//! parent and starts it again ([`supervise`]).
+//! A fencer is the member's child or a standalone process ([`run_as_child`], [`serve`]), or it is
+//! the member's parent and restarts the member ([`supervise`]).
 
 mod confine;
 mod delivery;

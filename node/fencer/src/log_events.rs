@@ -1,19 +1,19 @@
 //! The events that this crate logs. They are listed in docs/operations/reference.md.
 
 evergate_catalog::events! {
-    /// From a [fencer](fencer.md): its member has died, the member's addresses were silent
-    /// `took_us` later, and `told` other members have the proof.
-    /// Remedy: Find out why the member died, and start it again.
+    /// From a [fencer](fencer.md): its member has died, the member's addresses were blocked
+    /// `took_us` later, and `told` other members were sent the fence proof. Remedy: Find out why
+    /// the member died, and start it again.
     WARN Fenced = "fenced",
     /// From a fencer: its member has died, but the dead-man switch could not be closed. The fencer
-    /// still removes the addresses, but tells no other member, so the takeover waits for the
-    /// leases.
-    /// Remedy: Check that the fencer has `CAP_NET_ADMIN` and shares the member's network namespace.
+    /// still removes the addresses, but notifies no other member, so the takeover waits for the
+    /// leases. Remedy: Check that the fencer has `CAP_NET_ADMIN` and shares the member's network
+    /// namespace.
     ERROR FenceFailed = "fence-failed",
     /// From a fencer: a gateway address of its dead member could not be removed.
     /// Remedy: Start the member again, or remove the address by hand.
     WARN FenceAddressFailed = "fence-address-failed",
-    /// From a fencer: it cannot watch its member, so a takeover would wait for the leases.
+    /// From a fencer: the fencer cannot watch its member, so a takeover would wait for the leases.
     /// Remedy: Correct the cause that the message gives: see [fencer](fencer.md).
     ERROR FencerFailed = "fencer-failed",
     /// With `--restart`: the member has ended, and is started again.

@@ -1,4 +1,4 @@
-//! The steps that a fencer takes, in order. The simulation runs this on a host of its own making.
+//! The steps that a fencer takes, in order. The simulation runs this on a simulated host.
 
 use crate::FencerError;
 use evergate_catalog::log;
@@ -7,29 +7,30 @@ use std::time::Instant;
 /// The outcome of the watch over a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It is dead, and will never touch its dead-man switch again.
+    /// The member is dead, and will never touch its dead-man switch again.
     Died,
-    /// It gave up its gateways and dismissed its fencer.
+    /// The member released its gateways and its exit watch, and needs no fencing.
     Left,
 }
 
-/// A fencer's place beside one process of a member.
+/// The host on which a fencer watches one process of a member.
 pub trait FenceHost {
     /// Blocks for as long as the member lives.
     fn await_end(&mut self) -> Ending;
 
-    /// Silences all addresses of virtual gateways on this host, for the kernel too.
+    /// Blocks all sending from the addresses of virtual gateways on this host, including by the
+    /// kernel.
     ///
     /// # Errors
-    /// If it is not certain that they are silent.
+    /// If it is not certain that the addresses are blocked.
     fn fence(&mut self) -> Result<(), FencerError>;
 
     /// Sends the fence proof to the other members, and returns how many were reached.
     fn tell(&mut self) -> usize;
 }
 
-/// Waits for the end of a member. The proof lets a successor use the addresses at once, so it
-/// is sent only after the fence (invariant 2).
+/// Waits for the end of a member. The proof lets a successor use the addresses at once, so it is
+/// sent only after fencing (invariant 2).
 pub fn fence_and_notify(fence_host: &mut dyn FenceHost) {
     if fence_host.await_end() == Ending::Left {
         return;

@@ -1,5 +1,5 @@
-//! A fencer that is its member's parent, and starts it again. It does what a container expects of
-//! its first process: it passes signals on, and reaps orphans.
+//! A fencer that is its member's parent, and restarts the member. The fencer does what a container
+//! expects of its first process: it passes signals on, and reaps orphans.
 
 use crate::{FencerChannel, FencerError, error::cannot, run_as_child};
 use evergate_catalog::log;
@@ -23,7 +23,7 @@ use std::{
 /// The exit code of a member that asks to be started again (`EX_TEMPFAIL`).
 pub const TRY_AGAIN: u8 = 75;
 
-/// A process that has lived this long is followed at once.
+/// A process that has lived this long is restarted at once.
 const STEADY: Duration = Duration::from_secs(10);
 
 /// The first and the longest pause before a member that keeps dying is started again.
@@ -45,8 +45,8 @@ struct Backoff {
 }
 
 impl Backoff {
-    /// Returns the pause before the next start. There is none after a clean exit, nor if the very
-    /// first process fails early, which is an error for the operator to see.
+    /// Returns the pause before the next start. There is no restart after a clean exit, nor if the
+    /// very first process fails early, which is an error for the operator to see.
     fn after(&mut self, exit: Exit, lived: Duration) -> Option<Duration> {
         let pause = match (exit, self.next) {
             (Exit::Code(0), _) => return None,
@@ -142,7 +142,8 @@ impl Signals {
         Ok(signal)
     }
 
-    /// Passes signals on to the member until it ends. Its ID cannot be reused before it is reaped.
+    /// Passes signals on to the member until it ends. The member's process ID cannot be reused
+    /// before it is reaped.
     fn until_exit(&mut self, member: Pid) -> nix::Result<Exit> {
         loop {
             match waitpid(None, Some(WaitPidFlag::WNOHANG))? {
@@ -159,7 +160,7 @@ impl Signals {
         }
     }
 
-    /// Waits, unless it is told to stop.
+    /// Waits for the pause, unless a signal to stop arrives.
     fn pause(&mut self, pause: Duration) -> nix::Result<()> {
         let end = Instant::now() + pause;
         while !self.is_stopping && Instant::now() < end {

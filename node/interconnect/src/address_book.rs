@@ -2,7 +2,7 @@
 //!
 //! A member's address may change at any time, as a pod's does, so every connection asks the name
 //! server anew. But the name server may be slow or gone, often for the same reason as a member, so
-//! its last answer stands in for it. A stale address does no harm: TLS verifies the name.
+//! its last answer is used as a fallback. A stale address does no harm: TLS verifies the name.
 
 use evergate_dns::names;
 use evergate_sync::Mutex;
@@ -21,7 +21,8 @@ const LOOKUP: Duration = Duration::from_secs(3);
 /// second.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Maximum number of names; far more than a cluster has members. Beyond it all are forgotten.
+/// Maximum number of names; far more than a cluster has members. Beyond this number, all names are
+/// forgotten.
 const MAX_NAMES: usize = 256;
 
 type Resolve = dyn Fn(String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> + Send + Sync;
@@ -107,7 +108,9 @@ async fn note(lookup: BoxFuture<'static, io::Result<Vec<IpAddr>>>, entry: watch:
     entry.send_modify(|entry| {
         entry.lookup = Lookup::Recent;
         match found.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(addresses) if addresses.is_empty() => entry.error = "it has no address".to_owned(),
+            Ok(addresses) if addresses.is_empty() => {
+                entry.error = "the name has no address".to_owned();
+            }
             Ok(addresses) => entry.addresses = addresses,
             Err(error) => entry.error = error.to_string(),
         }

@@ -1,9 +1,9 @@
-//! Fence proofs: proof that one process of a member is dead and fenced.
+//! Fence proofs: evidence that one process of a member is dead and fenced.
 //!
-//! A process draws a secret and registers under its hash, as its incarnation. It gives the secret
-//! to nobody but its fencer, which reveals it after the fence. Whoever shows the secret thus
-//! proves the death of exactly that process. This needs no key and no secure channel, and a replay
-//! only repeats what stays true.
+//! A process generates a secret and registers under its hash, as its incarnation. It gives the
+//! secret only to its fencer, which reveals it after fencing. Presenting the secret thus proves the
+//! death of exactly that process. This needs no key and no secure channel, and a replay only
+//! repeats what stays true.
 
 use aws_lc_rs::digest;
 use std::{fmt, io};
@@ -39,7 +39,7 @@ impl FenceProof {
         bytes.starts_with(LABEL).then_some(Self(bytes))
     }
 
-    /// The incarnation of the process whose death it proves.
+    /// The incarnation of the process whose death this proof shows.
     pub fn incarnation(&self) -> u128 {
         let hash = digest::digest(&digest::SHA256, self.reveal());
         let first = hash.as_ref().iter().take(size_of::<u128>());
@@ -61,14 +61,14 @@ impl fmt::Debug for FenceProof {
 /// The opening of a connection to the cluster port.
 #[derive(Debug)]
 pub enum Preamble {
-    /// With this byte, which is for TLS to judge.
+    /// The connection begins with this byte, which is passed on to TLS.
     Tls(u8),
-    /// With a proof, which may be of no process at all.
+    /// The connection begins with a fence proof, which may match no process at all.
     Death(FenceProof),
 }
 
 impl Preamble {
-    /// Reads no more than it takes to tell.
+    /// Reads only as many bytes as are needed to distinguish TLS from a fence proof.
     ///
     /// # Errors
     /// If the connection fails or ends early, or only its first byte is that of a proof.

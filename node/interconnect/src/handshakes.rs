@@ -23,7 +23,7 @@ evergate_catalog::limits! {
 }
 
 /// Maximum per source that has presented a certificate, but is not a member's address. One caller
-/// must not be able to take the places of all who are known.
+/// must not be able to take all slots for known sources.
 const MAX_PER_PROVEN: usize = 16;
 
 evergate_catalog::limits! {
@@ -56,7 +56,7 @@ pub struct HandshakePermit {
     limiter: Arc<HandshakeLimiter>,
     /// The remote address, if the source is unknown.
     pub unknown_source: Option<IpAddr>,
-    /// The source that is charged for it, unless that is a member.
+    /// The source that is charged for the slot, unless the source is a member.
     charged: Option<IpAddr>,
 }
 

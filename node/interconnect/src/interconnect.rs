@@ -111,8 +111,8 @@ impl Interconnect for TcpInterconnect {
     }
 }
 
-/// Moves a connection to the current runtime, so that it no longer waits for the one that accepted
-/// it. Only TCP is bound to a runtime.
+/// Moves a connection to the current runtime, so that it no longer waits for the runtime that
+/// accepted it. Only TCP is bound to a runtime.
 ///
 /// # Errors
 /// If the system refuses.

@@ -1,6 +1,6 @@
 //! The path length constraints of the cluster's CAs (RFC 5280 §4.2.1.9).
 //!
-//! The TLS handshake heeds those of intermediate CAs, but not those of a trust anchor.
+//! The TLS handshake enforces the constraints of intermediate CAs, but not those of a trust anchor.
 
 use rustls::pki_types::CertificateDer;
 use x509_cert::{Certificate, der::Decode, ext::pkix::BasicConstraints};

@@ -1,7 +1,7 @@
 //! Revoked certificates of members.
 //!
 //! The list is a local file, trusted like the CA's certificate beside it. Its signature and dates
-//! are therefore not checked: a list that has run out, or that is left over from a former CA, must
+//! are therefore not checked: a list that has expired, or that is left over from a former CA, must
 //! not cut the members off from each other.
 
 use crate::tls_error::TlsError;
@@ -26,7 +26,7 @@ impl Revoked {
                 .map_err(|e| unreadable(e.to_string()))?,
         };
         if lists.is_empty() {
-            return Err(unreadable("there is none".into()));
+            return Err(unreadable("the file contains no CRL".into()));
         }
         let parsed = lists.iter().map(|der| {
             let list = OwnedCertRevocationList::from_der(der);

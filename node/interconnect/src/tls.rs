@@ -38,7 +38,7 @@ pub struct TlsCredentials {
     /// The member's certificate (with intermediate ones, if any). It names the member as a DNS
     /// name.
     pub certificate: Vec<u8>,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: Zeroizing<Vec<u8>>,
     /// CRLs with the certificates of members that are no longer accepted, or one in DER.
     pub crl: Option<Vec<u8>>,
@@ -77,7 +77,7 @@ impl TlsConfigs {
     /// Checks that the certificate is an arbiter's if, and only if, its holder is an arbiter.
     ///
     /// # Errors
-    /// If it is for the other role.
+    /// If the certificate is for the other role.
     pub fn check_role(&self, is_arbiter: bool) -> Result<(), TlsError> {
         match (self.is_arbiters, is_arbiter) {
             (true, false) => Err(TlsError::ArbitersOnly),
@@ -101,7 +101,8 @@ impl Tls {
     /// Uses these credentials for new connections.
     ///
     /// # Errors
-    /// If they are unusable or belong to another member. The old ones then stay in use.
+    /// If the credentials are unusable or belong to another member. The old credentials then stay
+    /// in use.
     pub fn renew(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
         let configs = credentials.configs(&self.member)?;
         configs.check_role(self.configs().is_arbiters)?;
@@ -111,15 +112,20 @@ impl Tls {
 }
 
 impl TlsCredentials {
-    /// Whether a member of this name and role can use them, and others with its CA accept them.
+    /// Whether a member of this name and role can use these credentials, and other members with the
+    /// same CA accept them.
     ///
     /// # Errors
-    /// If they are unusable or belong to another member.
+    /// If the credentials are unusable or belong to another member.
     pub fn check(&self, name: &str, is_arbiter: bool) -> Result<(), TlsError> {
         self.configs(name)?.check_role(is_arbiter)?;
         let untrusted = |error: webpki::Error| match error {
-            webpki::Error::CertExpired { .. } => TlsError::OutOfDate("it has expired".into()),
-            webpki::Error::CertNotValidYet { .. } => TlsError::OutOfDate("it begins later".into()),
+            webpki::Error::CertExpired { .. } => {
+                TlsError::OutOfDate("the certificate or one of its issuers has expired".into())
+            }
+            webpki::Error::CertNotValidYet { .. } => TlsError::OutOfDate(
+                "the validity of the certificate or of one of its issuers begins later".into(),
+            ),
             other => TlsError::Untrusted(other.to_string()),
         };
         let mut roots = RootCertStore::empty();
@@ -142,7 +148,7 @@ impl TlsCredentials {
     /// Creates a renewable TLS configuration with these credentials.
     ///
     /// # Errors
-    /// If a member of this name cannot use them.
+    /// If a member of this name cannot use the credentials.
     pub fn tls(&self, name: &str) -> Result<Tls, TlsError> {
         Ok(Tls {
             member: name.into(),
@@ -272,7 +278,7 @@ impl ServerCertVerifier for AnyMember {
 }
 
 fn no_certificate() -> TlsError {
-    TlsError::Unreadable("certificate", "there is none".into())
+    TlsError::Unreadable("certificate", "the file contains no certificate".into())
 }
 
 fn certificates(what: &'static str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {

@@ -6,7 +6,7 @@ pub enum TlsError {
     /// A part is not valid PEM, or has the wrong type.
     #[error("{0}: {1}")]
     Unreadable(&'static str, String),
-    /// They do not fit together.
+    /// The parts of the credentials do not fit together.
     #[error("TLS: {0}")]
     Tls(String),
     /// The certificate is another member's.
@@ -27,7 +27,7 @@ pub enum TlsError {
     /// Members with the same CA would refuse the certificate.
     #[error("the certificate does not verify with the CA in `ca`: {0}")]
     Untrusted(String),
-    /// They would refuse it at the present time.
+    /// Other members would refuse the certificate at the present time.
     #[error("the certificate is not valid now: {0}")]
     OutOfDate(String),
 }

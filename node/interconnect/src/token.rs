@@ -45,7 +45,7 @@ pub enum TokenError {
     TooOpen {
         /// The file.
         path: PathBuf,
-        /// Its mode.
+        /// The file's mode.
         mode: u32,
     },
     /// The file does not contain a token.
@@ -85,10 +85,10 @@ impl JoinToken {
         (read.len() == LEN).then_some(Self(bytes))
     }
 
-    /// Reads one from a [private](is_private_file) file.
+    /// Reads a token from a [private](is_private_file) file.
     ///
     /// # Errors
-    /// If it cannot be read, others may read it, or it holds something else.
+    /// If the file cannot be read, is accessible to other users, or does not contain a token.
     pub fn from_file(path: &Path) -> Result<Self, TokenError> {
         let failed = |source| TokenError::Io {
             path: path.to_owned(),

@@ -23,7 +23,7 @@ impl<S> UntilRevoked<S> {
     /// Wraps a connection whose other end has presented this chain.
     ///
     /// # Errors
-    /// If it is revoked already, or longer than the CA allows.
+    /// If the chain is revoked already, or longer than the CA allows.
     pub fn new(stream: S, chain: Vec<CertificateDer<'static>>, tls: &Tls) -> io::Result<Self> {
         Ok(Self {
             checked: unless_refused(tls, &chain)?,

@@ -29,9 +29,9 @@ const CHECKSUM: usize = 4;
 /// The data from which a cluster can be restored.
 #[derive(Debug)]
 pub struct Backup {
-    /// The generation it was taken from.
+    /// The generation that the backup was taken from.
     pub generation: Generation,
-    /// The time it was taken.
+    /// The time when the backup was taken.
     pub taken: UnixMillis,
     /// The members at that time.
     pub members: Vec<String>,
@@ -43,26 +43,28 @@ pub struct Backup {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The file is not a backup.
-    #[error("it is not a cluster backup")]
+    #[error("the file is not a cluster backup")]
     NotABackup,
-    /// Another version of the program made it.
-    #[error("it is a backup in version {0:?}, which this version of the program does not know")]
+    /// Another version of the program wrote the backup.
+    #[error(
+        "the file is a backup in version {0:?}, which this version of the program does not know"
+    )]
     UnknownVersion(char),
     /// The file has the wrong length.
-    #[error("its size is wrong: it has {found} bytes, and should have {expected}")]
+    #[error("the backup's size is wrong: the file has {found} bytes, and should have {expected}")]
     Torn {
-        /// Its length.
+        /// The actual length.
         found: u64,
         /// The expected length.
         expected: u64,
     },
     /// The checksum does not match.
-    #[error("it is damaged: its checksum is wrong")]
+    #[error("the backup is damaged: its checksum is wrong")]
     Damaged,
     /// The backup's key is not in the key ring.
-    #[error("it is sealed with cluster key {0}, which is not in the key file")]
+    #[error("the backup is sealed with cluster key {0}, which is not in the key file")]
     OtherKey(KeyId),
-    /// Sealing failed, or the named key does not open it.
+    /// Sealing failed, or the named key does not open the backup.
     #[error(transparent)]
     Seal(#[from] BlobSealError),
     /// The contents cannot be decoded.
@@ -156,7 +158,7 @@ fn unwrap(file: &[u8]) -> Result<(KeyId, Vec<u8>), BackupError> {
 }
 
 fn read(plain: &[u8]) -> Result<Backup, BackupError> {
-    let damaged = |_| SnapshotError::Damaged("its header cannot be decoded");
+    let damaged = |_| SnapshotError::Damaged("the backup's header cannot be decoded");
     let (head, state): (BackupHeader, &[u8]) = postcard::take_from_bytes(plain).map_err(damaged)?;
     Ok(Backup {
         generation: Generation {

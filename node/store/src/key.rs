@@ -40,7 +40,7 @@ pub enum ClusterKeyError {
     TooOpen {
         /// The file.
         path: PathBuf,
-        /// Its mode.
+        /// The file's mode.
         mode: u32,
     },
     /// A line is not a valid key.
@@ -51,7 +51,7 @@ pub enum ClusterKeyError {
         /// The line, counted from one.
         line: usize,
     },
-    /// It holds no key, or too many.
+    /// The file holds no key, or too many.
     #[error("cluster key {path}: expected 1 to {MAX_KEYS} keys, each on a line")]
     Count {
         /// The file.
@@ -84,7 +84,7 @@ impl ClusterKey {
     /// [private](is_private_file). If it holds several, the first.
     ///
     /// # Errors
-    /// If the file cannot be read, is open to others, or holds something else.
+    /// If the file cannot be read, is accessible to other users, or holds something else.
     pub fn from_file(path: &Path) -> Result<Self, ClusterKeyError> {
         let first = Self::all_from_file(path)?.into_iter().next();
         first.ok_or_else(|| ClusterKeyError::Count {
@@ -134,7 +134,7 @@ impl ClusterKey {
         }
     }
 
-    /// Makes a file with a new key in it. A file that is there is left alone.
+    /// Makes a file with a new key in it. An existing file is not overwritten.
     ///
     /// # Errors
     /// If the file exists or cannot be written, or the system has no randomness.

@@ -52,10 +52,10 @@ pub enum RingError {
     /// No key was given.
     #[error("there is no cluster key")]
     Empty,
-    /// There are more than a rotation needs.
+    /// There are more keys than a rotation needs.
     #[error("there are {0} cluster keys: a rotation needs two, and the maximum is {MAX_KEYS}")]
     TooMany(usize),
-    /// One is missing that is still needed.
+    /// A key that is still needed is missing.
     #[error("cluster key {0} is still needed: something is sealed with it")]
     Needed(KeyId),
 }
@@ -100,7 +100,8 @@ impl KeyRing {
     /// Replaces the keys. `needed` lists those still required to open stored data.
     ///
     /// # Errors
-    /// If there is none, there are too many, or a needed one is missing. Then nothing has changed.
+    /// If no key is given, there are too many keys, or a needed key is missing. The keys then stay
+    /// unchanged.
     pub fn replace(&self, keys: Vec<ClusterKey>, needed: &[KeyId]) -> Result<(), RingError> {
         if keys.len() > MAX_KEYS {
             return Err(RingError::TooMany(keys.len()));
@@ -166,7 +167,7 @@ impl KeyRing {
         inner.salts.push_back((*salt, key));
     }
 
-    /// The key that a salt belongs to, if something with it was sealed or opened here.
+    /// The key that a salt belongs to, if a blob with this salt was sealed or opened here.
     pub(crate) fn key_of(&self, salt: &Salt) -> Option<KeyId> {
         let inner = self.lock();
         let known = inner.salts.iter().find(|(s, _)| s == salt);

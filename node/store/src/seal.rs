@@ -55,7 +55,7 @@ pub enum BlobPosition {
     Batch {
         /// The node.
         member: u64,
-        /// Its incarnation.
+        /// The proposer's incarnation.
         incarnation: u128,
         /// The number.
         number: u64,
@@ -72,10 +72,12 @@ impl From<u64> for BlobPosition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BlobSealError {
     /// The data was not produced by [`Sealer::seal`].
-    #[error("it is not sealed data of a known version")]
+    #[error("the data is not sealed in a known format version")]
     Malformed,
     /// Authentication failed.
-    #[error("it does not verify: it is damaged, misplaced, or sealed with another cluster key")]
+    #[error(
+        "the sealed data does not verify: it is damaged, misplaced, or sealed with another cluster key"
+    )]
     Unauthentic,
     /// No more may be sealed in this incarnation, or the system has no randomness.
     #[error("no key to seal with")]

@@ -63,7 +63,7 @@ impl Database {
         result.unwrap_or_else(|_| {
             Err(StoreError::Damaged {
                 path: dir.to_owned(),
-                what: "the database cannot read it".into(),
+                what: "the database cannot read its files".into(),
             })
         })
     }

@@ -107,7 +107,7 @@ impl Disk {
     /// no more, as if their process was dead.
     ///
     /// # Errors
-    /// If something on it is damaged or missing.
+    /// If data on the disk is damaged or missing.
     pub(super) fn open(&self) -> Result<OpenedStore, StoreError> {
         let mut content = self.lock();
         content.check()?;

@@ -23,7 +23,7 @@ pub struct Meta {
     pub starts: u64,
     /// Every entry before this index is in the log, unless purged.
     pub durable_next: u64,
-    /// Raft's vote: term, node, and whether that node leads.
+    /// Raft's vote: term, node, and whether that node is the leader.
     pub vote: Option<(u64, u64, bool)>,
     /// Term and index of the last entry that is in the snapshot only.
     pub purged: Option<(u64, u64)>,

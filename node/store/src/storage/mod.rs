@@ -22,8 +22,8 @@ use std::{
 };
 
 /// The log of one member as it is on its disk. Entries have consecutive indices. After an error the
-/// store must not be used any more: what the disk holds is unknown then, and only the next opening
-/// finds out.
+/// store must not be used any more: what the disk holds is unknown then, and is only determined
+/// when the store is next opened.
 pub trait Store: Send {
     /// The persistent metadata.
     fn meta(&self) -> Meta;
@@ -46,7 +46,7 @@ pub trait Store: Send {
     /// Removes the entries from this index on.
     fn truncate(&mut self, from: u64) -> Result<(), StoreError>;
 
-    /// Removes entries up to this one (term and index), which a snapshot covers. A shorter log
+    /// Removes entries up to this entry (term and index), which a snapshot covers. A shorter log
     /// continues after that index.
     fn purge(&mut self, upto: (u64, u64)) -> Result<(), StoreError>;
 
@@ -63,7 +63,7 @@ pub trait SnapshotStore: Send + Sync {
     /// The numbers of the stored snapshots, ascending.
     fn list(&self) -> Result<Vec<u64>, StoreError>;
 
-    /// Reads one; the error says so if it is damaged.
+    /// Reads one snapshot. A damaged snapshot is reported as an error.
     fn read(&self, number: u64) -> Result<Vec<u8>, StoreError>;
 
     /// Persists a snapshot atomically and removes all others.
@@ -107,7 +107,7 @@ impl Storage {
     /// Opens the storage. Performs file I/O.
     ///
     /// # Errors
-    /// If it is in use, unusable, damaged or missing data.
+    /// If the storage is in use, unusable, damaged or missing data.
     pub fn open(&self) -> Result<OpenedStore, StoreError> {
         match self {
             Self::Directory(dir) => sled::open(dir),
@@ -141,15 +141,15 @@ pub enum StoreError {
     /// The log's database reports an error.
     #[error("log in {path}: {reason}")]
     Database {
-        /// Its directory.
+        /// The database's directory.
         path: PathBuf,
         /// The database's error message.
         reason: String,
     },
-    /// Another process uses it.
+    /// Another process uses the storage.
     #[error("{0} is in use by another process")]
     InUse(PathBuf),
-    /// Another version of the program wrote it.
+    /// Another version of the program wrote the file.
     #[error(
         "{path} was written by another version of the program, in a format that this one does not \
          know ({format}): move the directory away; a cluster member then rejoins, and the peers \

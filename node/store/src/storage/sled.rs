@@ -70,7 +70,7 @@ fn open_meta(dir: &Path, log: &Path) -> Result<MetaFile, StoreError> {
         });
     }
     let meta = MetaFile::create(&path)?;
-    // Before the log exists: a log without `meta` is taken for damage.
+    // This must happen before the log exists, because a log without `meta` counts as damaged.
     sync_dir(dir).map_err(StoreError::io(dir))?;
     Ok(meta)
 }
