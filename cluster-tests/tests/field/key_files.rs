@@ -84,12 +84,12 @@ fn every_usual_file_is_read_and_every_other_is_named() -> Result<()> {
     for (certificate, key, cause) in [
         ("new.p12", "new.p12", "the passphrase is wrong"),
         ("gw.chain", "pbe.key", "the passphrase is wrong"),
-        ("gw.chain", "gw.pem", "it holds only a certificate"),
+        ("gw.chain", "gw.pem", "the file holds only a certificate"),
         ("gw.chain", "missing.key", "cannot read missing.key"),
         (
             "new.p12",
             "gw.key",
-            "it is PKCS #12, expected a [secrets.NAME]",
+            "the file is PKCS #12, expected a [secrets.NAME]",
         ),
         (
             "between.pem",
@@ -97,9 +97,13 @@ fn every_usual_file_is_read_and_every_other_is_named() -> Result<()> {
             "only certificates of authorities (O=Example, CN=between)",
         ),
         ("empty.pem", "gw.key", "the file is empty"),
-        ("gw.csr", "gw.key", "it is a request"),
-        ("chain.p7b", "gw.key", "it is PKCS #7"),
-        ("gw.key", "gw.key", "it is a private key"),
+        (
+            "gw.csr",
+            "gw.key",
+            "the file is a certificate signing request",
+        ),
+        ("chain.p7b", "gw.key", "the file is PKCS #7"),
+        ("gw.key", "gw.key", "the file is a private key"),
     ] {
         // What follows from the cause is left out.
         let (good, said) = files.check(&policy(certificate, key))?;

@@ -23,9 +23,9 @@ const NAMES: usize = 12;
 pub struct TableChange {
     /// The kind of change.
     pub kind: ChangeKind,
-    /// Its table, in the singular: "connection".
+    /// The part's table, in the singular: "connection".
     pub table: String,
-    /// Its name; empty if the table is meant as a whole.
+    /// The part's name; empty if the table is meant as a whole.
     pub name: String,
     /// Number of IKE SAs of a removed virtual gateway or connection.
     pub ike_sas: u32,
@@ -145,7 +145,7 @@ fn differing_keys(sides: [(&Policy, Entry<'_>); 2]) -> Vec<KeyChange> {
             true => return None,
             false => (text(before), text(after)),
         };
-        // The policy does not know whether a secret stood in the document or in a file.
+        // The policy does not know whether a secret was in the document or in a file.
         let key = key.strip_suffix("_file").unwrap_or(key).to_owned();
         Some(KeyChange { key, before, after })
     });

@@ -140,7 +140,7 @@ pub struct Config {
     pub warnings: Vec<Problem>,
     /// The number of `stored:` references in the document.
     pub reference_count: usize,
-    /// Source locations of its tables.
+    /// Source locations of the document's tables.
     pub locations: TableLocations,
 }
 

@@ -42,7 +42,8 @@ pub struct EntryEdit {
     pub name: String,
     /// The change.
     pub edit: Edit,
-    /// The entry before which this one is to stand. Otherwise it stays, or a new one comes last.
+    /// The entry before which this entry is placed. By default an existing entry keeps its
+    /// position, and a new entry comes last.
     pub before: Option<String>,
     /// The files that the settings name.
     pub files: NamedFiles,
@@ -66,7 +67,7 @@ impl fmt::Display for FieldError {
 /// The reason why an edit is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum EditError {
-    /// The entry, or the one that it is to stand before, does not exist.
+    /// The entry, or the entry that it is to be placed before, does not exist.
     #[error("there is no {} {:?}", .0.noun(), .1)]
     NotFound(PolicyTable, String),
     /// An entry is to be created under a name that is taken.

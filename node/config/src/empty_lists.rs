@@ -1,5 +1,6 @@
-//! Lists that restrict access, and restrict nothing where they are absent. An empty one is an
-//! error: whoever removes the last entry means nobody, and would get everybody.
+//! Lists that restrict access, and restrict nothing where they are absent. An empty list is an
+//! error: an operator who removes the last entry means to admit no peer, but would admit every
+//! peer.
 
 use crate::{Problem, sources::SourceMap, tree::Node};
 use toml::de::DeTable;
@@ -26,7 +27,8 @@ pub(crate) fn check(document: &DeTable<'_>, map: &SourceMap<'_>) -> Result<(), P
                 && written().all(|(_, node)| is_empty(node))
             {
                 let what = format!(
-                    "`{key}` is empty, which would restrict nothing; expected an entry, or no `{key}` if that is meant"
+                    "`{key}` is empty, which would restrict nothing; expected an entry, or no \
+                     `{key}` if that is intended"
                 );
                 return Err(map.error(node.span(), what));
             }

@@ -23,20 +23,23 @@ evergate_catalog::limits! {
     const MAX_FILE: u64 = 1_048_576;
 }
 
-/// The beginnings of PEM labels that people take for certificates, and what to say.
+/// The beginnings of PEM labels that people take for certificates, and the advice for each.
 const NOT_CERTIFICATES: [(&str, &str); 6] = [
     ("CERTIFICATE REQUEST", REQUEST),
     ("NEW CERTIFICATE REQUEST", REQUEST),
     ("PKCS7", PKCS7),
     (
         "TRUSTED CERTIFICATE",
-        "it has OpenSSL's trust settings; convert it with \"openssl x509 -clrtrust\"",
+        "the file has OpenSSL's trust settings; convert it with \"openssl x509 -clrtrust\"",
     ),
-    ("PUBLIC KEY", "it is a public key, which belongs in pubkeys"),
-    ("X509 CRL", "it is a CRL, which belongs in crl"),
+    (
+        "PUBLIC KEY",
+        "the file is a public key, which belongs in pubkeys",
+    ),
+    ("X509 CRL", "the file is a CRL, which belongs in crl"),
 ];
-const REQUEST: &str = "it is a request, which a CA has yet to sign";
-const PKCS7: &str = "it is PKCS #7; convert it with \"openssl pkcs7 -print_certs\"";
+const REQUEST: &str = "the file is a certificate signing request, which a CA has yet to sign";
+const PKCS7: &str = "the file is PKCS #7; convert it with \"openssl pkcs7 -print_certs\"";
 /// The content type of signed data (RFC 5652 §5.1) in DER, with which a `.p7b` file begins.
 const SIGNED_DATA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02";
 
@@ -47,7 +50,7 @@ pub type NamedFiles = BTreeMap<PathBuf, Zeroizing<Vec<u8>>>;
 pub(crate) enum FileSource<'a> {
     /// This machine. Each file is read once, and kept here.
     Local(&'a mut NamedFiles),
-    /// The caller who sent the document. This machine's files are not looked at.
+    /// The caller who sent the document. This machine's files are not read.
     Sent(&'a NamedFiles),
 }
 
@@ -62,7 +65,7 @@ impl FileSource<'_> {
                 files
             }
         };
-        let unsent = || io::Error::other("it was not sent with the document");
+        let unsent = || io::Error::other("the file was not sent with the document");
         files.get(path).map(|bytes| &bytes[..]).ok_or_else(unsent)
     }
 }
@@ -163,9 +166,10 @@ pub(crate) fn find(bytes: &[u8], part: impl AsRef<[u8]>) -> Option<usize> {
 fn certificates_in(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let bytes = without_bom(bytes);
     let all = if is_pkcs12(bytes) {
-        let bundle = read_bundle("", bytes, None).map_err(
-            |_| "it is PKCS #12, expected a [secrets.NAME] table with this file and its passphrase",
-        )?;
+        let bundle = read_bundle("", bytes, None).map_err(|_| {
+            "the file is PKCS #12, expected a [secrets.NAME] table with this file and its \
+                 passphrase"
+        })?;
         bundle.certificates
     } else if bytes.starts_with(b"\x30") && find(bytes, "-----BEGIN ").is_none() {
         if find(bytes, SIGNED_DATA).is_some_and(|at| at <= 5) {
@@ -182,17 +186,17 @@ fn certificates_in(bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     }
 }
 
-/// Says what a file without a certificate holds.
+/// Describes what a file without a certificate holds.
 fn instead_of_certificate(bytes: &[u8]) -> &'static str {
     let has = |label: &str| find(bytes, format!("-----BEGIN {label}")).is_some();
     match NOT_CERTIFICATES.iter().find(|(label, _)| has(label)) {
         Some((_, what)) => what,
         None if find(bytes, "PRIVATE KEY-----").is_some() => {
-            "it is a private key, which belongs in a [secrets.NAME] table"
+            "the file is a private key, which belongs in a [secrets.NAME] table"
         }
         None if bytes.trim_ascii().is_empty() => "the file is empty",
-        None if bytes.starts_with(b"\xff\xfe") => "it is in UTF-16; save it as UTF-8",
-        None => "there is none in PEM, DER or PKCS #12",
+        None if bytes.starts_with(b"\xff\xfe") => "the file is in UTF-16; save it as UTF-8",
+        None => "the file has no certificate in PEM, DER or PKCS #12",
     }
 }
 

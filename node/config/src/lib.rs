@@ -117,7 +117,7 @@ pub fn load(path: &Path) -> Result<Config, ConfigLoadError> {
     })
 }
 
-/// A text is not a duration. The message says what was expected.
+/// Error for a text that is not a duration. The message says what was expected.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidDuration(String);

@@ -57,7 +57,7 @@ policy_tables! {
     Connections = "connections", "connection";
 }
 
-/// A text names no table of the policy.
+/// Error for a text that names no table of the policy.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "{0:?} is not a table of the policy, expected one of {tables}",

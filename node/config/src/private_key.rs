@@ -24,30 +24,35 @@ use zeroize::Zeroizing;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PrivateKeyError {
     /// The file holds no key that we know.
-    #[error("it holds no private key in PEM or DER (PKCS #8, PKCS #1 or SEC 1), or in PKCS #12")]
+    #[error(
+        "the file holds no private key in PEM or DER (PKCS #8, PKCS #1 or SEC 1), or in PKCS #12"
+    )]
     NoKey,
     /// The file holds a certificate or a public key.
-    #[error("it holds only a certificate or a public key")]
+    #[error("the file holds only a certificate or a public key")]
     Public,
     /// The key is in a format of SSH.
-    #[error("it is a key for SSH; convert it with \"ssh-keygen -p -m pkcs8\"")]
+    #[error("the file is a key for SSH; convert it with \"ssh-keygen -p -m pkcs8\"")]
     Ssh,
-    /// It is encrypted, and there is no passphrase.
-    #[error("it is encrypted, and no passphrase is given")]
+    /// The key is encrypted, and there is no passphrase.
+    #[error("the key is encrypted, and no passphrase is given")]
     NoPassphrase,
     /// Decryption failed.
-    #[error("it cannot be decrypted: the passphrase is wrong, or the encryption is not supported")]
+    #[error(
+        "the key cannot be decrypted: the passphrase is wrong, or the encryption is not supported"
+    )]
     Decryption,
     /// The key type is not supported.
     #[error(
-        "it is not an RSA key of 2048 to 8192 bits, ECDSA key on P-256, P-384 or P-521, or Ed25519 or ML-DSA key"
+        "the key is not an RSA key of 2048 to 8192 bits, ECDSA key on P-256, P-384 or P-521, or \
+         Ed25519 or ML-DSA key"
     )]
     Kind,
 }
 
 /// The contents of a private key file.
 pub(crate) struct Bundle {
-    /// Its key. A PKCS #12 file may have certificates only.
+    /// The private key. A PKCS #12 file may have certificates only.
     pub(crate) key: Result<PrivateKey, PrivateKeyError>,
     /// The certificates of a PKCS #12 file, in DER.
     pub(crate) certificates: Vec<Vec<u8>>,
@@ -65,7 +70,7 @@ pub fn read_private_key(
     read_bundle(name, file, passphrase)?.key
 }
 
-/// The certificates of a PKCS #12 file in DER; none if it is another file, or stays closed.
+/// The certificates of a PKCS #12 file in DER; none if it is another file, or cannot be decrypted.
 pub fn bundled_certificates(file: &[u8], passphrase: Option<&Secret>) -> Vec<Vec<u8>> {
     read_bundle("", file, passphrase).map_or_else(|_| Vec::new(), |bundle| bundle.certificates)
 }

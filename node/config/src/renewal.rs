@@ -1,6 +1,6 @@
 //! Finds renewed certificates of the gateway in a file, and puts them into a policy.
 //!
-//! A renewal changes nobody's access, and any member's file may bring one: an older certificate
+//! A renewal changes no peer's access, and any member's file may bring one: an older certificate
 //! never replaces a newer, so files that lag behind do no harm.
 
 use evergate_ike::{
@@ -62,7 +62,7 @@ pub fn renewed(present: &Policy, file: &Policy, now: UnixMillis) -> Option<Polic
 }
 
 /// The first table for which the file has only certificates that were issued after those of the
-/// policy, so that somebody has tried to renew them.
+/// policy, which shows an attempted renewal.
 pub fn declined(present: &Policy, file: &Policy) -> Option<String> {
     let issued = |policy: &Policy| {
         let mut all: BTreeMap<Place, BTreeSet<UnixMillis>> = BTreeMap::new();

@@ -30,9 +30,9 @@ const MAX_BYTES: usize = 64 << 20;
 /// An included file. It may hold secrets, and therefore has no `Debug`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct IncludedFile {
-    /// Its path: absolute, or from the directory of the main file.
+    /// The file's path: absolute, or from the directory of the main file.
     pub name: String,
-    /// Its contents, without `include`.
+    /// The file's contents, without `include`.
     pub text: String,
 }
 
@@ -200,9 +200,9 @@ struct Source<'a> {
     /// `None` for the main file.
     name: Option<&'a str>,
     text: &'a str,
-    /// The offset of its first byte among all files.
+    /// The offset of the file's first byte among all files.
     start: usize,
-    /// The offsets of its lines in the text.
+    /// The offsets of the file's lines in the text.
     lines: Vec<usize>,
 }
 

@@ -112,11 +112,11 @@ impl StoredValue {
 
 /// The treatment of references in a document.
 pub(crate) enum References {
-    /// They are errors. A member must be able to start from its own file.
+    /// References are errors. A member must be able to start from its own file.
     Refused,
-    /// They are taken on trust, and all that depends on their values is left out.
+    /// References are not checked, and everything that depends on their values is left out.
     Unchecked,
-    /// They lead to these values.
+    /// References resolve to these values.
     Resolved(StoredValues),
 }
 

@@ -28,15 +28,15 @@ pub(crate) struct Validator<'a> {
     pub(crate) bundles: BTreeMap<PathBuf, Vec<Vec<u8>>>,
     /// The files that may hold secrets.
     pub(crate) private_files: Vec<PathBuf>,
-    /// Whether a private key was refused. Its certificate is then not blamed for lacking it.
+    /// Whether a private key was refused. Its certificate is then not reported for lacking a key.
     pub(crate) has_unusable_key: bool,
-    /// The data plane of the member whose file it is.
+    /// The data plane of the member that the file belongs to.
     pub(crate) plane: Option<DataplaneTable>,
     /// Whether there are other members, which may use other data planes.
     pub(crate) clustered: bool,
-    /// Whether it is a member's own file, which must be complete.
+    /// Whether the document is a member's own file, which must be complete.
     pub(crate) is_of_member: bool,
-    /// Whether it has `[pools]`. Otherwise the pools in force stay.
+    /// Whether the document has `[pools]`. Otherwise the pools in force stay.
     pub(crate) has_pools: bool,
     pub(crate) problems: Vec<Problem>,
     /// Table names and their byte offsets.
@@ -74,8 +74,8 @@ impl Validator<'_> {
         }
     }
 
-    /// Whether a table of this kind was refused, given the names of those that were not. What
-    /// follows from its absence is then not reported.
+    /// Whether a table of this kind was refused, given the names of those that were not. Errors
+    /// that follow from the table's absence are then not reported.
     pub(crate) fn has_refused<'n>(
         &self,
         what: &str,

@@ -1,4 +1,4 @@
-//! Words of ipsec.conf, swanctl.conf and other programs, and what stands for them here.
+//! Words of ipsec.conf, swanctl.conf and other programs, and their equivalents here.
 
 /// Keys, separated by blanks, and the advice for each of them.
 #[rustfmt::skip]
@@ -43,7 +43,7 @@ const KEYS: &[(&str, &str)] = &[
     ("also", "here this is `inherit`, with the name of a [templates.NAME]"),
     ("psk", "here this is `secret` in [secrets.NAME]"),
     ("local_port", "here this is `ike_port` in [member]"),
-    ("version keyexchange ikev2 aggressive pull", "only IKEv2 is spoken: leave it out"),
+    ("version keyexchange ikev2 aggressive pull", "only IKEv2 is supported: leave it out"),
     ("ah ah_proposals", "AH is not supported: use `esp_proposals`"),
     ("ipcomp compress", "packets are not compressed: leave it out"),
     ("reqid priority policies_fwd_out", "policies are not configured one by one: leave it out"),

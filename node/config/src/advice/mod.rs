@@ -1,4 +1,4 @@
-//! Answers a wrong line with the right one.
+//! Suggests the correct line for a wrong one.
 //!
 //! The TOML parser and the schema say what they expected. This module says what to write instead,
 //! also where the line is from ipsec.conf or swanctl.conf. It repeats a value only if its key is
@@ -82,7 +82,7 @@ fn for_unknown_key(name: &str, table: &TableSchema) -> Option<String> {
     if let Some(right) = known().find(is_meant) {
         return Some(format!("did you mean `{right}`?"));
     }
-    let elsewhere = home_of(name).map(|home| format!("it belongs {home}"));
+    let elsewhere = home_of(name).map(|home| format!("the key belongs {home}"));
     let advice = elsewhere.or_else(|| foreign::key(name).map(str::to_owned));
     advice.or_else(|| Some(format!("did you mean `{}`?", nearest(name, known())?)))
 }

@@ -116,7 +116,8 @@ fn of_connection(connection: &Connection, now: UnixMillis) -> Vec<(Severity, Str
         let ages = pinned.filter_map(|c| age((c.not_before, c.not_after), now));
         all.extend(ages.map(|(severity, when)| {
             let text = format!(
-                "a certificate of the peer of connection {name:?} {when}: it is refused while it is invalid"
+                "a certificate of the peer of connection {name:?} {when}: the certificate is \
+                 refused while it is invalid"
             );
             (severity, text)
         }));

@@ -142,8 +142,8 @@ pub(super) fn contains_id(all: &IdPattern, some: &IdPattern) -> bool {
     }
 }
 
-/// Warns if a connection spreads its peers over gateways, and nothing brings the answers of the
-/// protected network to the one that has a peer. A script or a routing daemon may do so.
+/// Warns if a connection spreads its peers over gateways, and nothing routes return traffic from
+/// the protected network to the gateway that serves a peer. A script or a routing daemon may do so.
 fn no_return_route(connection: &Connection, policy: &Policy) -> Option<String> {
     let redirects = matches!(
         connection.redirect,
@@ -265,7 +265,8 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
     }
     if is_readable_by_accident(child) {
         let text = format!(
-            "{name} may carry its traffic unencrypted: AES-GMAC only authenticates. If that is meant, list nothing else in esp_proposals, and set wesp"
+            "{name} may carry its traffic unencrypted: AES-GMAC only authenticates. If that is \
+             intended, list nothing else in esp_proposals, and set wesp"
         );
         all.push((Severity::Warning, text));
     }
@@ -280,8 +281,8 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
     all
 }
 
-/// Whether a child may go unencrypted, and nothing shows that this is meant. `gmac` looks much like
-/// `gcm`, and among mixed proposals the peer chooses.
+/// Whether a child may go unencrypted, and nothing shows that this is intended. `gmac` looks much
+/// like `gcm`, and among mixed proposals the peer chooses.
 fn is_readable_by_accident(child: &ChildConfig) -> bool {
     let mut ciphers = child.esp_proposals.iter().flat_map(|p| &p.encryption);
     ciphers.clone().any(|e| !e.encrypts())

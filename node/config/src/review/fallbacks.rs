@@ -1,5 +1,6 @@
-//! Finds connections whose peers, once they lose it, get a later one with more networks. The
-//! cluster suspends such a local user. It cannot do that for peers of which it has no list.
+//! Finds connections whose peers, once they lose access to the connection, match a later connection
+//! with more networks. The cluster suspends such a local user. It cannot suspend peers of which it
+//! has no list.
 
 use super::{
     Concern,
@@ -42,7 +43,9 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
         {
             let (name, next) = (&connection.name, &next.name);
             let text = format!(
-                "connection {name:?} confines groups of a RADIUS server, but a user who loses the group there gets connection {next:?} with other networks: give that one remote.groups too"
+                "connection {name:?} confines groups of a RADIUS server, but a user who loses \
+                 the group there gets connection {next:?} with other networks: give that \
+                 connection remote.groups too"
             );
             all.push(Concern::new(Severity::Warning, "connection", name, text));
         }

@@ -1,5 +1,5 @@
-//! Connections that name a RADIUS group which the policy does not have, or that go by names
-//! which nothing proves; and servers behind a tunnel that not every request can take.
+//! Connections that name a RADIUS group which the policy does not have, or that rely on unverified
+//! names; and servers behind a tunnel that not every request can take.
 
 use super::Concern;
 use crate::Severity;
@@ -14,11 +14,12 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     for connection in &policy.connections {
         let name = &connection.name;
         let relay = connection.remote_eap().and_then(|eap| match &eap.server {
-            EapServer::Radius(group) => Some((group, "its users cannot log in")),
+            EapServer::Radius(group) => Some((group, "the connection's users cannot log in")),
             EapServer::Local { .. } => None,
         });
         let accounting = connection.accounting.as_ref();
-        let accounting = accounting.map(|group| (group, "its sessions are not accounted"));
+        let accounting =
+            accounting.map(|group| (group, "the connection's sessions are not accounted"));
         for (group, consequence) in relay.into_iter().chain(accounting) {
             let problem = match (policy.radius_group(group), &group[..], policy.radius.len()) {
                 (Some(_), ..) => continue,
@@ -98,7 +99,11 @@ mod tests {
     fn accounting_needs_its_group() {
         let site = "[secrets.s]\nsecret = 'k'\n[connections.a]\naccounting = 'corp'\n\
                     [connections.a.children.x]\n";
-        only(site, "connection.a", "its sessions are not accounted");
+        only(
+            site,
+            "connection.a",
+            "the connection's sessions are not accounted",
+        );
         nothing(&format!(
             "{site}[radius.corp]\nservers = ['::1']\nsecret = 'k'"
         ));

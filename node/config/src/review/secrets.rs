@@ -74,8 +74,8 @@ impl<'a> IdentitySet<'a> {
         self.exact.contains(id) || self.patterns.iter().any(|p| p.matches(id))
     }
 
-    /// Whether any of them may match the pattern, as far as is known before a peer identifies
-    /// itself.
+    /// Whether any identity of the set may match the pattern, as far as is known before a peer
+    /// identifies itself.
     fn may_meet(&self, pattern: &IdPattern) -> bool {
         match pattern {
             IdPattern::Exact(id) => self.have(id),

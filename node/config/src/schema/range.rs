@@ -8,11 +8,11 @@ use toml::de::DeValue;
 /// The values that a key allows.
 #[derive(Clone, Debug)]
 pub enum KeyRange {
-    /// These numbers.
+    /// A range of numbers.
     Numbers(RangeInclusive<i64>),
-    /// These numbers, or zero.
+    /// A range of numbers, or zero.
     ZeroOr(RangeInclusive<i64>),
-    /// These durations.
+    /// A range of durations.
     Durations(RangeInclusive<Duration>),
     /// Lists with this many items.
     Items(RangeInclusive<usize>),

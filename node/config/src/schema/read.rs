@@ -15,7 +15,7 @@ pub(crate) struct Fault {
     pub(crate) cause: Cause,
 }
 
-/// The facts about a fault from which advice can be made.
+/// The facts about a fault from which advice is derived.
 pub(crate) enum Cause {
     /// The message says everything.
     Plain,

@@ -47,7 +47,7 @@ pub struct AdminConfig {
     pub ca: PathBuf,
     /// The certificate that callers are shown.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The private key of `cert`.
     pub key: PathBuf,
     /// The CRLs of those CAs.
     pub crl: Option<PathBuf>,
@@ -69,7 +69,8 @@ impl Validator<'_> {
         if listen.port() == 0
             || cluster.is_some_and(|c| c.listen.iter().any(|at| at.port() == listen.port()))
         {
-            let what = "listen needs a port of its own, expected another than 0 and the cluster's";
+            let what = "listen needs a port of its own, expected a port other than 0 and the \
+                cluster's port";
             self.error(span.clone(), what);
         }
         if table.cert.is_some() != table.key.is_some() {

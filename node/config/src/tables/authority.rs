@@ -153,8 +153,8 @@ impl Validator<'_> {
             .ok()
     }
 
-    /// Reads a list that one of these authorities must have signed: any other would be ignored, and
-    /// those whom it revokes admitted.
+    /// Reads a list that one of these authorities must have signed: any other CRL would be ignored,
+    /// and the peers that it revokes would be admitted.
     fn revocation_list(
         &mut self,
         file: &Spanned<PathBuf>,
@@ -167,12 +167,13 @@ impl Validator<'_> {
         let problem = match Crl::parse(&bytes) {
             // Only the first would count.
             Ok(_) if has_several => {
-                "there are several, expected an [authorities.NAME] table for each".to_owned()
+                "the file has several CRLs, expected an [authorities.NAME] table for each"
+                    .to_owned()
             }
             Ok(crl) if authorities.iter().any(|a| crl.is_signed_by(&a.spki)) => {
                 return Some(RevocationList(crl, Arc::new(bytes)));
             }
-            Ok(_) => "it is not signed by a certificate in cacert".to_owned(),
+            Ok(_) => "the CRL is not signed by a certificate in cacert".to_owned(),
             Err(error) => error.to_string(),
         };
         let path = file.get_ref().display();

@@ -14,8 +14,9 @@ use evergate_ownership::{
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
 use toml::Spanned;
 
-/// The leases between which the other timers follow. Shorter timers would drown in the jitter of
-/// the scheduler, and with longer ones a leader would seem to be gone between two renewals.
+/// The range of leases within which the other timers scale with the lease. Shorter timers would be
+/// dominated by scheduler jitter, and with longer timers a leader would seem to have failed between
+/// two renewals.
 const SCALED_LEASES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 /// The maximum of `warm_standby`. A data plane holds four times as many Child SAs, and the member's
@@ -65,8 +66,8 @@ table! {
         /// writes, and doubles with each election that fails.
         #[absent(scaled_with(ElectionTiming::default().election_min, "election_max"))]
         election_min: Option<Duration>,
-        /// How long members keep recognising a silent leader; three round trips longer if it is far
-        /// away.
+        /// How long members keep recognising a leader that no longer sends heartbeats; three round
+        /// trips longer if the leader is far away.
         #[absent(scaled_with(ElectionTiming::default().election_max, "lease"))]
         election_max: Option<Duration>,
         /// Whether the threads that keep leases have real-time priority. `true` also locks the
@@ -128,12 +129,12 @@ keywords!(WithoutQuorum, "a behaviour without a majority": "forward" => Forward,
 /// The protection of the threads that keep leases from other load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RealtimeSetting {
-    /// They are ordinary threads.
+    /// The threads are ordinary threads.
     #[default]
     Off,
-    /// They have real-time priority if the system permits that.
+    /// The threads have real-time priority if the system permits that.
     IfPermitted,
-    /// They have real-time priority and the memory is locked; a refusal is reported.
+    /// The threads have real-time priority and the memory is locked; a refusal is reported.
     Required,
 }
 
@@ -146,7 +147,7 @@ pub struct ClusterConfig {
     pub ca: PathBuf,
     /// This member's certificate.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The private key of `cert`.
     pub key: PathBuf,
     /// The CRLs of the cluster CA.
     pub crl: Option<PathBuf>,
@@ -156,7 +157,7 @@ pub struct ClusterConfig {
     pub arbiters: BTreeSet<String>,
     /// Members of the cluster that this one joins.
     pub join: Vec<String>,
-    /// The file with the token that it joins with.
+    /// The file with the token that this member joins with.
     pub join_token_file: Option<PathBuf>,
     /// Lease timing.
     pub lease: LeaseTiming,
@@ -174,7 +175,7 @@ pub struct ClusterConfig {
 }
 
 impl Validator<'_> {
-    /// Validates `[cluster]`. It and virtual gateways require each other.
+    /// Validates `[cluster]`. The table and virtual gateways require each other.
     pub(crate) fn cluster(
         &mut self,
         cluster: Option<Spanned<ClusterTable>>,
@@ -365,7 +366,7 @@ fn scaled(default: Duration, (other, its_default): (Duration, Duration)) -> Dura
     Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))
 }
 
-/// Whether it is a host and a port for each of a member's [`paths`].
+/// Whether the text is a host and a port for each of a member's [`paths`].
 pub fn is_member_address(addresses: &str) -> bool {
     let mut all = paths::split(addresses);
     all.clone().count() <= MAX_PATHS && all.all(is_endpoint)

@@ -318,7 +318,8 @@ fn default_rekey_time(reauth_time: Duration) -> Duration {
 }
 
 /// The default of `max_devices`. Sites, which lease nothing, may have many connections between the
-/// same identities, and `unique = "never"` says that many peers share one. A login is one person's.
+/// same identities, and `unique = "never"` says that many peers share one. An EAP login belongs to
+/// one person.
 fn default_devices<T>(auth: &Authentication, pools: &[T], unique: Unique) -> u16 {
     let last = auth.more_remote.last().map_or(&auth.remote, |r| &r.auth);
     match last.eap().is_some() || (!pools.is_empty() && unique != Unique::Never) {

@@ -128,7 +128,8 @@ fn forwarding_problem(gateway: &GatewayConfig, earlier: &[GatewayConfig]) -> Opt
     } else if !gateway.outer.iter().all(is_host) {
         "outer has a network, expected /32 or /128: a forwarded gateway is on no link"
     } else if of_ipv4 > 1 || gateway.outer.len() - of_ipv4 > 1 {
-        "outer has two addresses of one family, expected one: forwarded datagrams do not tell them apart"
+        "outer has two addresses of one family, expected one: forwarded datagrams do not show \
+         which address they were sent to"
     } else {
         return None;
     };

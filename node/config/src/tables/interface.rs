@@ -104,7 +104,7 @@ fn conflict(earlier: &TunnelInterface, later: &TunnelInterface) -> Option<String
     let other = &earlier.name;
     if InterfaceId::of(other) == InterfaceId::of(&later.name) {
         return Some(format!(
-            "its name happens to give the same ID as {other:?}, expected another name"
+            "the interface's name happens to give the same ID as {other:?}, expected another name"
         ));
     }
     let is_shared = |net: &&IpNet| earlier.table == later.table && earlier.routes.contains(net);

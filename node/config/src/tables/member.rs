@@ -12,7 +12,7 @@ use std::{
 use toml::Spanned;
 
 evergate_catalog::limits! {
-    /// IKE workers. More than a machine has cores.
+    /// IKE workers. The limit is above the number of cores of any machine.
     const MAX_WORKERS: usize = 256;
 
     /// Addresses in `inner_probes`. Each is probed every second.

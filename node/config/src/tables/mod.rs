@@ -1,6 +1,6 @@
 //! One module for each table of the configuration. A module has, from top to bottom: the
 //! declaration of the table's keys, their validation into the policy or the local settings, and for
-//! a table of the policy the way back.
+//! a table of the policy the export from the policy to the table.
 
 pub(crate) mod admin;
 pub(crate) mod authentication;

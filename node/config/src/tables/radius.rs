@@ -25,7 +25,7 @@ use std::{net::IpAddr, num::NonZeroU16, ops::Range, path::PathBuf, time::Duratio
 use toml::Spanned;
 
 evergate_catalog::limits! {
-    /// RADIUS servers in a group. A login that finds all silent waits for each in turn.
+    /// RADIUS servers in a group. If no server answers, a login waits for each in turn.
     const MAX_SERVERS: usize = 8;
 }
 
@@ -349,7 +349,8 @@ impl Validator<'_> {
         let secret = self.secret(secret, file, span.clone());
         if secret.as_ref().is_some_and(|s| s.len() < SHORT_SECRET) {
             let what = format!(
-                "the secret has fewer than {SHORT_SECRET} bytes: whoever sees one packet can guess at it, and then read the keys of logins"
+                "the secret has fewer than {SHORT_SECRET} bytes: an attacker who sees one packet \
+                 can guess at it, and then read the keys of logins"
             );
             self.problem(span, Severity::Warning, what);
         }
@@ -365,7 +366,7 @@ impl Validator<'_> {
         })
     }
 
-    /// Reads the servers. What one of them does not say is as `usual`.
+    /// Reads the servers. A setting that a server omits is taken from `usual`.
     fn radius_servers(
         &mut self,
         given: Vec<Spanned<ServerEntry>>,

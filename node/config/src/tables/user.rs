@@ -134,7 +134,7 @@ impl Validator<'_> {
             (None, None) => return None,
             (Some(password), None) => Zeroizing::new(password.0.expose().to_vec()),
             (None, Some(file)) => match self.stored(&file, StoredValue::nt_hash) {
-                // Where the value is not at hand, the password still counts as given.
+                // Where the value is not available, the password still counts as given.
                 Some(stored) => return Some(stored.unwrap_or_default()),
                 None => self.private_file(&file)?,
             },
@@ -154,8 +154,9 @@ impl Validator<'_> {
         Some(Secret::new(evergate_eap::nt_hash(text).to_vec()))
     }
 
-    /// Refuses the groups of a user that no connection and no pool names. Their members would get
-    /// the connection for everybody. A group that the user has in the policy in force may stay.
+    /// Refuses the groups of a user that no connection and no pool names. Members of such a group
+    /// would get the connection that is open to all users. A group that the user has in the policy
+    /// in force may stay.
     pub(crate) fn check_groups(
         &mut self,
         user: &Spanned<String>,

@@ -48,11 +48,11 @@ const IN_CONNECTION: [(&str, &str); 29] = [
         "rightsubnet=10.1.0.0/16",
         "here this is `remote_ts` of a child",
     ),
-    ("version = 2", "only IKEv2 is spoken: leave it out"),
+    ("version = 2", "only IKEv2 is supported: leave it out"),
     ("dpd_timeout = '120s'", "when a peer is dead: leave it out"),
     (
         "local_ts = []",
-        "it belongs in [connections.NAME.children.NAME]",
+        "the key belongs in [connections.NAME.children.NAME]",
     ),
     ("include = ['a.toml']", "before the first table"),
     ("remote.cacert = 'a.pem'", "did you mean `cacerts`?"),

@@ -174,7 +174,7 @@ fn errors_name_their_keys() {
             Secrets,
             "psk",
             update(&["secret_file"], "secret_file = '/etc/passwd'"),
-            "secrets.psk.secret_file: cannot read /etc/passwd: it was not sent",
+            "secrets.psk.secret_file: cannot read /etc/passwd: the file was not sent",
         ),
     ] {
         let said = errors(table, name, edit);

@@ -16,7 +16,7 @@ pub(crate) enum EapSetting {
     Only(EapMethod),
     /// Any method that there are credentials for.
     Any,
-    /// Whatever a RADIUS server chooses.
+    /// Any method that a RADIUS server chooses.
     Radius,
 }
 
@@ -55,7 +55,7 @@ impl EapSetting {
         }
     }
 
-    /// The methods, given whether there is what a password and what a certificate needs.
+    /// The methods, given whether the settings for a password and for a certificate are present.
     fn methods(self, password: bool, certificate: bool) -> Vec<EapMethod> {
         match self {
             Self::Only(method) => vec![method],
@@ -152,7 +152,7 @@ impl Validator<'_> {
                     .then(|| self.remote_pubkey(name, Constraint::default(), remote, known)),
             },
         };
-        // Nothing proves the IKE identity, so an `id` by itself would keep nobody out.
+        // Nothing proves the IKE identity, so an `id` by itself would restrict nothing.
         let id = user_pattern(remote.eap_id.as_ref().or(remote.id.as_ref()));
         let groups = remote.groups.clone();
         RemoteAuth::Eap(Box::new(RemoteEap { server, id, groups }))

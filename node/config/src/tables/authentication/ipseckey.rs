@@ -89,7 +89,7 @@ fn anchors_in(text: &str) -> Result<Vec<TrustAnchor>, String> {
     }
     match (record.is_empty(), anchors.is_empty()) {
         (false, _) => Err("a parenthesis is not closed".to_owned()),
-        (_, true) => Err("it has no record".to_owned()),
+        (_, true) => Err("the file has no record".to_owned()),
         _ => Ok(anchors),
     }
 }
@@ -97,7 +97,7 @@ fn anchors_in(text: &str) -> Result<Vec<TrustAnchor>, String> {
 /// One DNSKEY record (RFC 4034 §2.2), with or without TTL and class.
 fn anchor(words: &[&str]) -> Result<TrustAnchor, &'static str> {
     let at = words.iter().position(|w| w.eq_ignore_ascii_case("DNSKEY"));
-    let (head, data) = words.split_at(at.ok_or("it is not a DNSKEY record")?);
+    let (head, data) = words.split_at(at.ok_or("the entry is not a DNSKEY record")?);
     let ([zone, ..], [_, flags, "3", algorithm, key @ ..]) = (head, data) else {
         return Err("the record is incomplete");
     };
@@ -166,7 +166,7 @@ fn record(id: &Identity, credential: &Credential) -> String {
         return "; no record for an unknown address: set local.id or local_addrs".to_owned();
     }
     let Some(owner) = owner_name(id) else {
-        return format!("; no record for {id}: it is neither a host name nor an address");
+        return format!("; no record for {id}: the identity is neither a host name nor an address");
     };
     let key = match &credential.shown {
         PublicCredential::RawKey(spki) => record_key(spki),
@@ -206,7 +206,10 @@ mod tests {
         assert_eq!(found, expected);
         for (text, why) in [
             ("; nothing\n", "no record"),
-            ("\n. IN DS 20326 8 2 E06D", "line 2: it is not a DNSKEY"),
+            (
+                "\n. IN DS 20326 8 2 E06D",
+                "line 2: the entry is not a DNSKEY",
+            ),
             (". DNSKEY 385 3 8 AQID", "revoked"),
             (". DNSKEY 257 3 5 AQID", "algorithm"),
             (". DNSKEY 257 3 8", "Base64"),

@@ -344,7 +344,8 @@ impl Validator<'_> {
                 "pins certs, which are never checked for revocation; remove one to withdraw it"
             }
             (None, true) if fetches => {
-                "admits revoked peers while crl_uris and ocsp_uris cannot be reached; set remote.revocation to \"strict\", or to \"relaxed\" if that is meant"
+                "admits revoked peers while crl_uris and ocsp_uris cannot be reached; set \
+                 remote.revocation to \"strict\", or to \"relaxed\" if that is intended"
             }
             _ => return,
         };

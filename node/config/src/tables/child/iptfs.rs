@@ -50,7 +50,7 @@ impl Validator<'_> {
             Mode::Transport => ChildMode::Transport,
             Mode::Tunnel | Mode::Pass => ChildMode::Tunnel,
         };
-        // In another mode the keys would promise what is not kept.
+        // In another mode the keys would have no effect.
         let given = [
             c.iptfs_bandwidth.as_ref().map(Spanned::span),
             c.iptfs_packet_size.set_at.clone(),

@@ -1,4 +1,5 @@
-//! A mesh of hosts: a trap in a connection that names no peer calls the destination of each packet.
+//! A mesh of hosts: a trap in a connection that names no peer initiates to the destination of each
+//! packet.
 
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use ipnet::IpNet;
@@ -6,11 +7,11 @@ use ipnet::IpNet;
 /// The peers that a connection can initiate to.
 #[derive(Clone, Copy)]
 pub(crate) enum Reach<'a> {
-    /// Its peer, which has an address or a name.
+    /// The connection's peer, which has an address or a name.
     Peer,
     /// Any host of these networks, or of any if there are none.
     Hosts(&'a [IpNet]),
-    /// Nobody: it has no port.
+    /// No peer: the connection has no remote port.
     Nobody,
 }
 

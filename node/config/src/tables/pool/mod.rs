@@ -45,7 +45,7 @@ const HAVE_KEYS: [(u16, &str); 13] = [
     (8, "addrs"),
     (10, "dns"),
     (13, "subnet"),
-    (14, "none: it is answered when asked for"),
+    (14, "none: the attribute is answered when asked for"),
     (15, "subnet"),
     (25, "domains"),
     (27, "encrypted_dns"),
@@ -67,7 +67,7 @@ table! {
         /// Addresses that only one peer gets, by its identity: `{ "dave.example.org" = "10.99.0.7"
         /// }`. They may be outside `addrs`.
         fixed: Named<Spanned<IpAddr>>,
-        /// The peers that the pool is for. Without `ids` and `groups` it is for everybody.
+        /// The peers that the pool is for. Without `ids` and `groups` the pool is for all peers.
         ids: Vec<IdPattern>,
         /// The groups of users that the pool is for. One match in `ids` or `groups` is enough.
         groups: Vec<String>,
@@ -292,7 +292,7 @@ impl Validator<'_> {
         all
     }
 
-    /// Checks what peers are told, as a whole.
+    /// Checks the attributes that are sent to peers, as a whole.
     fn settings(&mut self, pool: &Pool, span: Range<usize>) {
         let count = pool.dns.len() + pool.domains.len() + pool.nbns.len() + pool.subnets.len();
         let encrypted = EncryptedResolver::reply(&Vec::from_iter(&pool.encrypted_dns), |_| true);
@@ -302,7 +302,9 @@ impl Validator<'_> {
         if count + encrypted.len() + pool.attributes.len() > MAX_SETTINGS || len > MAX_SETTINGS_LEN
         {
             let what = format!(
-                "the pool has too much to tell peers, expected up to {MAX_SETTINGS} servers, domains, subnets and attributes, the domains and attributes with {MAX_SETTINGS_LEN} bytes in all"
+                "the pool has too many settings to send to peers, expected up to {MAX_SETTINGS} \
+                 servers, domains, subnets and attributes, the domains and attributes with \
+                 {MAX_SETTINGS_LEN} bytes in all"
             );
             self.error(span.clone(), what);
         }
@@ -322,7 +324,7 @@ impl Validator<'_> {
         }
     }
 
-    /// Checks that the protected network can reach the pool as it says.
+    /// Checks that the protected network can reach the pool in the configured way.
     fn routes(&mut self, pool: &Pool, span: Range<usize>, gateways: &[GatewayConfig]) {
         let is_beside = |gateway: &GatewayConfig| {
             let mut links = gateway.inner.iter().chain(&gateway.outer);

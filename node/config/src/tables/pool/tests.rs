@@ -54,7 +54,7 @@ fn wrong_settings_are_refused_with_their_cause() {
         ("attributes = { 3 = ['10.1.0.1'] }", "expected dns"),
         ("attributes = { 40000 = [] }", "from 1 to 32767"),
         ("attributes = { 7 = ['0xg'] }", "not hexadecimal"),
-        (&long, "too much to tell"),
+        (&long, "too many settings to send"),
         ("fixed = { a = 'fd09::1' }", "another family"),
         (
             "fixed = { a = '10.8.0.1', b = '10.8.0.1' }",
