@@ -13,7 +13,7 @@ use tokio::{
 /// Runs an arbiter until SIGTERM or SIGINT. SIGHUP reloads its credentials.
 ///
 /// # Errors
-/// If it cannot start, or has failed in a way that a new process may cure.
+/// If the arbiter cannot start, or has failed in a way that a new process may cure.
 pub(crate) fn until_signal(config: &Config) -> anyhow::Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(until_stopped(config));

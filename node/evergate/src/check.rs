@@ -7,7 +7,10 @@ use evergate_gateway::clock::calendar;
 use std::{io::Write, path::PathBuf, process::ExitCode};
 
 /// The limits of a cluster with two voters.
-const TWO_MEMBERS: &str = "two members survive a planned stop of either, but no crash and no cut between them: until both are back, no gateway is taken over and no tunnel is set up or rekeyed. A lost disk needs `evergate recover`. Add an arbiter, unless a third voter has joined";
+const TWO_MEMBERS: &str = "two members survive a planned stop of either, but not a crash or a \
+    network partition between them: until both are back, no gateway is taken over and no tunnel \
+    is set up or rekeyed. A lost disk needs `evergate recover`. Add an arbiter, unless a third \
+    voter has joined";
 
 /// Arguments of `evergate check`.
 #[derive(Debug, clap::Args)]

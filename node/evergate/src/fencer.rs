@@ -1,4 +1,4 @@
-//! `evergate fencer`, and the ways in which `evergate run` comes by one.
+//! `evergate fencer`, and the ways in which `evergate run` gets a fencer.
 
 use crate::{
     logging::{self, LogFormat},
@@ -19,7 +19,7 @@ use std::{
     process::{self, Command, ExitCode},
 };
 
-/// This very program, even if an upgrade has replaced its file.
+/// The running program, even if an upgrade has replaced its file.
 const PROGRAM: &str = "/proc/self/exe";
 
 /// Arguments of `evergate fencer`.
@@ -28,7 +28,7 @@ pub(crate) struct FencerArgs {
     /// The socket to listen on, which the member is given with `--fencer`
     #[arg(long, required_unless_present = "child")]
     socket: Option<PathBuf>,
-    /// Watch the parent, on the channel that is the standard input
+    /// Watch the parent process, on the channel that is the standard input
     #[arg(long, hide = true, conflicts_with = "socket")]
     child: bool,
     /// Log format
@@ -58,8 +58,8 @@ impl FencerChoice {
         }
     }
 
-    /// Returns the source of the member's fencer. A `parent` that is one takes the place of a
-    /// child, which would log as given.
+    /// Returns the source of the member's fencer. If the `parent` is a fencer, no child is started.
+    /// A child would use the given log settings.
     pub(crate) fn source(
         &self,
         parent: Option<FencerChannel>,
@@ -74,7 +74,7 @@ impl FencerChoice {
                 command.arg0("evergate-fencer");
                 command.args(["fencer", "--child", "--log", filter, "--log-format"]);
                 command.arg(format.to_possible_value()?.get_name());
-                // A kill of the member's process group must leave it alive.
+                // A kill of the member's process group must leave the fencer alive.
                 command.process_group(0);
                 FencerSource::Child(Box::new(command.into()))
             }
@@ -95,7 +95,7 @@ pub(crate) fn run(arguments: &FencerArgs) -> ExitCode {
     logging::exit_code(arguments.log_format, watch().map(|()| ExitCode::SUCCESS))
 }
 
-/// Watches whoever connects, until SIGTERM or SIGINT.
+/// Watches each member that connects, until SIGTERM or SIGINT.
 fn stand_alone(path: &Path) -> anyhow::Result<()> {
     // The first process of a container gets no signal that it does not ask for.
     let stop = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT]);
@@ -116,7 +116,8 @@ fn watch_parent() -> anyhow::Result<()> {
     prctl::set_pdeathsig(SIGCONT)?;
     // Not the member's name, which a kill by name would match.
     prctl::set_name(c"fencer")?;
-    let channel = FencerChannel::inherited().context("no member is at the standard input")?;
+    let channel =
+        FencerChannel::inherited().context("standard input is not connected to a member")?;
     Ok(run_as_child(channel)?)
 }
 
@@ -141,10 +142,10 @@ pub(crate) fn restart(format: LogFormat, filter: &str) -> anyhow::Result<ExitCod
 /// before any thread is spawned.
 ///
 /// # Errors
-/// If it was started in another way.
+/// If the process was started in another way.
 pub(crate) fn supervised() -> anyhow::Result<FencerChannel> {
     SigSet::all().thread_unblock()?;
     prctl::set_pdeathsig(Signal::SIGTERM)?;
     prctl::set_name(c"evergate")?;
-    FencerChannel::inherited().context("no fencer is at the standard input")
+    FencerChannel::inherited().context("standard input is not connected to a fencer")
 }

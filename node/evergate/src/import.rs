@@ -16,7 +16,9 @@ const CHANGED: u8 = 4;
 
 /// Arguments of `evergate import`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Exits with 3 if something was left out, or with 4 if it was changed.")]
+#[command(
+    after_help = "Exits with 3 if something was left out, or with 4 if something behaves differently."
+)]
 pub(crate) struct ImportArgs {
     /// A swanctl.conf or an ipsec.conf
     file: PathBuf,

@@ -1,7 +1,8 @@
 //! A bounded queue between a member's threads and its standard error.
 //!
-//! The reader of the log may hang, and no tunnel must wait for it. `tracing-appender` has such a
-//! queue, but prints to standard output if it is full at the exit, which hangs in the same way.
+//! The reader of the log may hang, and tunnels must not wait for that reader. `tracing-appender`
+//! has such a queue, but prints to standard output if it is full at the exit, which hangs in the
+//! same way.
 
 use std::{
     io::{self, Write},
@@ -17,7 +18,7 @@ use std::{
 /// Maximum bytes of the lines that wait.
 const MAX_WAITING: usize = 4 << 20;
 
-/// Time that an exit waits for them.
+/// Time that an exit waits for the queued lines.
 const FLUSH: Duration = Duration::from_secs(1);
 
 enum Item {

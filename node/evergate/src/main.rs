@@ -36,7 +36,8 @@ struct Cli {
 enum CliCommand {
     /// Run a member
     Run(run::RunArgs),
-    /// Watch a member from another container or service, and tell its cluster when it dies
+    /// Watch a member from another container or service, and fence it and notify its cluster when
+    /// it dies
     Fencer(fencer::FencerArgs),
     /// Check a configuration file
     Check(check::CheckArgs),

@@ -28,7 +28,7 @@ evergate_catalog::limits! {
     const FAILED_STOP: Duration = Duration::from_secs(10);
 }
 
-/// A member's logging and telemetry, which are set up before it.
+/// A member's logging and telemetry, which are set up before the member.
 pub(crate) struct Observers<'a> {
     pub(crate) log_filter: Arc<dyn LogFilter>,
     pub(crate) telemetry: Option<&'a Telemetry>,
@@ -37,7 +37,7 @@ pub(crate) struct Observers<'a> {
 /// Runs a member until SIGTERM or SIGINT. SIGHUP does what `ctl reload` does.
 ///
 /// # Errors
-/// If it cannot start, or has failed in a way that a new process may cure.
+/// If the member cannot start, or has failed in a way that a new process may cure.
 pub(crate) fn until_signal(
     config: Config,
     fencer: Option<FencerSource>,
@@ -170,7 +170,8 @@ async fn start_all(
     Ok(running)
 }
 
-/// Starts answering health checks, at `health_listen` for good and on the socket for now.
+/// Starts answering health checks, at `health_listen` permanently, and on the socket until the
+/// member has started.
 async fn answer_while_starting(
     config: &Config,
     checks: &HealthChecks,

@@ -23,7 +23,7 @@ pub(crate) fn obtain(file: Option<&Path>) -> io::Result<Zeroizing<String>> {
             let password = prompt("Password: ")?;
             match prompt("Again: ")? == password {
                 true => line(password.as_bytes()),
-                false => Err(io::Error::other("the two differ")),
+                false => Err(io::Error::other("the two passwords differ")),
             }
         }
     }

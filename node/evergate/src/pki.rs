@@ -15,7 +15,7 @@ use std::{
 pub(crate) enum PkiCommand {
     /// Create a CA: ca.pem, an empty ca.crl, and ca.key, which no member needs
     Init {
-        /// The directory to create it in
+        /// The directory to create the CA in
         directory: PathBuf,
     },
     /// Issue a certificate for a member, or with --role for an operator: NAME.pem and NAME.key
@@ -23,7 +23,7 @@ pub(crate) enum PkiCommand {
         /// The name of the member, as in its configuration, or of the operator
         #[arg(long)]
         name: String,
-        /// Issue it for an arbiter: it permits only voting
+        /// Issue the certificate for an arbiter, which may only vote
         #[arg(long, conflicts_with = "role")]
         arbiter: bool,
         /// What the operator may do through the administration API

@@ -19,28 +19,29 @@ use std::{
 pub(crate) enum UserPkiCommand {
     /// Create the CA: ca.pem, its revocation list crl.pem, and ca.key, which no member needs
     Init {
-        /// The name that devices show for it
+        /// The name that devices show for the CA
         #[arg(long, default_value = "Evergate users")]
         name: String,
-        /// The kind of its key and of all that it certifies; built-in clients accept only rsa
+        /// The type of the CA's key and of all keys that it certifies; built-in clients accept only
+        /// rsa
         #[arg(long, default_value = "rsa", value_parser = key_type())]
         key_type: KeyType,
-        /// Limit it to the names in this domain, or to this address; may be repeated. Users are
+        /// Limit the CA to the names in this domain, or to this address; may be repeated. Users are
         /// then named like carol@DOMAIN
         #[arg(long, value_name = "DOMAIN")]
         permit: Vec<String>,
-        /// The directory to create it in
+        /// The directory to create the CA in
         directory: PathBuf,
     },
     /// Issue a certificate for a gateway that all built-in clients accept
     Gateway {
-        /// A host name or address by which clients reach it; may be repeated
+        /// A host name or address by which clients reach the gateway; may be repeated
         #[arg(long, required = true)]
         name: Vec<String>,
-        /// Days for which it is valid
+        /// Days for which the certificate is valid
         #[arg(long, default_value_t = MAX_GATEWAY_DAYS, value_parser = value_parser!(u16).range(1..=i64::from(MAX_GATEWAY_DAYS)))]
         days: u16,
-        /// Issue it although the gateway has a valid one
+        /// Issue a certificate although the gateway has a valid one
         #[arg(long)]
         renew: bool,
         /// The directory of the CA
@@ -51,10 +52,10 @@ pub(crate) enum UserPkiCommand {
         /// The user's name or e-mail address
         #[arg(long)]
         name: String,
-        /// Days for which it is valid
+        /// Days for which the certificate is valid
         #[arg(long, default_value_t = 730, value_parser = value_parser!(u16).range(1..=3660))]
         days: u16,
-        /// Issue it although the user has a valid one, which stays valid
+        /// Issue a certificate although the user has a valid one, which stays valid
         #[arg(long)]
         renew: bool,
         /// File with the password for the PKCS #12 file, or -; by default one is made and printed
@@ -65,7 +66,8 @@ pub(crate) enum UserPkiCommand {
     },
     /// Revoke certificates, and write crl.pem anew
     Revoke {
-        /// The holder, for all its certificates, or the serial number of one
+        /// The holder's name, to revoke all its certificates, or the serial number of one
+        /// certificate
         #[arg(long, visible_alias = "serial")]
         name: String,
         /// The directory of the CA

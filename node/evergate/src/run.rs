@@ -26,14 +26,14 @@ pub(crate) struct RunArgs {
     /// File with a new member's join token; overrides `join_token_file`
     #[arg(long)]
     join_token_file: Option<PathBuf>,
-    /// What tells the cluster at once if this member dies: "child", "off", or the socket of an
-    /// `evergate fencer`
+    /// The fencer, which notifies the cluster at once if this member dies: "child", "off", or the
+    /// socket of an `evergate fencer`
     #[arg(long, env = "EVERGATE_FENCER", default_value = "child", value_parser = FencerChoice::parse)]
     fencer: FencerChoice,
     /// Run the member as a child of its fencer, which starts it again when it dies
     #[arg(long)]
     restart: bool,
-    /// Marks that child
+    /// Marks the member process that --restart has started
     #[arg(long, hide = true)]
     supervised: bool,
     /// Log format

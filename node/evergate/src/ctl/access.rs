@@ -1,4 +1,4 @@
-//! Commands about callers: who one is, tokens, and the audit log.
+//! Commands about callers: the caller's identity, tokens, and the audit log.
 
 use super::{
     Client, CtlArgs, cluster,
@@ -16,17 +16,17 @@ use tonic::{Code, Status};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum AccessCommand {
-    /// Show who the member takes you for, and your role
+    /// Show your identity and role, as the member sees them
     Whoami,
     /// Create, list or revoke tokens for the API
     #[command(subcommand)]
     Token(TokenCommand),
     /// Show who has changed what
     Audit {
-        /// Only entries with a higher number
+        /// Show only entries with a higher number
         #[arg(long, default_value_t = 0)]
         after: u64,
-        /// At most this many
+        /// Show at most this many entries
         #[arg(long)]
         limit: Option<u32>,
     },
@@ -39,12 +39,12 @@ pub(super) enum AccessCommand {
 pub(super) enum TokenCommand {
     /// Create a token, and print it once
     Create {
-        /// Its name in the audit log
+        /// The token's name in the audit log
         name: String,
-        /// What it may do
+        /// What the token may do
         #[arg(long, value_parser = crate::pki::role())]
         role: evergate_state::ApiRole,
-        /// Its lifetime, such as 12h or 90d; 30 days by default
+        /// The token's lifetime, such as 12h or 90d; 30 days by default
         #[arg(long, value_parser = cluster::duration)]
         valid_for: Option<Duration>,
     },
@@ -52,7 +52,7 @@ pub(super) enum TokenCommand {
     List,
     /// Revoke a token
     Revoke {
-        /// Its name
+        /// The token's name
         name: String,
     },
 }
@@ -95,7 +95,8 @@ pub(super) async fn run(
             let done = client.reload_credentials(timed(arguments, request)).await?;
             let policy = done.into_inner().policy;
             let text = format!(
-                "{policy}\nthe member reads its keys and TLS files again; its log says what came of it\n"
+                "{policy}\nthe member reads its keys and TLS files again; its log shows the \
+                 result\n"
             );
             Ok(either(arguments.json, &json!({ "policy": policy }), text))
         }

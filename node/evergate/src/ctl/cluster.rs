@@ -15,11 +15,11 @@ use tonic::Status;
 pub(super) enum MemberCommand {
     /// Create a single-use join token for a new member
     Add {
-        /// Its name, as in its certificate
+        /// The member's name, as in its certificate
         name: String,
         /// Address for other members to connect to: host and port
         address: String,
-        /// Add it as a non-voting learner
+        /// Add the member as a non-voting learner
         #[arg(long)]
         learner: bool,
         /// Token lifetime, such as 30m or 1d; one hour by default
@@ -35,7 +35,7 @@ pub(super) enum MemberCommand {
     Remove {
         /// The member
         name: String,
-        /// Remove it even if no other member takes its gateways
+        /// Remove the member even if no other member takes its gateways
         #[arg(long)]
         force: bool,
     },
@@ -168,7 +168,7 @@ pub(super) async fn call(client: &mut Client, arguments: &CtlArgs) -> Result<Str
     }
 }
 
-/// A member's part in the cluster, in a word.
+/// A member's role in the cluster, in a word.
 pub(super) fn role(m: &Member) -> &'static str {
     match (m.leader, m.voter, m.stage()) {
         (true, ..) => "leader",
@@ -301,7 +301,7 @@ async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
         let advice = match l.recommended_ms == l.lease_ms {
             true => format!("the lease of {} ms is as recommended", l.lease_ms),
             false => format!(
-                "recommended: lease = \"{}ms\" (it is {} ms)",
+                "recommended: lease = \"{}ms\" (now {} ms)",
                 l.recommended_ms, l.lease_ms
             ),
         };

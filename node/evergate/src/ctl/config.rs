@@ -40,7 +40,7 @@ pub(super) enum ConfigCommand {
         /// The version to start from
         #[arg(long)]
         from: Option<u64>,
-        /// The version to compare it with; the current one by default
+        /// The version to compare with; the current one by default
         #[arg(long)]
         to: Option<u64>,
     },
@@ -70,7 +70,7 @@ pub(super) enum ConfigCommand {
 
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct Terms {
-    /// Refuse if what is to be changed has changed since this version of the policy
+    /// Refuse if the affected part of the policy has changed since this version of the policy
     #[arg(long)]
     pub(super) expected_version: Option<u64>,
     /// Show the changes, and who would lose access, without applying them
@@ -273,7 +273,7 @@ fn warnings(file: &Path, done: &ApplyConfigResponse) -> String {
     done.warnings
         .iter()
         .map(|w| match w.starts_with("warning: ") {
-            // It is about the whole policy, not about a place in a file.
+            // The warning is about the whole policy, not about a place in a file.
             true => format!("{w}\n"),
             false => locate(&name, w) + "\n",
         })

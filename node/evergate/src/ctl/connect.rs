@@ -1,4 +1,4 @@
-//! The way to a member: its Unix socket, or TLS over TCP.
+//! The connection to a member: its Unix socket, or TLS over TCP.
 
 use super::{
     CtlArgs,
@@ -29,7 +29,7 @@ use tonic::{
 /// Time to connect to one member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Silence after which a member is pinged over TCP, and the time that it has to answer.
+/// Idle time after which a member is pinged over TCP, and the time that it has to answer.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// A client of the API.
@@ -49,7 +49,7 @@ pub(super) struct RemoteArgs {
     /// Your certificate
     #[arg(long, global = true, env = "EVERGATE_CERT")]
     cert: Option<PathBuf>,
-    /// Its private key
+    /// The private key of your certificate
     #[arg(long, global = true, env = "EVERGATE_KEY")]
     key: Option<PathBuf>,
     /// File with a token, instead of a certificate
@@ -105,7 +105,7 @@ pub(super) async fn connect(arguments: &CtlArgs) -> Result<Client, CtlError> {
     connect_from(arguments, 0).await
 }
 
-/// The same, beginning further down the list of servers.
+/// Like `connect`, but begins further down the list of servers.
 pub(super) async fn connect_from(arguments: &CtlArgs, first: usize) -> Result<Client, CtlError> {
     let remote = &arguments.remote;
     if !remote.is_used() {
@@ -153,7 +153,7 @@ async fn to_server(
             tcp.set_nodelay(true)?;
             let mut stream = tls.connect(server.name, tcp).await?;
             // In TLS 1.3 a refusal of our certificate follows the handshake. Waiting for the
-            // member's first bytes brings it to light here, with its reason.
+            // member's first bytes reveals the refusal here, with its reason.
             tokio::io::AsyncBufReadExt::fill_buf(&mut stream).await?;
             io::Result::Ok(TokioIo::new(stream))
         }
@@ -179,7 +179,7 @@ fn unusable(file: &Path, why: impl Display) -> CtlError {
 fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, CtlError> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
     match all.map_err(|e| unusable(file, e))? {
-        all if all.is_empty() => Err(unusable(file, "it holds no certificate in PEM")),
+        all if all.is_empty() => Err(unusable(file, "the file holds no certificate in PEM")),
         all => Ok(all),
     }
 }
@@ -218,7 +218,8 @@ fn bearer(remote: &RemoteArgs) -> Result<Bearer, CtlError> {
     };
     let token = fs::read_to_string(file).map_err(|e| CtlError::file("read", file.display(), e))?;
     let value = AsciiMetadataValue::try_from(format!("Bearer {}", token.trim()));
-    let mut value = value.map_err(|_| unusable(file, "it holds something other than a token"))?;
+    let mut value =
+        value.map_err(|_| unusable(file, "the file holds something other than a token"))?;
     value.set_sensitive(true);
     Ok(Bearer(Some(value)))
 }

@@ -12,13 +12,13 @@ use std::{
 };
 use tonic::Code;
 
-/// Pause before each attempt to go on after a break.
+/// Pause before each attempt to resume after a lost connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Arguments of `evergate ctl events`.
 #[derive(Debug, clap::Args)]
 pub(super) struct EventsArgs {
-    /// Show new events as they happen; after a break, go on at any of the servers
+    /// Show new events as they happen; after a lost connection, resume at any of the servers
     #[arg(long, short)]
     follow: bool,
     /// Begin after the event with this number
@@ -32,7 +32,7 @@ pub(super) struct EventsArgs {
     connection: Option<String>,
 }
 
-/// Prints the events. A break is bridged for as long as `--timeout` says.
+/// Prints the events. A lost connection is retried for as long as `--timeout` says.
 pub(super) async fn run(
     mut client: Client,
     arguments: &CtlArgs,

@@ -18,20 +18,20 @@ use tonic::Status;
 pub(super) enum InventoryCommand {
     /// List the configured connections and children: wanted, up, last failure and next try
     Connections {
-        /// Only this one, with all its settings
+        /// Only this connection, with all its settings
         name: Option<String>,
     },
     /// List the pools of virtual addresses, and how full they are
     Pools,
     /// List the leased virtual addresses
     Leases {
-        /// Only those of this pool
+        /// Only leases of this pool
         #[arg(long)]
         pool: Option<String>,
-        /// Only those of identities that match this pattern
+        /// Only leases of identities that match this pattern
         #[arg(long)]
         identity: Option<String>,
-        /// At most this many
+        /// Show at most this many leases
         #[arg(long)]
         limit: Option<u32>,
         /// Only higher addresses, for the next page
@@ -48,7 +48,7 @@ pub(super) enum InventoryCommand {
     Alerts,
     /// List the sources that have too many half-open or failed IKE SAs, and logins that must wait
     Blocked,
-    /// Forget the failures of a source or a user, so that it may try again at once
+    /// Forget the failures of a source or a user, so that the source or user may try again at once
     Unblock {
         /// An address or a network
         #[arg(required_unless_present = "user")]

@@ -136,34 +136,34 @@ enum CtlCommand {
 
 #[derive(Debug, clap::Args)]
 struct Sas {
-    /// Only those of this connection
+    /// Only SAs of this connection
     #[arg(long)]
     connection: Option<String>,
-    /// Only the one with this local SPI
+    /// Only the IKE SA with this local SPI
     #[arg(long, value_parser = spi64)]
     ike: Option<u64>,
-    /// Only those whose peer's identity matches this pattern
+    /// Only SAs whose peer's identity matches this pattern
     #[arg(long)]
     identity: Option<String>,
-    /// Only those whose peer has this outer or virtual address, or one in this network
+    /// Only SAs whose peer has this outer or virtual address, or one in this network
     #[arg(long)]
     address: Option<String>,
-    /// Only those of this virtual gateway
+    /// Only SAs of this virtual gateway
     #[arg(long)]
     gateway: Option<String>,
-    /// Only those that this member serves
+    /// Only SAs that this member serves
     #[arg(long)]
     member: Option<String>,
-    /// Only established ones
+    /// Only established SAs
     #[arg(long)]
     established: bool,
     /// Include closed SAs that still answer retransmissions
     #[arg(long, conflicts_with = "established")]
     all: bool,
-    /// At most this many
+    /// Show at most this many IKE SAs
     #[arg(long)]
     limit: Option<u32>,
-    /// Only those with a higher SPI, for the next page
+    /// Only SAs with a higher SPI, for the next page
     #[arg(long, value_parser = spi64)]
     after: Option<u64>,
 }

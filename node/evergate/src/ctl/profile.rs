@@ -31,7 +31,8 @@ pub(super) struct ProfileArgs {
     /// The connection; by default the first that admits the user
     #[arg(long)]
     connection: Option<String>,
-    /// The host name or address that the client connects to; by default the certificate's first
+    /// The host name or address that the client connects to; by default the first name or address
+    /// in the gateway's certificate
     #[arg(long)]
     address: Option<String>,
     /// The name that the device shows; the address by default
@@ -40,10 +41,12 @@ pub(super) struct ProfileArgs {
     /// The user's certificate, to log in with it instead of a password
     #[arg(long, value_name = "FILE")]
     certificate: Option<PathBuf>,
-    /// The PKCS #12 file with its key; by default the certificate's, ending in .p12
+    /// The PKCS #12 file with the certificate's key; by default the certificate's path, ending in
+    /// .p12
     #[arg(long, value_name = "FILE", requires = "certificate")]
     pkcs12: Option<PathBuf>,
-    /// Put the password in this file, or -, into the profile: the user's, or that for PKCS #12
+    /// Embed the password from this file (- for standard input) in the profile: the user's
+    /// password, or that of the PKCS #12 file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// The root certificate of the gateway's chain, if it is not among the configured authorities

@@ -24,7 +24,7 @@ pub(super) struct RedirectArgs {
     /// Peers of this virtual gateway; may be repeated
     #[arg(long, group = "peers")]
     gateway: Vec<String>,
-    /// Only this percentage of them
+    /// Only this percentage of the selected peers
     #[arg(long, value_name = "PERCENT", value_parser = value_parser!(u32).range(1..=100))]
     share: Option<u32>,
     #[command(flatten)]
@@ -38,11 +38,11 @@ pub(super) struct DrainArgs {
     /// The member
     #[arg(required_unless_present = "redirect")]
     pub(super) member: Option<String>,
-    /// Let it have gateways again; with --redirect, let the gateways serve new peers again
+    /// Let the member have gateways again; with --redirect, let the gateways serve new peers again
     #[arg(long)]
     pub(super) undo: bool,
-    /// Move the peers instead of the gateways: those of the member's gateways, of the named ones,
-    /// or else of all
+    /// Move the peers instead of the gateways: the peers of the member's gateways, of the named
+    /// gateways, or else of all gateways
     #[arg(long)]
     pub(super) redirect: bool,
     /// A virtual gateway to empty; may be repeated
@@ -94,7 +94,7 @@ pub(super) async fn peers(
     Ok(tables::either(arguments.json, &value, text))
 }
 
-/// Runs `ctl drain --redirect`. New peers are sent on first, so that the gateways stay empty.
+/// Runs `ctl drain --redirect`. New peers are redirected first, so that the gateways stay empty.
 pub(super) async fn drain(
     client: &mut Client,
     arguments: &CtlArgs,
@@ -131,7 +131,7 @@ async fn outcomes(
     while let Some(peer) = stream.message().await? {
         peers.push(peer);
     }
-    // Those that need attention end up next to the summary.
+    // Peers that need attention end up next to the summary.
     peers.sort_by_key(|peer| (peer.outcome, peer.ike));
     Ok(peers)
 }

@@ -23,7 +23,7 @@ use std::{
 use toml::{Table, Value};
 use tonic::{Code, Response, Status};
 
-/// The size beyond which a file is not read, in bytes. A member refuses less.
+/// The size beyond which a file is not read, in bytes. A member's own limit is lower.
 const MAX_READ: u64 = 2 << 20;
 
 #[derive(Debug, clap::Subcommand)]
@@ -74,7 +74,7 @@ pub(super) struct SetArgs {
     /// Take all keys of the entry from this file, as `get` prints them; - is standard input
     #[arg(long)]
     file: Option<PathBuf>,
-    /// Put the entry before this one; connections are tried in order
+    /// Put the entry before the named entry; connections are tried in order
     #[arg(long, value_name = "NAME")]
     before: Option<String>,
     #[command(flatten)]
@@ -287,7 +287,7 @@ fn assign<'w>(settings: &mut Table, shape: &Shape, word: &'w str) -> Result<&'w 
     };
     let value = match shape.key_at(&path) {
         Some(declared) if matches!(declared.shape, Shape::Secret) => None,
-        // The member says what is wrong with a value that has no right spelling.
+        // The member reports what is wrong with a value that has no right spelling.
         declared => declared
             .and_then(|key| key.spell(text))
             .or_else(|| text.parse().ok())

@@ -53,7 +53,7 @@ pub(super) enum UserCommand {
         #[arg(long, conflicts_with = "address")]
         no_addresses: bool,
     },
-    /// Disconnect a user, and refuse its password, certificates and keys
+    /// Disconnect a user, and refuse the user's password, certificates and keys
     Disable {
         /// The user's name
         name: String,
@@ -63,22 +63,22 @@ pub(super) enum UserCommand {
         /// The user's name
         name: String,
     },
-    /// Disconnect and remove a user, and refuse its certificates and keys from now on
+    /// Disconnect and remove a user, and refuse the user's certificates and keys from now on
     Remove {
         /// The user's name
         name: String,
     },
-    /// Forget that a user was removed: its certificates and keys are accepted again
+    /// Forget that a user was removed: the user's certificates and keys are accepted again
     Forget {
         /// The user's name
         name: String,
     },
     /// List the users, with those of the configuration and the removed ones
     List {
-        /// Only those in this group
+        /// Only users in this group
         #[arg(long)]
         group: Option<String>,
-        /// At most this many
+        /// Show at most this many users
         #[arg(long)]
         limit: Option<u32>,
         /// Only later names, for the next page
@@ -155,7 +155,7 @@ pub(super) async fn run(
 /// The call that a command makes.
 enum Call {
     Add(AddUserRequest),
-    /// With what is said of the user afterwards.
+    /// An update, with the text that confirms it.
     Update(UpdateUserRequest, &'static str),
     Remove(RemoveUserRequest),
     List(ListUsersRequest),
@@ -236,7 +236,8 @@ fn done(arguments: &CtlArgs, user: &User, what: &str) -> String {
     let name = &user.name;
     let note = if user.suspended {
         format!(
-            ", and is suspended: it has lost a connection, and would get one with other networks; `ctl user enable {name}` accepts that"
+            ", and is suspended: the user has lost a connection, and would get one with other \
+             networks; `ctl user enable {name}` accepts that"
         )
     } else if user.added && user.disabled {
         NO_ENTRY.to_owned()

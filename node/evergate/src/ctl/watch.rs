@@ -1,4 +1,4 @@
-//! `evergate ctl --watch`: a listing, again and again.
+//! `evergate ctl --watch`: repeats a listing.
 
 use super::{
     CtlArgs, CtlCommand,
@@ -37,7 +37,8 @@ fn interval(text: &str) -> Result<Duration, evergate_config::InvalidDuration> {
     Ok(evergate_config::duration(text)?.max(MIN_INTERVAL))
 }
 
-/// Whether a command changes nothing and ends by itself. New commands are not, until listed here.
+/// Whether a command changes nothing and ends by itself. A new command counts only once it is
+/// listed here.
 fn is_listing(command: &CtlCommand) -> bool {
     use InventoryCommand::{
         Alerts, Algorithms, Authorities, Blocked, Certificates, Connections, Leases, Pools,

@@ -39,7 +39,7 @@ enum Input {
 /// The generation of the cluster, and the number of the last event that was read in it.
 type Position = Option<(u64, u64)>;
 
-/// Shows the cluster until the user quits. It goes on at another server if one fails.
+/// Shows the cluster until the user quits. Continues at another server if one fails.
 pub(super) async fn run(arguments: &CtlArgs) -> Result<String, CtlError> {
     if arguments.json || !io::stdout().is_terminal() {
         return Err(CtlError::NoTerminal);
@@ -51,7 +51,7 @@ pub(super) async fn run(arguments: &CtlArgs) -> Result<String, CtlError> {
     let mut terminal = ratatui::try_init().map_err(failed)?;
     let (inputs, received) = mpsc::channel(16);
     let keys = inputs.clone();
-    // It blocks on the terminal, and ends with the process.
+    // The thread blocks on the terminal, and ends with the process.
     std::thread::spawn(move || read_keys(&keys));
     let shown = tokio::select! {
         shown = show(&mut terminal, state, received) => shown,

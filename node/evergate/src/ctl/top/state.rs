@@ -16,9 +16,9 @@ pub(super) struct Sample {
     pub(super) status: GetStatusResponse,
     pub(super) members: Vec<Member>,
     pub(super) gateways: Vec<ClusterGateway>,
-    /// Of the members that have answered.
+    /// The traffic of the members that have answered.
     pub(super) traffic: Vec<MemberTraffic>,
-    /// Those since the previous sample.
+    /// The events since the previous sample.
     pub(super) events: Vec<Event>,
 }
 

@@ -30,7 +30,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, state: &State) {
     let members = sample.members.iter().map(row).collect();
     let members = tables::table(["MEMBER", "ROLE", "IKE", "LAG", "IN + OUT"], members);
     frame.render_widget(list(&members, "Members", sample.members.len()), left);
-    // Those without an owner matter most, if not all fit.
+    // Gateways without an owner matter most, if not all fit.
     let mut gateways = Vec::from_iter(&sample.gateways);
     gateways.sort_by_key(|gateway| !gateway.member.is_empty());
     let gateways = gateways.into_iter().map(gateway).collect();
