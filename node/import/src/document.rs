@@ -18,10 +18,10 @@ pub(crate) struct Document {
 
 /// A table that is either in effect or commented out as a whole.
 pub(crate) struct Table {
-    /// Its dotted key.
+    /// The table's dotted key.
     pub(crate) key: String,
     origin: SourceLocation,
-    /// Its lines, with those of its authentication rounds.
+    /// The table's lines, with those of its authentication rounds.
     lines: Vec<String>,
     pub(crate) secret: Option<SecretFile>,
     /// The line at which the secret belongs, if it is a password.
@@ -157,7 +157,7 @@ impl Document {
     }
 
     /// Comments out the tables that a member would refuse, and then those that needed them. What
-    /// `evergate check` would say of the rest becomes notes, since the source worked.
+    /// `evergate check` would report about the rest becomes notes, since the source worked.
     pub(crate) fn validate(&mut self, now: UnixMillis) -> Result<(), ImportError> {
         // Each pass ends the loop or comments out a table that was in effect.
         loop {

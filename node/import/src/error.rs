@@ -9,7 +9,7 @@ pub enum ImportError {
     /// A file or directory of the source cannot be read.
     #[error("cannot read {}: {cause}", path.display())]
     Unreadable {
-        /// Its path.
+        /// The path.
         path: PathBuf,
         /// The I/O error.
         cause: io::Error,
@@ -17,7 +17,7 @@ pub enum ImportError {
     /// The source is malformed, or exceeds a limit.
     #[error("{origin}: {problem}")]
     Malformed {
-        /// Where.
+        /// The location in the source.
         origin: SourceLocation,
         /// A description of the problem.
         problem: String,
@@ -31,7 +31,7 @@ pub enum ImportError {
     /// A file of the result cannot be created.
     #[error("cannot create {}: {cause}", path.display())]
     Unwritable {
-        /// Its path.
+        /// The path.
         path: PathBuf,
         /// The I/O error.
         cause: io::Error,

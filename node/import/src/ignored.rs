@@ -21,13 +21,13 @@ pub enum Place {
 /// Keys that have no effect on peers and traffic, for the same reason.
 #[derive(Clone, Copy, Debug)]
 pub struct IgnoredKeys {
-    /// The format that has them.
+    /// The format that has the keys.
     pub format: Format,
-    /// Where they are.
+    /// The part of the source that has the keys.
     pub place: Place,
     /// Each as `KEY=VALUE`, separated by spaces. A key with dots stands for its whole section.
     examples: &'static str,
-    /// Why they have no effect.
+    /// Why the keys have no effect.
     pub reason: &'static str,
 }
 

@@ -25,9 +25,9 @@ pub enum NoteKind {
 /// A difference between the source and the result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// Its consequence.
+    /// The consequence of the difference.
     pub kind: NoteKind,
-    /// Its cause in the source.
+    /// The cause of the difference in the source.
     pub origin: SourceLocation,
     /// The difference and its reason.
     pub text: String,

@@ -26,7 +26,7 @@ pub(crate) const KEY_DIRECTORIES: [&str; 5] = ["private", "rsa", "ecdsa", "pkcs8
 /// A file of certificates.
 pub(crate) struct CertificateFile {
     pub(crate) path: PathBuf,
-    /// Those that can be parsed.
+    /// The certificates that can be parsed.
     pub(crate) certificates: Vec<Certificate>,
 }
 
@@ -59,7 +59,7 @@ impl<'a> CredentialStore<'a> {
         store.crls = files::list(&store.directory("x509crl"))?;
         let key_directories: &[&str] = match format {
             Format::Swanctl => &KEY_DIRECTORIES,
-            // It loads only the keys that ipsec.secrets names.
+            // The daemon loads only the keys that ipsec.secrets names.
             Format::StrongSwan => &[],
             Format::Libreswan => &["private"],
         };
@@ -131,7 +131,7 @@ impl CertificateFile {
         }
     }
 
-    /// Whether its first certificate has a subject or alternative name like this.
+    /// Whether the file's first certificate has a subject or alternative name like this.
     pub(crate) fn confirms(&self, id: &IdPattern) -> bool {
         self.certificates.first().is_some_and(|certificate| {
             id.matches(&Identity::Dn(certificate.subject.clone()))

@@ -8,7 +8,7 @@ pub(crate) struct Setting {
     pub(crate) key: String,
     pub(crate) value: String,
     pub(crate) origin: SourceLocation,
-    /// Its name in notes: in the words of the source, even once it is reworded.
+    /// The setting's name in notes: in the words of the source, even once it is reworded.
     cited: String,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Section {
     pub(crate) origin: SourceLocation,
     pub(crate) settings: Vec<Setting>,
     pub(crate) sections: Vec<Section>,
-    /// The sections that it inherits from, until they are resolved.
+    /// The sections that this section inherits from, until they are resolved.
     pub(crate) references: Vec<Setting>,
     pub(crate) notes: Vec<Note>,
 }
@@ -103,7 +103,7 @@ impl Section {
         }
     }
 
-    /// Adds those of these settings whose keys it lacks.
+    /// Adds those of these settings whose keys this section lacks.
     pub(crate) fn inherit<'a>(&mut self, settings: impl IntoIterator<Item = &'a Setting>) {
         for setting in settings {
             if self.get(&setting.key).is_none() {

@@ -1,4 +1,4 @@
-//! The API server: calls with a deadline, and one verdict on whether it works for us.
+//! The API server: calls with a deadline, and tracking of whether the API server is usable.
 
 use crate::release::Release;
 use evergate_catalog::log;
@@ -62,10 +62,10 @@ impl<K> Namespaced for K where
 /// A call that failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ApiError {
-    /// Somebody else wrote the object after we read it.
-    #[error("cannot {0}: it was changed meanwhile")]
+    /// Another client wrote the object after we read it.
+    #[error("cannot {0}: the object was changed meanwhile")]
     Conflict(&'static str),
-    /// The API server is away, slow or refuses.
+    /// The API server is unreachable or slow, or refuses the call.
     #[error("cannot {0}: {1}")]
     Failed(&'static str, String),
 }

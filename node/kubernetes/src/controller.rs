@@ -76,7 +76,8 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
         ended = tasks.join_next() => bail!("a task has ended: {ended:?}"),
     }
     tasks.shutdown().await;
-    // The kubelet stops a sidecar right after the member, whose last news may still be unhandled.
+    // The kubelet stops a sidecar right after the member, whose last updates may still be
+    // unhandled.
     if let Some(program) = &arguments.hook
         && member.status().await.is_err()
     {

@@ -1,8 +1,8 @@
 //! `evergate-kubernetes`: everything in Evergate that talks to a Kubernetes API server.
 //!
-//! It runs beside a member and knows it only by its administration socket. The member thus holds no
-//! token for the API, this program holds no capability, and an API server that hangs cannot touch a
-//! tunnel.
+//! This program runs beside a member and knows the member only by its administration socket. The
+//! member thus holds no token for the API, this program holds no capability, and an API server that
+//! hangs cannot touch a tunnel.
 
 mod api;
 mod controller;

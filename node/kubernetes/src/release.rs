@@ -14,7 +14,7 @@ pub(crate) struct Release {
     /// The name of the StatefulSet
     #[arg(long = "cluster", env = "EVERGATE_CLUSTER")]
     pub(crate) name: String,
-    /// Its namespace
+    /// The namespace of the StatefulSet
     #[arg(long, env = "POD_NAMESPACE")]
     pub(crate) namespace: String,
     /// The DNS domain of the Kubernetes cluster
@@ -77,10 +77,10 @@ pub(crate) struct Pod {
     /// The name of this pod
     #[arg(id = "pod", long = "pod", env = "POD_NAME")]
     pub(crate) name: String,
-    /// Its UID
+    /// The pod's UID
     #[arg(long = "pod-uid", env = "POD_UID")]
     pub(crate) uid: String,
-    /// Its addresses, the primary one first
+    /// The pod's addresses, the primary one first
     #[arg(
         long = "pod-ips",
         env = "POD_IPS",
@@ -88,10 +88,10 @@ pub(crate) struct Pod {
         required = true
     )]
     pub(crate) addresses: Vec<IpAddr>,
-    /// The name of its node
+    /// The name of the pod's node
     #[arg(long, env = "NODE_NAME")]
     pub(crate) node: String,
-    /// The zone of its node
+    /// The zone of the pod's node
     #[arg(long, env = "EVERGATE_ZONE", default_value = "")]
     pub(crate) zone: String,
 }

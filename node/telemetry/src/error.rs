@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr};
 /// Error that prevents telemetry from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// Its thread cannot be spawned.
+    /// The telemetry thread cannot be spawned.
     #[error("cannot start the telemetry thread")]
     Thread(#[source] io::Error),
     /// The metrics port is unavailable.

@@ -1,4 +1,5 @@
-//! Settings that the daemon has for every peer with a virtual address, and we for a pool.
+//! Settings that the daemon has for every peer with a virtual address, and that we have for each
+//! pool.
 
 use super::Plugins;
 use crate::{
@@ -35,7 +36,7 @@ pub(super) fn add_to_pools(daemon: &mut Section, plugins: &Plugins, root: &mut S
             daemon.note(
                 setting,
                 Changed,
-                "only peers with an address of a pool are told this",
+                "only peers with an address of a pool are sent this attribute",
             );
         }
     }

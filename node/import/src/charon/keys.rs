@@ -6,7 +6,7 @@ use crate::{
     values,
 };
 
-/// Those with advice. A value after a key is the one that is true of us, too.
+/// The keys that have advice. A value after a key is the value that matches our behaviour.
 #[rustfmt::skip]
 pub(super) const UNSUPPORTED: &[Unsupported] = &[
     ("port=500", Changed, "set ike_port in [member]"),
@@ -30,7 +30,7 @@ pub(super) const UNSUPPORTED: &[Unsupported] = &[
         Changed, "this check of peers is not made, so more of them may be admitted"),
 ];
 
-/// Defaults of the daemon that files often repeat, and that are true of us.
+/// Defaults of the daemon that files often repeat, and that match our behaviour.
 const DEFAULTS: &str = "cisco_flexvpn=no cisco_unity=no close_ike_on_child_failure=no \
     delete_rekeyed=no force_eap_only_authentication=no hash_and_url=no ignore_acquire_ts=no \
     ikesa_limit=0 inactivity_close_ike=no integrity_test=no multiple_authentication=yes \

@@ -36,7 +36,8 @@ const BUILT_IN: [&str; 6] = [
 /// Whether each plugin that the file mentions is loaded.
 pub(super) struct Plugins {
     loaded: BTreeMap<String, bool>,
-    /// Whether the others are not. Otherwise the daemon's build decides.
+    /// Whether plugins that the file does not mention are not loaded. Otherwise the daemon's build
+    /// decides.
     is_complete: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The keywords of ipsec.conf that have no counterpart, and those that betray its dialect.
+//! The keywords of ipsec.conf that have no counterpart, and those that reveal its dialect.
 
 use super::syntax::Source;
 use crate::{
@@ -17,7 +17,7 @@ pub(super) const SETUP: &[Unsupported] = &[
     (
         "nat-traversal=yes nat_traversal=yes charonstart=yes oe=off cachecrls",
         Changed,
-        "this cannot be chosen",
+        "this setting is not configurable",
     ),
     (
         "ddos-mode ddos-ike-threshold max-halfopen-ike",

@@ -125,7 +125,7 @@ fn entry(
             section.imply("file", file.text);
             match passphrase.first() {
                 Some(word) if word.text == "%prompt" && !word.is_quoted => {
-                    section.remark(LeftOut, "nobody is asked for a passphrase: set secret_file");
+                    section.remark(LeftOut, "there is no passphrase prompt: set secret_file");
                 }
                 Some(passphrase) => section.imply("secret", &secret(passphrase, format)),
                 None => {}

@@ -40,7 +40,7 @@ pub(super) struct Context<'a> {
 /// The identities in a connection.
 pub(super) struct Identities {
     pub(super) ours: Vec<Identity>,
-    /// That of the peer's first round, which selects the connection.
+    /// The identity of the peer's first round, which selects the connection.
     pub(super) peer: IdPattern,
 }
 

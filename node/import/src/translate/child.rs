@@ -210,11 +210,15 @@ fn traps_hosts(child: &Section) -> bool {
         && (child.value("remote_ts")).is_some_and(|list| list.split(',').all(is_fixed))
 }
 
-/// Only traffic tells which host to call, so the trap is the only action.
+/// Only traffic tells which host to initiate to, so the trap is the only action.
 fn trap_only(section: &mut Section, table: &mut Table) {
     for key in ["start_action", "close_action", "dpd_action"] {
         if let Some(action) = section.take(key).filter(|a| a.value.contains("start")) {
-            section.note(&action, Changed, "a host is called again only for traffic");
+            section.note(
+                &action,
+                Changed,
+                "a Child SA with a host is initiated again only when there is traffic",
+            );
         }
     }
     table.text("start_action", "trap");

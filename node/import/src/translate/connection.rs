@@ -58,9 +58,10 @@ const UNSUPPORTED: &[Unsupported] = &[
 /// A translated connection.
 pub(super) struct Connection {
     pub(super) table: Table,
-    /// The specificity of its peer match: by identity, by their address, and by ours.
+    /// The specificity of the connection's peer match: by identity, by the peer's address, and by
+    /// ours.
     pub(super) specificity: [usize; 3],
-    /// The identities that we may have in it.
+    /// The identities that we may have in the connection.
     pub(super) identities: Vec<Identity>,
 }
 

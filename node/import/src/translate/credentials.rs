@@ -221,7 +221,8 @@ pub(super) fn authorities(
         table.list("crl_uris", crl_uris(&mut section, &mut crls));
         table.list("ocsp_uris", uris(&mut section, "ocsp_uris", &["http://"]));
         if lacks_issuer(file, &files) {
-            let why = "its issuer is not configured, so this intermediate CA is a trust anchor";
+            let why = "the issuer of this intermediate CA is not configured, so the CA is a trust \
+                 anchor";
             section.remark(Changed, why);
         }
         table.notes = section.finish(TOKENS);

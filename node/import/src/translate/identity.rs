@@ -27,7 +27,7 @@ pub(crate) fn pattern(text: &str) -> Option<IdPattern> {
         _ => text.to_owned(),
     });
     let pattern = ours.replace("emailAddress=", "E=").parse().ok()?;
-    // A wildcard that we would take literally matches nobody.
+    // A wildcard that we would take literally matches no peer.
     let is_literal = matches!(pattern, IdPattern::Exact(_)) && text.contains('*');
     (!is_literal).then_some(pattern)
 }

@@ -178,7 +178,7 @@ fn dynamic_authorization(plugin: &mut Section, table: &mut Table, shared_secret:
     } else {
         dae.remark(
             Changed,
-            "it is off, because it needs the servers' secret here",
+            "dynamic authorization is off, because it needs the servers' secret here",
         );
     }
     dae.take("secret");

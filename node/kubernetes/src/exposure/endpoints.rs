@@ -78,8 +78,9 @@ impl EndpointSliceWriter {
         if epoch == Some(gateway.epoch) && slice.endpoints == endpoints {
             return Ok(());
         }
-        // A later epoch means that our news is old, unless the member holds the lease even after
-        // the read. Then that epoch is of a cluster that was since restored or founded anew.
+        // A later epoch means that our information is outdated, unless the member holds the lease
+        // even after the read. Then that epoch is of a cluster that was since restored or founded
+        // anew.
         if epoch >= Some(gateway.epoch) && !self.member.serves(gateway).await.unwrap_or(false) {
             return Err(ClaimError::Superseded);
         }

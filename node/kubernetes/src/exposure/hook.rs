@@ -20,7 +20,7 @@ use tokio::{process::Command, time::timeout};
 /// The time after which the program is killed, to be run again.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// A gateway as the program is told of it.
+/// A gateway as it is passed to the program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Announcement {
     gateway: String,
@@ -40,14 +40,14 @@ impl From<&ServedGateway> for Announcement {
     }
 }
 
-/// The program, and what it has been told.
+/// The program, and the announcements that it was run for.
 pub(crate) struct Hook {
     program: PathBuf,
     /// The file with `attempted`, by which a restarted controller withdraws what has moved.
     file: PathBuf,
     /// Announcements that may have taken effect, even if the program failed.
     attempted: Vec<Announcement>,
-    /// Those for which it succeeded.
+    /// The announcements for which the program succeeded.
     confirmed: Vec<Announcement>,
 }
 

@@ -26,7 +26,8 @@ impl Pace {
         Self { retry: FIRST_RETRY }
     }
 
-    /// Waits for news, or until an attempt with this outcome is due again.
+    /// Waits for a change of the served gateways, or until an attempt with this outcome is due
+    /// again.
     async fn wait(&mut self, succeeded: bool, served: &mut Served) {
         let pause = if succeeded { RECHECK } else { self.retry };
         self.retry = match succeeded {
@@ -40,7 +41,7 @@ impl Pace {
     }
 }
 
-/// The gateways that are served now. Later changes count as news.
+/// The gateways that are served now. Later changes end the next wait.
 fn current(served: &mut Served) -> Vec<ServedGateway> {
     served.borrow_and_update().clone()
 }

@@ -20,7 +20,7 @@ use std::{
 use tokio::time::sleep;
 use toml::{Table, Value, toml};
 
-/// The pause between looks at the roster.
+/// The pause between reads of the roster.
 const POLL: Duration = Duration::from_millis(500);
 
 /// The tables and keys of the settings that name a TCP listener.
@@ -51,11 +51,11 @@ pub(crate) struct MemberSetup {
 /// The way in which a member starts.
 #[derive(Debug, PartialEq, Eq)]
 enum Start<'a> {
-    /// It forms the cluster with the other founders, or finds that they have done so.
+    /// The member forms the cluster with the other founders, or finds that they have done so.
     Founder,
-    /// It belongs to the cluster, even if it has lost its state.
+    /// The member belongs to the cluster, even if it has lost its state.
     Member,
-    /// It joins with this token.
+    /// The member joins with this token.
     Invited(&'a str),
 }
 
@@ -82,8 +82,8 @@ impl Volume<'_> {
         self.0.join("state")
     }
 
-    /// Sets aside the state of an earlier membership, with which nobody is admitted. State that
-    /// stems from this very token stays.
+    /// Sets aside the state of an earlier membership, with which the member would be refused. State
+    /// that stems from this token stays.
     fn clear_for(&self, token: &str) -> anyhow::Result<()> {
         let (file, former) = (self.0.join("joined-with"), self.0.join("former-state"));
         let hash = digest(&SHA256, token.as_bytes());

@@ -14,7 +14,7 @@ const KEY: &str = "roster.json";
 pub(super) struct Roster {
     /// The members that need no token.
     pub(super) members: BTreeSet<String>,
-    /// The tokens of those that do, by name.
+    /// The tokens of the invited members, by name.
     pub(super) invitations: BTreeMap<String, Invitation>,
 }
 
@@ -36,7 +36,7 @@ impl RosterSecret {
         read.await.map(Self)
     }
 
-    /// Its contents. Anything unreadable counts as empty, and the leader overwrites it.
+    /// The Secret's contents. Anything unreadable counts as empty, and the leader overwrites it.
     pub(super) fn roster(&self) -> Roster {
         let bytes = self.0.data.as_ref().and_then(|data| data.get(KEY));
         let roster = bytes.and_then(|bytes| serde_json::from_slice(&bytes.0).ok());

@@ -153,7 +153,7 @@ impl Scaler {
     }
 
     /// Removes one member whose pod is not to exist. Pods do that themselves when they stop, unless
-    /// they are dead; and the dead must go first, or the rest might not be a majority.
+    /// they are dead; dead members must be removed first, or the rest might not be a quorum.
     async fn remove_surplus(&self, members: &[Member], replicas: u32) -> Result<(), Status> {
         let ordinal = |member: &Member| self.api.release.ordinal(&member.name);
         let surplus = members.iter().filter(|m| ordinal(m) >= Some(replicas));

@@ -38,7 +38,7 @@ const DONE: &str = "done";
 pub(crate) async fn request(directory: &RunDirectory) -> anyhow::Result<()> {
     let connected = UnixStream::connect(directory.controller_socket()).await;
     let mut answer = String::new();
-    let mut stream = connected.context("the controller does not run")?;
+    let mut stream = connected.context("the controller is not running")?;
     stream.read_to_string(&mut answer).await?;
     ensure!(!answer.is_empty(), "the controller ended meanwhile");
     ensure!(answer == DONE, "{answer}");

@@ -23,15 +23,15 @@ const MAIN_TABLE: u32 = 254;
 
 /// The candidate contribution of one source.
 pub(super) struct Offer {
-    /// Its versions, newest first.
+    /// The source's versions, newest first.
     pub(super) versions: Vec<Result<Fragment, FragmentError>>,
-    /// Whether no policy may be applied without it, because its earlier version is unknown.
+    /// Whether no policy may be applied without the source, because its earlier version is unknown.
     pub(super) essential: bool,
 }
 
 /// The environment that a document is validated against.
 pub(super) struct ValidationContext<'a> {
-    /// The directory that the paths of its files start from.
+    /// The directory that the paths of the document's files start from.
     pub(super) directory: &'a Path,
     /// The files that are not there, with the reason.
     pub(super) missing: &'a BTreeMap<SecretFile, String>,
@@ -43,7 +43,7 @@ pub(super) struct ValidationContext<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rejection {
     pub(super) reason: String,
-    /// Whether an earlier version is.
+    /// Whether an earlier version is in force.
     pub(super) fell_back: bool,
     /// Whether the version in force is that of a disabled user.
     pub(super) disables: bool,
@@ -127,7 +127,8 @@ impl Document {
         Some((*source, format!("{table}.{name}: {message}")))
     }
 
-    /// The files that it names, which a member does not read itself. It has been validated.
+    /// The files that the document names, which a member does not read itself. It has been
+    /// validated.
     pub(super) fn files(&self, directory: &Path) -> Vec<NamedFile> {
         let parsed = evergate_config::parse_local(&self.text.clone().into(), directory);
         let files = parsed.into_iter().flat_map(|(_, files)| files);
@@ -138,8 +139,8 @@ impl Document {
         files.collect()
     }
 
-    /// Validates it as a member will. Only the first table with errors is blamed, because those of
-    /// later tables may follow from them.
+    /// Validates the document as a member will. Only the first table with errors is blamed, because
+    /// those of later tables may follow from them.
     fn validate(&self, directory: &Path) -> Result<Policy, Problems> {
         let mut errors = match evergate_config::parse(&self.text, directory) {
             Ok(config) => return Ok(config.policy),
@@ -164,8 +165,8 @@ impl Document {
         if let Some(interface) = policy.interfaces.iter().find(takes) {
             let name = &interface.name;
             let reason = format!(
-                "interfaces.{name}: it would take the route to the Kubernetes API server ({api}), \
-                 expected narrower networks, or another table"
+                "interfaces.{name}: the interface would take the route to the Kubernetes API \
+                 server ({api}), expected narrower networks, or another table"
             );
             let places = self.places.iter();
             let its = places.filter(|place| place.table == "interfaces" && place.name == *name);
@@ -198,9 +199,9 @@ impl Document {
         };
         let blame = |place: &Place| {
             let reason = format!(
-                "{}.{}: it would route the Kubernetes API server ({api}) into a tunnel, \
-                 expected narrower remote networks and pools, or a child with mode = \"pass\" for \
-                 the cluster's networks",
+                "{}.{}: the entry would route the Kubernetes API server ({api}) into a tunnel, \
+                 expected narrower remote networks and pools, or a child with mode = \"pass\" \
+                 for the cluster's networks",
                 place.table, place.name
             );
             (place.source, reason)

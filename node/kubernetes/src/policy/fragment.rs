@@ -95,7 +95,7 @@ pub(super) struct Entry {
 pub(super) struct Fragment {
     pub(super) entries: Vec<Entry>,
     pub(super) files: BTreeSet<SecretFile>,
-    /// The identity of the `VpnUser` that it is made of.
+    /// The identity of the `VpnUser` that the fragment is made of.
     pub(super) user: Option<Identity>,
     /// The groups with which that user was accepted before, and which are therefore not misspelt.
     pub(super) accepted_groups: Vec<String>,
@@ -190,13 +190,13 @@ impl Fragment {
         Ok(fragment)
     }
 
-    /// Whether it is made of a `VpnUser`, and disables it.
+    /// Whether the fragment is made of a `VpnUser`, and disables it.
     pub(super) fn disables(&self) -> bool {
         let is_disabled = |e: &Entry| e.value.get("disabled") == Some(&Value::Boolean(true));
         self.user.is_some() && self.entries.iter().any(is_disabled)
     }
 
-    /// The groups that its connections, templates and pools name.
+    /// The groups that the fragment's connections, templates and pools name.
     pub(super) fn named_groups(&self) -> impl Iterator<Item = &str> {
         let others = self.entries.iter().filter(|entry| entry.table != "users");
         others.flat_map(|entry| groups_in(&entry.value))

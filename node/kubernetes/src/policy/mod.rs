@@ -62,7 +62,8 @@ const APPLY_DEADLINE: Duration = Duration::from_secs(10);
 struct Decision {
     /// The revisions of the sources and Secrets.
     inputs: Vec<String>,
-    /// The version of the replicated policy afterwards. Another one was applied by somebody else.
+    /// The version of the replicated policy afterwards. A different version means that another
+    /// client has applied a policy.
     version: u64,
     /// By the index of the source.
     verdicts: Vec<Verdict>,
@@ -155,7 +156,7 @@ impl PolicyReconciler {
         if outcome.is_err() {
             term.read_due = None;
         }
-        // Trouble with the API server has its own line and metric.
+        // A failure of the API server has its own line and metric.
         let failure = outcome.err().filter(|error| !error.is::<ApiError>());
         if let Some(error) = failure.as_ref().filter(|_| !term.failing) {
             log!(ObjectsPostponed, "cannot apply the objects: {error:#}");

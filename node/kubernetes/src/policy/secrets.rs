@@ -80,7 +80,7 @@ impl Secrets {
 /// Keys of Secrets as files, which are removed when this is dropped.
 pub(super) struct SecretFiles {
     pub(super) directory: PathBuf,
-    /// Those that could not be written, with the reason.
+    /// The files that could not be written, with the reason.
     pub(super) missing: BTreeMap<SecretFile, String>,
 }
 

@@ -62,7 +62,7 @@ impl Source {
         self.object.name.as_deref().unwrap_or_default()
     }
 
-    /// A text that changes with its contents, but not with its status.
+    /// A text that changes with the source's contents, but not with its status.
     pub(super) fn revision(&self) -> String {
         match &self.resource {
             Some(resource) => format!("{:?} {:?}", self.object.uid, resource.generation),
@@ -70,7 +70,7 @@ impl Source {
         }
     }
 
-    /// Its versions that could be read.
+    /// The source's versions that could be read.
     pub(super) fn fragments(&self) -> impl Iterator<Item = &Fragment> {
         self.offer.versions.iter().flatten()
     }

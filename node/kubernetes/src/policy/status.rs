@@ -1,4 +1,4 @@
-//! Tells objects what became of them: by status conditions, and by an event for each change.
+//! Reports the outcome for each object: by status conditions, and by an event for each change.
 
 use super::{
     document::Rejection,
@@ -130,7 +130,7 @@ pub(super) async fn update(
         status
             .conditions
             .push(observation.after(before, resource.generation));
-        // That a new object has no tunnel yet is no news.
+        // That a new object has no tunnel yet needs no event.
         let expected = before.is_none() && observation.kind == "Up" && !observation.holds;
         if !expected && before.is_none_or(|before| before.message != observation.message) {
             news.push(observation);

@@ -1,5 +1,5 @@
-//! `VpnUser` objects. A mistake keeps the earlier version of an object in force, but never keeps a
-//! user in who is disabled or deleted.
+//! `VpnUser` objects. A mistake keeps the earlier version of an object in force, but never keeps
+//! admitting a user who is disabled or deleted.
 
 use super::{
     fragment::Fragment,
@@ -51,7 +51,7 @@ pub(super) fn source(user: &VpnUser) -> Source {
     source
 }
 
-/// The identities of gateways and sites. Whoever may write a `VpnUser` could otherwise take one
+/// The identities of gateways and sites. Anyone who may write a `VpnUser` could otherwise take one
 /// over with a key, or bar it.
 pub(super) struct Sites<'a> {
     names: BTreeSet<String>,
@@ -60,7 +60,7 @@ pub(super) struct Sites<'a> {
 }
 
 impl<'a> Sites<'a> {
-    /// Those of a policy, in which the secrets `of_users` do not count.
+    /// The identities in a policy, in which the secrets `of_users` do not count.
     pub(super) fn of(policy: &'a Policy, of_users: &BTreeSet<&str>) -> Self {
         let peers = policy.connections.iter();
         let peers = peers.filter(|c| c.remote_eap().is_none());

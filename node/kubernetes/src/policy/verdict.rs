@@ -8,10 +8,10 @@ use super::{
 /// The outcome for a source's present contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// They are in force, with these warnings.
+    /// The contents are in force, with these warnings.
     Accepted(Vec<String>),
     Rejected(Rejection),
-    /// They wait, because this other object is invalid.
+    /// The contents wait, because this other object is invalid.
     Waiting(String),
 }
 

@@ -171,15 +171,15 @@ impl VpnUserSpec {
     }
 }
 
-/// What the cluster made of an object.
+/// The status of an object in the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ResourceStatus {
-    /// Accepted: the spec is in force. Up, except for pools: it has a tunnel.
+    /// Accepted: the spec is in force. Up, except for pools: the object has a tunnel.
     #[serde(default)]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub(crate) conditions: Vec<Condition>,
-    /// The number of its established IKE SAs.
+    /// The number of the object's established IKE SAs.
     pub(crate) ike_sas: Option<i64>,
     /// The last spec that was accepted, as JSON. It stays in force while a later one is invalid.
     pub(crate) last_accepted_spec: Option<String>,

@@ -22,7 +22,7 @@ pub(crate) struct FieldError(String);
 /// Whether resources have a field for a key.
 fn has_field(table: PolicyTable, key: &Key) -> bool {
     match key.name {
-        // Whoever may write a resource must not run programs on the members.
+        // A user who may write a resource must not run programs on the members.
         "updown" => false,
         // `password` of a VpnUser stands for it.
         "password_file" => table != PolicyTable::Users,

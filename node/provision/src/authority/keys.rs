@@ -24,7 +24,7 @@ impl KeyType {
         std::iter::once(Self::Rsa).chain(MlDsa::ALL.map(Self::MlDsa))
     }
 
-    /// Its name on the command line.
+    /// The key type's name on the command line.
     pub fn keyword(self) -> &'static str {
         match self {
             Self::Rsa => "rsa",

@@ -42,25 +42,25 @@ pub const MAX_GATEWAY_DAYS: u16 = 820;
 /// A certificate that the authority has issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issued {
-    /// The names of its holder.
+    /// The names of the certificate's holder.
     pub names: Vec<String>,
     /// Whether the holder is a gateway.
     pub is_gateway: bool,
-    /// Its serial number, in hexadecimal.
+    /// The certificate's serial number, in hexadecimal.
     pub serial: String,
-    /// The end of its validity.
+    /// The end of the certificate's validity.
     pub expires: OffsetDateTime,
     /// Revocation time.
     pub revoked: Option<OffsetDateTime>,
 }
 
 impl Issued {
-    /// Whether it is neither expired nor revoked.
+    /// Whether the certificate is neither expired nor revoked.
     pub fn is_valid(&self) -> bool {
         self.revoked.is_none() && OffsetDateTime::now_utc() < self.expires
     }
 
-    /// Its entry in the revocation list, if it is revoked.
+    /// The certificate's entry in the revocation list, if it is revoked.
     fn crl_entry(&self) -> Option<RevokedCertParams> {
         let serial = base16ct::lower::decode_vec(&self.serial).ok()?;
         Some(x509::crl_entry(&serial, self.revoked?))
@@ -70,9 +70,9 @@ impl Issued {
 /// The terms of a new certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms {
-    /// Its lifetime.
+    /// The certificate's lifetime.
     pub days: u16,
-    /// Whether it may be issued although its holder has a valid one.
+    /// Whether the certificate may be issued although its holder has a valid one.
     pub renew: bool,
 }
 
@@ -273,7 +273,7 @@ impl Authority {
         self.directory.join("revoked").join(serial)
     }
 
-    /// Refuses names for which nobody would accept a certificate of this authority.
+    /// Refuses names outside the name constraints of this authority.
     fn check_permitted(&self, names: &[String]) -> Result<(), AuthorityError> {
         let path = self.directory.join("permitted");
         let permitted = match fs::read_to_string(&path) {

@@ -16,7 +16,7 @@ const IPSEC_IKE: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 3, 17];
 /// The purpose by which Windows and older Macs know a gateway.
 const IKE_INTERMEDIATE: [u64; 9] = [1, 3, 6, 1, 5, 5, 8, 2, 2];
 
-/// Devices trust it as a root, so it has no purposes but those of gateways and users.
+/// Devices trust the CA as a root, so it has no purposes but those of gateways and users.
 pub(super) fn authority(name: &str, permitted: &[String]) -> Result<CertificateParams, Error> {
     let mut params = x509::authority(name)?;
     params.extended_key_usages = vec![

@@ -55,7 +55,7 @@ pub(super) struct Ike {
     pub(super) group: Named,
     /// The additional key exchange that the gateway accepts with these.
     pub(super) hybrid: Option<Named>,
-    /// Whether it accepts them only so.
+    /// Whether the gateway accepts these algorithms only with the additional key exchange.
     pub(super) needs_hybrid: bool,
 }
 

@@ -45,7 +45,7 @@ impl Format {
         Self::StrongSwan,
     ];
 
-    /// Its name on the command line.
+    /// The format's name on the command line.
     pub fn label(self) -> &'static str {
         match self {
             Self::Apple => "apple",
@@ -81,7 +81,7 @@ pub struct Gateway {
     pub id: Option<Identity>,
     /// The certificate that clients get.
     pub certificate: Certificate,
-    /// The root of its chain; `None` if devices must know it already.
+    /// The root of the certificate's chain; `None` if devices must know the root already.
     pub authority: Option<Certificate>,
     /// The IKE proposals.
     pub proposals: Vec<IkeProposal>,
@@ -98,7 +98,7 @@ pub struct Gateway {
 pub struct UserCertificate {
     /// The certificate.
     pub certificate: Certificate,
-    /// The PKCS #12 file with it and its encrypted key.
+    /// The PKCS #12 file with the certificate and its encrypted key.
     pub pkcs12: Vec<u8>,
 }
 
@@ -118,9 +118,9 @@ pub struct Request {
 
 /// One file of a profile.
 pub struct ProfileFile {
-    /// Its relative path.
+    /// The file's relative path.
     pub path: PathBuf,
-    /// Its content, which may include a password.
+    /// The file's content, which may include a password.
     pub content: Zeroizing<Vec<u8>>,
 }
 
@@ -135,7 +135,7 @@ impl ProfileFile {
 
 /// A profile.
 pub struct Profile {
-    /// Its files, the main one first.
+    /// The profile's files, the main one first.
     pub files: Vec<ProfileFile>,
     /// Possible obstacles to the client's connecting, and remaining steps.
     pub warnings: Vec<String>,

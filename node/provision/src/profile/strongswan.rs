@@ -109,7 +109,7 @@ fn secrets(plan: &Plan<'_>) -> String {
     };
     let secret = match (plan.password, plan.certificate) {
         (Some(password), None) => secret(password),
-        // That of a file is taken as it is written.
+        // The passphrase of a file is taken as it is written.
         (Some(password), Some(_)) => {
             format!(
                 "\"{}\"",
@@ -117,7 +117,7 @@ fn secrets(plan: &Plan<'_>) -> String {
             )
         }
         (None, None) => "\"YOUR PASSWORD\"".to_owned(),
-        // swanctl asks for it.
+        // swanctl asks for the secret.
         (None, Some(_)) => return String::new(),
     };
     format!(

@@ -66,7 +66,7 @@ impl Certificates {
         )?;
         writer.gauges(
             "certificate_overdue_timestamp_seconds",
-            "When its replacement is overdue, in Unix time.",
+            "When the replacement of that certificate is overdue, in Unix time.",
             series(|times| times.overdue),
         )
     }

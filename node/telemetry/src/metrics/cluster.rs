@@ -8,7 +8,7 @@ use evergate_ownership::paths::PathStatus;
 use evergate_state::State;
 use std::{fmt, time::Duration};
 
-/// The least silence after which the leader reports a member as unreachable.
+/// The minimum time without an answer after which the leader reports a member as unreachable.
 const SILENCE: Duration = Duration::from_secs(1);
 
 pub(super) fn write(

@@ -1,4 +1,4 @@
-//! Metrics of the faults that a member outlives.
+//! Metrics of the faults that a member survives.
 
 use super::writer::MetricWriter;
 use evergate_cluster::raft::CopyKind;

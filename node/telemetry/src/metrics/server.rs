@@ -27,7 +27,8 @@ use tokio::{
 };
 
 evergate_catalog::limits! {
-    /// Connections to the metrics port. A new one ends the oldest, so idle ones keep nobody out.
+    /// Connections to the metrics port. A new connection closes the oldest, so idle connections
+    /// cannot block scrapes.
     const MAX_CONNECTIONS: usize = 32;
 
     /// Lifetime of a connection to the metrics port. A connection carries one request, and
@@ -107,7 +108,7 @@ where
             && let Some(oldest) = open.pop_front()
         {
             oldest.abort();
-            // Its descriptor is free only once the task is gone.
+            // The connection's descriptor is free only once the task is gone.
             let _ = oldest.await;
         }
         open.push_back(tokio::spawn(converse(stream, Arc::clone(&page))));
@@ -120,7 +121,7 @@ async fn converse<F: Fn() -> Result<String, fmt::Error>>(stream: TcpStream, page
         .keep_alive(false)
         .max_buf_size(MAX_REQUEST)
         .serve_connection(TokioIo::new(stream), service);
-    // What a client does wrong is its own problem, and would let it fill the log.
+    // Errors of clients are not logged, because a client could then fill the log.
     let _ = timeout(CONNECTION_TIMEOUT, connection).await;
 }
 

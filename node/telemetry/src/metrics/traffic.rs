@@ -1,5 +1,5 @@
 //! Traffic by Child SA and by peer identity, for a bounded number of the Child SAs that this member
-//! serves. A Child SA that has a place keeps it for as long as it lives.
+//! serves. A Child SA that is tracked stays tracked for as long as it lives.
 
 use super::writer::MetricWriter;
 use evergate_config::TelemetryTable;
@@ -67,7 +67,7 @@ pub(super) struct Traffic {
     limit: usize,
     /// By inbound SPI.
     children: BTreeMap<u32, TrackedChild>,
-    /// The Child SAs that this scrape has found and that have no place yet, up to the limit.
+    /// The Child SAs that this scrape has found and that are not tracked yet, up to the limit.
     waiting: Vec<(u32, TrackedChild)>,
     /// The Child SAs that this scrape has found.
     found: usize,
@@ -112,7 +112,8 @@ impl Traffic {
         }
     }
 
-    /// Reads the counters, forgets Child SAs that are gone, and gives their places to those noted.
+    /// Reads the counters, forgets Child SAs that are gone, and tracks the noted ones in their
+    /// place.
     pub(super) fn update(&mut self, read: impl Fn(u32) -> Option<Reading>) {
         let mut before = std::mem::take(&mut self.peers);
         let candidates = std::mem::take(&mut self.children).into_iter();

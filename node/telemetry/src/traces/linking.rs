@@ -9,8 +9,8 @@ use opentelemetry::{
 use opentelemetry_sdk::trace::SpanData;
 use std::time::{Duration, SystemTime};
 
-/// Gives a span the IDs that follow from its key, and its real times. The fields that said so are
-/// removed.
+/// Gives a span the IDs that follow from its key, and its real times. The fields that carried these
+/// values are removed.
 pub(super) fn link(span: &mut SpanData) {
     let fields = &mut span.attributes;
     span.start_time = earlier(span.start_time, take(fields, BEGAN_AGO));

@@ -112,7 +112,8 @@ fn channel(collector: &OtlpEndpoint) -> Result<Channel, TelemetryError> {
         .map_err(|error| TelemetryError::Exporter(error.into()))?
         .connect_timeout(EXPORT_TIMEOUT)
         .timeout(EXPORT_TIMEOUT)
-        // A collector that vanished without a word would hold the connection for many minutes.
+        // A collector that vanished without closing the connection would hold the connection for
+        // many minutes.
         .http2_keep_alive_interval(10 * EXPORT_TIMEOUT)
         .keep_alive_timeout(EXPORT_TIMEOUT);
     let collector = collector.clone();

@@ -17,15 +17,15 @@ use script::Script;
 use std::collections::{BTreeMap, BTreeSet};
 
 // Settings of a child that no source can spell.
-/// Its interface.
+/// The child's interface.
 pub(crate) const DEVICE: &str = "= device";
-/// The addresses of that.
+/// The addresses of the interface.
 pub(crate) const DEVICE_ADDRESSES: &str = "= addresses";
-/// The MTU of that.
+/// The MTU of the interface.
 pub(crate) const DEVICE_MTU: &str = "= mtu";
-/// Present if the source routes `remote_ts` into it.
+/// Present if the source routes `remote_ts` into the interface.
 pub(crate) const DEVICE_IS_ROUTED: &str = "= routed";
-/// Its rank among the children of the interface.
+/// The child's rank among the children of the interface.
 pub(super) const PRIORITY: &str = "= priority";
 /// Present if the source's daemon makes no routes.
 pub(crate) const NO_ROUTES: &str = "= no routes";
@@ -103,8 +103,8 @@ impl Interfaces {
         let mut all = self.0.iter();
         if let Some((name, _)) = all.find(|(_, i)| !routes.is_empty() && i.routes == routes) {
             let why = format!(
-                "it has the routes of {name}, and so shares that device: of the tunnels that are \
-                 up, the one with the lowest priority sends"
+                "the child has the routes of {name}, and so shares that device: of the tunnels \
+                 that are up, the one with the lowest priority sends"
             );
             child.remark(Changed, &why);
             return name.clone();
@@ -125,8 +125,8 @@ impl Interface {
         self.mtu = self.mtu.or(mtu);
     }
 
-    /// Its selectors no longer protect a child's networks, so each gets a route or a blackhole.
-    /// `elsewhere` are those that have a route into another interface.
+    /// Selectors no longer protect the networks of a route-based child, so each network gets a
+    /// route or a blackhole. `elsewhere` are the networks that have a route into another interface.
     fn route(&mut self, child: &mut Section, script: &Script, elsewhere: &BTreeSet<IpNet>) {
         let mut networks = selectors::networks(child, "remote_ts");
         networks.retain(|network| network.prefix_len() > 0 && !self.is_on_link(network));

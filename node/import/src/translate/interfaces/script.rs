@@ -10,7 +10,7 @@ pub(super) struct Script {
     pub(super) device: Option<String>,
     pub(super) addresses: Vec<IpNet>,
     pub(super) routes: Vec<IpNet>,
-    /// Whether it makes a device, as far as its name, arguments and text tell.
+    /// Whether the script makes a device, as far as its name, arguments and text tell.
     pub(super) makes_device: bool,
 }
 
