@@ -80,7 +80,10 @@ fn two_members_and_a_distant_arbiter_survive_the_death_of_each() -> Result<()> {
 
     let flow = trio.traffic(V4, 10)?;
     trio.members[2].kill9()?;
-    trio.doctor_says(0, &["m3: quorum: it does not answer", "are no majority"])?;
+    trio.doctor_says(
+        0,
+        &["m3: quorum: the member does not answer", "are no majority"],
+    )?;
     trio.has_metric(0, r#"path_up{member="m3""#, ..1.0)?;
     trio.lost_nothing(&flow.stop())?;
     rekey(trio, &sas)?;
@@ -91,7 +94,7 @@ fn two_members_and_a_distant_arbiter_survive_the_death_of_each() -> Result<()> {
 fn two_members_survive_a_planned_stop_of_either() -> Result<()> {
     let mut trio = pair()?;
     let (is_good, said) = check(&trio.members[0])?;
-    ensure!(is_good && said.contains("but no crash"), "{said}");
+    ensure!(is_good && said.contains("but not a crash"), "{said}");
     let mut sas = trio.up(G)?;
     let owner = trio.active(G)?;
     // The owner, which leads by then, stops as soon as the standby has returned.

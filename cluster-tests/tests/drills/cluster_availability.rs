@@ -42,7 +42,7 @@ fn a_cluster_with_slow_disks_starts_and_replaces_its_leader() -> Result<()> {
         sync,
         ..Conditions::default()
     };
-    survives_a_death(&conditions, "disk: a write to its log takes")
+    survives_a_death(&conditions, "disk: a write to the member's Raft log takes")
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn the_switch_between_members_fails_and_their_second_path_carries_everything() -
     let rekeyed = trio.agree_on(G, 1, |now| now.child != up.child)?;
     trio.doctor_says(
         0,
-        &["m1: network: its path to m2 at 10.77.0.12:4510 is down"],
+        &["m1: network: the member's path to m2 at 10.77.0.12:4510 is down"],
     )?;
     let metrics = scrape(&trio.lab, &host(0))?;
     let is_up = |at| {
@@ -145,7 +145,7 @@ fn a_log_that_nobody_reads_stops_neither_a_rekey_nor_the_exit() -> Result<()> {
         let said = trio.members[1]
             .ctl(&["doctor"])
             .unwrap_or_else(|e| format!("{e:#}"));
-        Ok(said.contains("lines of its log were dropped"))
+        Ok(said.contains("lines of the member's log were dropped"))
     })?;
     trio.has_metric(0, "log_lines_dropped_total", 1.0..)?;
     trio.members[0].stop()?;

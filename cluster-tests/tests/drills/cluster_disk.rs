@@ -53,14 +53,14 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
     says(
         full,
         [
-            format!("{name}: failure: it has stopped serving"),
+            format!("{name}: failure: the member has stopped serving"),
             "No space left".to_owned(),
         ],
     )?;
     says(
         asked,
         [
-            format!("{name}: quorum: it does not answer"),
+            format!("{name}: quorum: the member does not answer"),
             "one more failure loses the quorum".to_owned(),
         ],
     )?;
@@ -132,7 +132,7 @@ fn a_disk_that_cannot_be_written_is_said_at_the_start() -> Result<()> {
     trio.members[other].spawn(&[(DISK, "size=4k,mode=0700")])?;
     trio.doctor_says(
         other,
-        &["disk: it has not started", "waiting for free space"],
+        &["disk: the member has not started", "waiting for free space"],
     )?;
     let pid = trio.members[other].process()?.pid().to_string();
     let state = trio.members[other]

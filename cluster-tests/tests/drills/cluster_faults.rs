@@ -18,7 +18,10 @@ fn is_named(trio: &Trio, leader: usize, n: usize) -> Result<()> {
     let name = format!("m{}", n + 1);
     let series = format!(r#"raft_member_reachable{{member="{name}"}}"#);
     trio.has_metric(leader, &series, ..1.0)?;
-    trio.doctor_says(leader, &[&format!("{name}: quorum: it does not answer")])
+    trio.doctor_says(
+        leader,
+        &[&format!("{name}: quorum: the member does not answer")],
+    )
 }
 
 #[test]
@@ -43,7 +46,10 @@ fn a_member_that_is_paused_cut_off_one_way_dead_or_a_day_ahead_is_named() -> Res
     let tomorrow = Duration::from_micros(now()).as_secs_f64() + 86_400.0;
     trio.members[n].start_again(&[("EVERGATE_CLOCK_AHEAD", "86400")])?;
     trio.has_metric(n, "system_time_seconds", tomorrow..)?;
-    trio.doctor_says(leader, &[&format!("m{}: clock: its clock is 86", n + 1)])?;
+    trio.doctor_says(
+        leader,
+        &[&format!("m{}: clock: the member's clock is 86", n + 1)],
+    )?;
     trio.finish().map(drop)
 }
 
@@ -65,7 +71,10 @@ fn a_disk_that_hangs_is_named_and_its_member_goes_on_serving() -> Result<()> {
         fs::write(&files[owner], "")?;
         trio.peer.rekey_child(C1)?;
         trio.has_metric(owner, "disk_write_seconds", 2.0..)?;
-        let finding = format!("m{}: disk: a write to its log takes", owner + 1);
+        let finding = format!(
+            "m{}: disk: a write to the member's Raft log takes",
+            owner + 1
+        );
         trio.doctor_says((owner + 1) % MEMBERS, &[&finding])?;
         sas = trio.agree_on(G, 1, |now| now.child != sas.child)?;
         fs::remove_file(&files[owner])?;

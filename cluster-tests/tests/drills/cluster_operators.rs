@@ -186,7 +186,7 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
         asked,
         "quorum",
         &name(other),
-        "does not answer (voter): its host is up, but the member was stopped",
+        "does not answer (voter): the host is up, but the member was stopped",
     )?;
     is_told(
         &trio,
@@ -201,7 +201,13 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
     );
     trio.doctor_says(asked, &[&single])?;
     trio.cut(other, true)?;
-    is_told(&trio, asked, "quorum", &name(other), "its host is down")?;
+    is_told(
+        &trio,
+        asked,
+        "quorum",
+        &name(other),
+        "the member's host is down",
+    )?;
     trio.cut(other, false)?;
     trio.members[active].kill9()?;
     is_told(

@@ -29,7 +29,7 @@ fn stalled_workers_cost_the_gateway_once_another_member_can_take_it() -> Result<
     fs::write(&stall, "")?;
     trio.peer.rekey_child(C1)?;
     trio.has_metric(0, "workers_stalled", 1.0..)?;
-    trio.doctor_says(1, &["m1: workers: its workers make no progress"])?;
+    trio.doctor_says(1, &["m1: workers: the member's workers make no progress"])?;
     flow.runs(100, secs(10))?;
     ensure!(trio.active(G)? == 0);
 
@@ -79,7 +79,10 @@ fn an_overloaded_host_is_named_and_keeps_its_gateway() -> Result<()> {
     trio.has_metric(owner, "cpu_wait_seconds", 0.05..)?;
     trio.doctor_says(
         owner,
-        &[&format!("m{}: cpu: its host is overloaded", owner + 1)],
+        &[&format!(
+            "m{}: cpu: the member's host is overloaded",
+            owner + 1
+        )],
     )?;
     drop(overload);
     flow.runs(3, secs(10))?;

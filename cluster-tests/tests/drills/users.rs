@@ -60,7 +60,7 @@ fn users_are_managed_beside_those_of_the_configuration() -> Result<()> {
             "one unicast address",
         ),
         ("remove bob", "part of the configuration"),
-        ("enable dave", "it was removed"),
+        ("enable dave", "the user was removed"),
         ("forget carol", "there is no removed user"),
     ] {
         let said = user(&member, line).unwrap_or_else(|error| error.to_string());

@@ -50,7 +50,7 @@ fn without_a_majority_it_says_what_it_waits_for_and_stops_when_asked() -> Result
     // The doctor needs no majority to look at the member's own files and host.
     std::fs::write(alone.dir().join("cluster.key"), "damaged")?;
     let said = alone.ctl(&["doctor"])?;
-    for part in ["quorum: it has not started", &absent, ": keys: "] {
+    for part in ["quorum: the member has not started", &absent, ": keys: "] {
         ensure!(said.contains(part), "{said}");
     }
     stops_soon(alone)?;

@@ -1,8 +1,8 @@
 //! Writes and reads the audit log.
 //!
-//! A call is entered before it does anything, and again with its result. A caller over TCP waits
-//! for the first entry, so nothing happens from afar without a record. A caller on the socket does
-//! not: it must be able to act while there is no majority.
+//! A call is recorded before it does anything, and again with its result. A caller over TCP waits
+//! for the first entry, so every remote action has a record. A caller on the socket does not wait,
+//! because it must be able to act without a quorum.
 
 use crate::{
     AdminError,
@@ -23,7 +23,7 @@ evergate_catalog::limits! {
     const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
 }
 
-/// A call that has been entered and has no result yet. If it is dropped, the caller went away.
+/// A call that has been recorded and has no result yet. If it is dropped, the caller went away.
 pub(crate) struct Audited<'a> {
     node: &'a RunningMember,
     entry: AuditEntry,
@@ -48,10 +48,10 @@ impl<'a> Audited<'a> {
         Self { node, entry }
     }
 
-    /// Enters a call that is about to begin.
+    /// Records a call that is about to begin.
     ///
     /// # Errors
-    /// If it came over TCP and there is no majority. It must not be carried out then.
+    /// If the call came over TCP and there is no quorum. The call must not be carried out then.
     pub(crate) async fn begin(
         node: &'a RunningMember,
         call: &Call,
@@ -78,7 +78,7 @@ impl<'a> Audited<'a> {
         Err(no_quorum())
     }
 
-    /// Enters the result. `refused` says that the call is known to have changed nothing.
+    /// Records the result. `refused` says that the call is known to have changed nothing.
     pub(crate) fn end(mut self, code: Code, text: &dyn Display, refused: bool) {
         self.entry.result = Some(AuditResult {
             code: code.into(),
@@ -87,7 +87,7 @@ impl<'a> Audited<'a> {
         });
     }
 
-    /// Enters the result of a call whose response says nothing of interest, or something secret.
+    /// Records the result of a call whose response is of no interest, or is secret.
     pub(crate) fn end_with<T>(self, result: &Result<T, AdminError>) {
         match result {
             Ok(_) => self.end(Code::Ok, &"done", false),
@@ -135,7 +135,7 @@ impl Drop for Audited<'_> {
     }
 }
 
-/// Enters a call that was turned down before it began.
+/// Records a call that was refused before it began.
 pub(crate) fn refused(
     node: &RunningMember,
     call: &Call,

@@ -32,7 +32,7 @@ impl Drop for Stopper {
     }
 }
 
-/// Starts the thread, which ends with the current runtime, and returns the thread's own.
+/// Starts the thread, which ends with the current runtime, and returns the thread's runtime.
 pub(crate) async fn start() -> io::Result<Handle> {
     let (reply, started) = oneshot::channel();
     let (stop, stopping) = oneshot::channel();
@@ -77,7 +77,7 @@ pub(crate) fn spawning_on(member: Handle, mut body: Body) -> Body {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, AdminError> {
-    // Handshakes sign and verify on the same pool. The turn is held by the work, not by the call,
+    // Handshakes sign and verify on the same pool. The permit is held by the work, not by the call,
     // since the work goes on when its call is cancelled.
     static TURNS: Semaphore = Semaphore::const_new(2);
     let turn = TURNS.acquire().await;

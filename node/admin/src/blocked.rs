@@ -1,5 +1,5 @@
-//! Sources that have too many half-open or failed IKE SAs. Each member counts for itself.
-//! Logins that have to wait are the whole cluster's.
+//! Sources that have too many half-open or failed IKE SAs. Each member counts for itself. Login
+//! delays apply to the whole cluster.
 
 use crate::{AdminError, cluster::count, forward::ask_others, sas::network};
 use evergate_ike::policy::local_user;
@@ -44,7 +44,7 @@ fn blocked_login((scope, wait): (&LoginScope, Duration)) -> BlockedLogin {
     }
 }
 
-/// Ends the waits of a name and of a network, and returns their number.
+/// Ends the login delays of a name and of a network, and returns their number.
 async fn unblock_logins(node: &RunningMember, of: LoginScope) -> Result<usize, AdminError> {
     let parts = &node.gateways.parts;
     let now = parts.local.clock.now();
@@ -56,8 +56,9 @@ async fn unblock_logins(node: &RunningMember, of: LoginScope) -> Result<usize, A
     });
     if waits > 0 {
         let proposed = parts.log.propose(Command::ForgetLoginFailures(of));
-        let late =
-            |_| AdminError::TimedOut("no quorum: the change takes effect if it returns".into());
+        let late = |_| {
+            AdminError::TimedOut("no quorum: the change takes effect if the quorum returns".into())
+        };
         let outcome = timeout(COMMIT_TIMEOUT, proposed).await.map_err(late)?;
         outcome.map_err(|failed| AdminError::Unavailable(failed.to_string()))?;
     }

@@ -12,7 +12,8 @@ use evergate_proto::admin::{self, ListAlgorithmsResponse, ListAuthoritiesRespons
 use std::collections::BTreeMap;
 use x509_cert::{der::Decode, name::RdnSequence};
 
-/// Users that are listed for a certificate. A gateway's own may serve thousands of connections.
+/// Users that are listed for a certificate. A gateway's own certificate may serve thousands of
+/// connections.
 const MAX_USERS: usize = 16;
 
 /// The certificates that we show to peers.

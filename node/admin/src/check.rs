@@ -23,7 +23,7 @@ pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
     found
 }
 
-/// The same without the ports, which a member that is starting may have itself.
+/// Like `check_host`, but does not check the ports, which a starting member may have bound itself.
 pub(crate) fn check_host_environment(config: &Config, member: &MemberTable) -> Vec<Finding> {
     let (policy, plane) = (&config.policy, &config.dataplane);
     let mut found = Vec::new();
@@ -75,7 +75,7 @@ fn credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
     }
 }
 
-/// The fault of credential files that can be read here, and would work on no host.
+/// Returns the error in credential files that are readable here, but would be unusable on any host.
 pub fn wrong_credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
     let credentials = reload::credentials(cluster).ok()?;
     let wrong = credentials

@@ -24,7 +24,7 @@ pub(crate) async fn get(
     blocking(move || find(&policy, &request, user.as_ref())).await?
 }
 
-/// Describes the first connection that admits the user, or says why the closest does not.
+/// Describes the first connection that admits the user, or returns why the closest match does not.
 fn find(
     policy: &Policy,
     request: &GetClientSettingsRequest,
@@ -150,7 +150,8 @@ fn describe(
     })
 }
 
-/// The chain that a client gets which asks for none: the first with an RSA key, or else the first.
+/// The chain for a client that requests no certificate: the first with an RSA key, or else the
+/// first.
 fn chain(connection: &Connection) -> Option<&Vec<Vec<u8>>> {
     let LocalAuth::Pubkey { credentials, .. } = &connection.auth.local else {
         return None;

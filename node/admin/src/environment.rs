@@ -19,17 +19,17 @@ pub trait LogFilter: Send + Sync {
 
 /// The environment of a member that runs on a real machine.
 pub struct HostEnvironment {
-    /// Its configuration file.
+    /// The member's configuration file.
     pub file: Option<PathBuf>,
     /// The tunnel device.
     pub tun: String,
     /// The table of protected routes; also the priority of the rule that selects it.
     pub route_table: u32,
-    /// The filter of its log.
+    /// The filter of the member's log.
     pub log_filter: Arc<dyn LogFilter>,
-    /// Counts the lines that its log has dropped.
+    /// Counts the lines that the member's log has dropped.
     pub dropped_lines: fn() -> u64,
-    /// What is left of its privileges.
+    /// The privileges that the process has kept.
     pub privileges: Arc<Privileges>,
 }
 

@@ -105,7 +105,7 @@ impl AdminError {
         }
     }
 
-    /// Its gRPC status code.
+    /// The error's gRPC status code.
     pub(crate) fn code(&self) -> Code {
         match self {
             Self::Invalid(_) | Self::Field { .. } => Code::InvalidArgument,

@@ -1,5 +1,5 @@
 //! Connection failures: their causes and the recovery in progress. Only the member that serves a
-//! connection knows, so the others are asked.
+//! connection knows its failures, so the other members are queried.
 
 use crate::forward::ask_others;
 use evergate_gateway::clock::calendar;
@@ -68,7 +68,7 @@ impl ClusterFailures {
     }
 }
 
-/// The troubles of the connections that this member serves.
+/// The failures of the connections that this member serves.
 pub(crate) async fn here(
     node: &RunningMember,
     request: &ListConnectionsRequest,
@@ -125,7 +125,7 @@ async fn unresponsive(node: &RunningMember) -> HashMap<String, UnresponsiveSas> 
     all
 }
 
-/// A moment of this process in Unix milliseconds.
+/// Converts an instant of this process to Unix milliseconds.
 fn unix_ms(at: Instant) -> u64 {
     let now = Instant::now();
     let [ahead, ago] = [at.duration_since(now), now.duration_since(at)]

@@ -90,7 +90,7 @@ pub(super) async fn redirect(
 }
 
 /// Fetches other members' data plane counters for the Child SAs of these records, by SPI. A member
-/// that does not answer is added to `silent`, and those are not asked.
+/// that does not answer is added to `silent`, and members in that list are not asked.
 pub(super) async fn counters(
     node: &RunningMember,
     records: &[Arc<Record>],

@@ -23,7 +23,7 @@ evergate_catalog::limits! {
 
 /// Installs the handler for requests forwarded by other members.
 pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
-    // The cluster outlives the member: it must not keep it alive.
+    // The cluster outlives the member: the handler must not keep the member alive.
     let (weak, doctor) = (Arc::downgrade(node), Arc::clone(doctor));
     let handler: ForwardHandler = Arc::new(move |from, request| {
         let (node, doctor) = (weak.upgrade(), Arc::clone(&doctor));

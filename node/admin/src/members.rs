@@ -83,7 +83,8 @@ pub(super) async fn remove(
     }
 }
 
-/// Has the leader do it. A member that leads no more says so, and the next one is asked.
+/// Runs the request on the leader. If that member is no longer the leader, the request goes to the
+/// new leader.
 async fn at_leader(node: &Arc<RunningMember>, call: Call) -> Result<Answer, AdminError> {
     let cluster = &node.coordinator.cluster;
     if !cluster.has_interconnect() {
@@ -128,7 +129,7 @@ async fn at_leader(node: &Arc<RunningMember>, call: Call) -> Result<Answer, Admi
 /// Runs the call locally, if this member is the leader.
 ///
 /// # Errors
-/// [`AdminError::Superseded`] if it does not, or no more.
+/// [`AdminError::Superseded`] if this member is not the leader, or is no longer.
 pub(super) async fn run_as_leader(
     node: &Arc<RunningMember>,
     call: Call,
@@ -183,7 +184,7 @@ impl MembershipEditor<'_> {
             }
             let goes = |m: &&MemberStatus| m.name != but && state.dismissed(m.id).is_some();
             match members.iter().find(goes) {
-                Some(m) => Err(under_way(format!("{} goes", m.name))),
+                Some(m) => Err(under_way(format!("{} is being removed", m.name))),
                 None => Ok(()),
             }
         })
@@ -390,7 +391,7 @@ impl MembershipEditor<'_> {
             "removing {name:?} at an operator's request"
         );
         if nodes.is_empty() {
-            // It has no Raft node; remove its leftover registration.
+            // The member has no Raft node; remove its leftover registration.
             nodes.push(0);
         }
         for node in nodes {
@@ -438,7 +439,7 @@ impl MembershipEditor<'_> {
         )
         .await
         {
-            // It never ran.
+            // The member never ran.
             Ok(Ok(Outcome::Refused(Refusal::UnknownMember(_)))) => return Ok(0),
             Ok(Ok(_)) => {}
             Ok(Err(e)) => return Err(AdminError::Unavailable(e.to_string())),
@@ -503,7 +504,8 @@ fn check_majority(members: &[MemberStatus], name: &str) -> Result<usize, AdminEr
         .filter(|m| m.voter && m.name != name)
         .collect();
     if rest.iter().all(|m| m.is_arbiter()) {
-        let why = format!("{name:?} is the only voter: a cluster needs one that is no arbiter");
+        let why =
+            format!("{name:?} is the only voter: a cluster needs a voter that is not an arbiter");
         return Err(AdminError::Refused(why));
     }
     let votes = members.iter().any(|m| m.voter && m.name == name);

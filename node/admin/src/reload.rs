@@ -47,7 +47,7 @@ impl Reloader {
         }
     }
 
-    /// Reloads all that can be, and says what became of the policy.
+    /// Reloads everything that can be reloaded, and returns a sentence about the policy.
     pub(crate) async fn reload(&self) -> Result<String, AdminError> {
         let _turn = self.turn.lock().await;
         self.signals.credentials.notify_one();

@@ -202,7 +202,7 @@ impl Mask {
     }
 }
 
-/// A list in the making.
+/// A listing in progress.
 struct Listing {
     node: Arc<RunningMember>,
     pieces: BoxStream<'static, Vec<Arc<Record>>>,

@@ -1,4 +1,5 @@
-//! Requests about the gateways of the process that is called, for whatever leads traffic to it.
+//! Requests about the gateways of the process that is called, for programs that steer traffic to
+//! that process.
 
 use evergate_member::{gateways, running::RunningMember};
 use evergate_proto::admin::{ServedGateway, WatchGatewaysResponse};

@@ -36,8 +36,8 @@ evergate_catalog::limits! {
     const MAX_DOCUMENT: usize = 16 << 20;
 }
 
-/// Silence after which a client over TCP is pinged, and the time that it has to answer. A client
-/// that has vanished gives its places back after both.
+/// Idle time after which a client over TCP is pinged, and the time that it has to answer. A client
+/// that has vanished gives its slots back after both.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The listeners on which the API is served.

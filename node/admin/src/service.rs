@@ -39,7 +39,7 @@ pub(crate) struct AdminService {
     pub(crate) node: Arc<RunningMember>,
     pub(crate) doctor: Arc<Doctor>,
     pub(crate) reloader: Arc<Reloader>,
-    /// Makes the edits of resources at this member take turns, so that none has to be repeated.
+    /// Serialises the edits of resources at this member, so that none has to be repeated.
     pub(crate) edits: tokio::sync::Mutex<()>,
 }
 

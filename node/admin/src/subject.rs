@@ -39,8 +39,8 @@ subjects! {
     Failure = "failure",
     /// No symptom yet. The single failures, of a member or of the network between members, that
     /// would stop established traffic now. The doctor assumes that all members have the
-    /// `without_quorum` of the one that is asked. Switches, routers and power that members share
-    /// are not known to the doctor.
+    /// `without_quorum` of the queried member. Switches, routers and power that members share are
+    /// not known to the doctor.
     Redundancy = "redundancy",
     /// Peers get no answers. The member's workers [make no
     /// progress](cluster.md#when-a-member-makes-no-progress).
@@ -67,8 +67,8 @@ subjects! {
     /// with a `mode = "pass"` child.
     Network = "network",
     /// An address is unreachable. The link is down on the interface that has, or would get, the
-    /// address. In a cluster also: a route to peers is missing, or its next hop is silent ([when a
-    /// link fails](cluster.md#when-a-link-fails)).
+    /// address. In a cluster also: a route to peers is missing, or its next hop does not answer
+    /// ([when a link fails](cluster.md#when-a-link-fails)).
     Link = "link",
     /// Protected packets do not reach the tunnel. Another routing rule (`ip rule`) precedes the
     /// member's.

@@ -26,7 +26,7 @@ const MAX_SELECTIONS: usize = 8;
 
 /// The IKE SAs that a request selects.
 enum Selector {
-    /// This one, and those that rekeys or resumptions have made of it since this time.
+    /// This IKE SA, and the SAs that rekeys or resumptions have derived from it since this time.
     Session(Arc<Record>, UnixMillis),
     Connection(String),
     Identity(IdPattern),
@@ -35,7 +35,8 @@ enum Selector {
 }
 
 impl Selector {
-    /// Whether it selects an SA of a session that had begun `by` then. Later logins are not meant.
+    /// Whether the selector matches an SA of a session that had begun `by` then. Later logins are
+    /// not selected.
     fn selects(&self, record: &Record, by: UnixMillis) -> bool {
         let e = record.phase.established();
         let began = e.map_or(record.created, |e| e.authenticated);
@@ -174,8 +175,10 @@ async fn until_closed(
     let owner = (node.replica).read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
     let name = lookup::name_of(node, gateway);
     let why = match owner {
-        Some(member) => format!("its owner {member} cannot be reached, or does not answer"),
-        None => "it has no owner".to_owned(),
+        Some(member) => {
+            format!("the gateway's owner {member} cannot be reached, or does not answer")
+        }
+        None => "the gateway has no owner".to_owned(),
     };
     Err(AdminError::Unavailable(format!(
         "the termination is committed, but gateway {name:?} has not confirmed it, because {why}; \

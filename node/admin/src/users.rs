@@ -1,4 +1,5 @@
-//! The users of the cluster. Those of the policy are listed here, and changed only there.
+//! The users of the cluster. Users of the policy are listed here too, but can be changed only in
+//! the policy.
 
 use crate::{AdminError, access::tokens::commit, walk};
 use evergate_config::{review, unknown_group};
@@ -60,7 +61,8 @@ pub(crate) async fn update(
     let (entry, bar) = node.replica.read(read);
     let is_switch = nt_hash.is_none() && request.groups.is_none() && request.addresses.is_none();
     match (request.disabled.filter(|_| is_switch), entry) {
-        // A user who is disabled too takes two calls, so that no suspension ends unnoticed.
+        // A user who is both disabled and suspended needs two calls, so that no suspension ends
+        // unnoticed.
         (Some(false), Some(user)) if bar == Some(Bar::Suspended) && !user.disabled => {
             commit(node, Command::LiftBar(name.clone())).await?;
             return Ok(changed(node, &name, &user, false));
@@ -75,7 +77,7 @@ pub(crate) async fn update(
     let before = added(node, &name)?;
     // A certificate, a key or a RADIUS server may vouch for a name that has no entry.
     if before.is_none() && (request.disabled != Some(true) || bar.is_some()) {
-        let why = bar.map_or("", |_| ": it was removed");
+        let why = bar.map_or("", |_| ": the user was removed");
         return Err(AdminError::NotFound(format!(
             "there is no user {name:?}{why}"
         )));
@@ -134,7 +136,8 @@ pub(crate) async fn remove(
     Ok(RemoveUserResponse { known })
 }
 
-/// Warnings about those to whom a new policy would give more by taking something away.
+/// Warnings about users who would gain access because a new policy takes a connection away from
+/// them.
 ///
 /// # Errors
 /// If the policy gives a user a group that nothing names, which a partial document does not show.
@@ -149,7 +152,8 @@ pub(crate) fn review_policy(state: &State, policy: &Policy) -> Result<Vec<String
     }
     let warning = |(name, _, shift)| match shift {
         AccessShift::Widened { lost, instead } => Some(format!(
-            "warning: user {name:?} is suspended: it loses connection {lost:?}, and would get connection {instead:?} with other networks; `ctl user enable` accepts that"
+            "warning: user {name:?} is suspended: the user loses connection {lost:?}, and would \
+             get connection {instead:?} with other networks; `ctl user enable` accepts that"
         )),
         _ => None,
     };
@@ -163,7 +167,9 @@ pub(crate) fn review_policy(state: &State, policy: &Policy) -> Result<Vec<String
     };
     let returning = policy.users.iter().filter(returns).take(MAX_NAMED);
     all.extend(returning.map(|(name, _)| {
-        format!("warning: user {name:?} was removed or disabled, and this policy has it enabled")
+        format!(
+            "warning: user {name:?} was removed or disabled, and this policy has the user enabled"
+        )
     }));
     all.extend(review::widenings(state.policy(), policy));
     Ok(all)
@@ -212,7 +218,8 @@ fn added(node: &RunningMember, name: &str) -> Result<Option<User>, AdminError> {
     node.replica.read(|state| {
         if state.policy().users.contains_key(name) {
             return Err(AdminError::Refused(format!(
-                "user {name:?} is part of the configuration: change it there, and apply that; `ctl user disable` keeps it out meanwhile"
+                "user {name:?} is part of the configuration: change it there, and apply that; \
+                 `ctl user disable` blocks the user meanwhile"
             )));
         }
         Ok(state.added_user(name).cloned())

@@ -25,7 +25,8 @@ pub(crate) fn page(size: u32) -> usize {
 }
 
 /// Reads one piece on the member's runtime. The API's own thread has a low priority: on a busy host
-/// it would be set aside with the state in its hands, and commits would wait for its next turn.
+/// that thread could be preempted while it holds the state's lock, and commits would wait for its
+/// next turn.
 pub(crate) async fn piece<T: Send + 'static>(
     replica: &Replica,
     read: impl FnOnce(&State) -> T + Send + 'static,
@@ -94,7 +95,7 @@ pub(crate) fn leased(node: &RunningMember) -> impl Stream<Item = Vec<IpAddr>> + 
     pieces(node.replica.clone(), None, read, |address| *address)
 }
 
-/// Shows every IKE SA to `look`.
+/// Calls `look` for every IKE SA.
 pub(crate) async fn each_sa(node: &RunningMember, mut look: impl FnMut(&Record) + Send) {
     let mut pieces = pin!(sas(node, None));
     while let Some(piece) = pieces.next().await {

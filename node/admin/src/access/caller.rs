@@ -4,17 +4,17 @@ use super::tokens;
 use crate::AdminError;
 use evergate_state::ApiRole;
 
-/// Somebody who has proven who they are.
+/// An authenticated caller.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// The kind of proof and its name.
+    /// The kind of credential, and its name.
     pub(crate) name: String,
     pub(crate) role: ApiRole,
-    /// Expiry time of the proof, in Unix milliseconds.
+    /// Expiry time of the credential, in Unix milliseconds.
     pub(crate) expires_at_ms: Option<u64>,
-    /// The certificates that the proof depends on, in DER.
+    /// The certificates that the credential depends on, in DER.
     pub(super) chain: Vec<Vec<u8>>,
-    /// The digest of the token, if that is the proof.
+    /// The digest of the token, if the caller authenticated with a token.
     pub(super) token: Option<tokens::Digest>,
 }
 
@@ -37,7 +37,7 @@ impl Call {
     }
 }
 
-/// Bytes that nobody can guess.
+/// Cryptographically random bytes.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     evergate_ike::env::Entropy::fill(&mut evergate_gateway::clock::SystemEntropy, &mut bytes);

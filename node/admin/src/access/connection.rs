@@ -1,4 +1,4 @@
-//! A connection to the API, and what is known of its other end.
+//! A connection to the API, and the client at its other end.
 
 use super::{Access, ApiTls, Caller, tokens};
 use crate::AdminError;
@@ -24,9 +24,9 @@ use tonic::{codegen::http::HeaderValue, transport::server::Connected};
 
 /// The other end of a connection.
 pub(crate) struct ApiClient {
-    /// Its address; `None` on the Unix socket.
+    /// The client's address; `None` on the Unix socket.
     pub(super) from: Option<SocketAddr>,
-    /// What decides on calls without a token.
+    /// The credentials that apply to calls without a token.
     proof: Proof,
     standing: Mutex<Standing>,
     /// Cancelled to close the connection, and when it is closed.
@@ -34,19 +34,20 @@ pub(crate) struct ApiClient {
 }
 
 enum Proof {
-    /// It could open the Unix socket.
+    /// The client could open the Unix socket.
     Local(Caller),
-    /// The certificates of its TLS handshake, if any. They are judged again at each call.
+    /// The certificates of the client's TLS handshake, if any. They are validated again at each
+    /// call.
     Chain(Arc<ApiTls>, Vec<Vec<u8>>),
 }
 
 #[derive(Default)]
 struct Standing {
-    /// Its place among unauthenticated clients, until it has authenticated.
+    /// The client's slot among unauthenticated connections, until it has authenticated.
     probation: Option<HandshakePermit>,
-    /// Its place among the connections of its role, from then on.
+    /// The client's slot among the connections of its role, once it has authenticated.
     place: Option<OwnedSemaphorePermit>,
-    /// The digests of the valid tokens that it has shown.
+    /// The digests of the valid tokens that the client has shown.
     tokens: BTreeSet<tokens::Digest>,
 }
 
@@ -82,8 +83,8 @@ impl ApiClient {
         self.standing.lock()
     }
 
-    /// The caller of a call with this authorization header. A token counts before a certificate.
-    /// The first success ends the connection's probation.
+    /// The caller of a call with this authorization header. A token takes precedence over a
+    /// certificate. The first success ends the connection's probation.
     pub(super) fn caller(
         &self,
         access: &Access,
@@ -110,12 +111,13 @@ impl ApiClient {
         Ok(caller)
     }
 
-    /// Whether it has yet to authenticate, or found no place when it did.
+    /// Whether the client has yet to authenticate, or found no slot when it did.
     pub(super) fn is_on_probation(&self) -> bool {
         self.standing().place.is_none()
     }
 
-    /// Checks the credentials that it has shown again. Streams outlast the check of their call.
+    /// Checks the credentials that the client has shown again. Streams outlast the check of their
+    /// call.
     pub(super) fn check_again(&self, access: &Access) -> Result<(), AdminError> {
         // A certificate without a role may accompany a token.
         if let Proof::Chain(tls, chain) = &self.proof

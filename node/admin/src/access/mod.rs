@@ -1,4 +1,4 @@
-//! Access control. Every call passes [`Guarded`], which finds out the caller, checks the role,
+//! Access control. Every call passes [`Guarded`], which identifies the caller, checks the role,
 //! bounds what the call may cost and gives it a request ID.
 
 mod caller;
@@ -75,7 +75,7 @@ const REQUEST_ID: &str = "x-request-id";
 /// Length of a request ID that a client chooses.
 const MAX_REQUEST_ID: usize = 64;
 
-/// A number of places for each role.
+/// A number of slots for each role.
 struct Places([Arc<Semaphore>; ApiRole::ALL.len()]);
 
 impl Places {
@@ -97,7 +97,7 @@ pub(crate) struct Access {
     tls: Option<Arc<ApiTls>>,
     connections: Places,
     calls: Places,
-    /// Limits the log lines about those who have not authenticated.
+    /// Limits the log lines about unauthenticated clients.
     unauthenticated: PerSecondLimit,
     /// Limits the audit entries about roles that are too low, for each caller.
     denials: Mutex<HashMap<String, PerSecondLimit>>,
@@ -120,14 +120,15 @@ impl Access {
         tokens::bearer(&self.node, self.tls.as_deref(), digest)
     }
 
-    /// Logs that a connection or a call was turned away.
+    /// Logs that a connection or a call was refused.
     fn log_refusal(&self, from: std::net::SocketAddr, why: &dyn std::fmt::Display) {
         if let Some(suppressed) = self.unauthenticated.pass(Instant::now()) {
             log!(ApiRefused, %from, suppressed, "refused a caller of the API: {why}");
         }
     }
 
-    /// If a denied call is audited, returns the number of its caller's that were not.
+    /// If a denied call is audited, returns the number of the caller's earlier denials that were
+    /// not audited.
     fn pass_denial(&self, caller: &str) -> Option<u64> {
         let mut all = self.denials.lock();
         if all.len() >= MAX_DENIED_CALLERS && !all.contains_key(caller) {
@@ -138,7 +139,7 @@ impl Access {
         own.pass(Instant::now())
     }
 
-    /// Decides on a call. One over TCP gets a place, which it must hold until it ends.
+    /// Admits or denies a call. A call over TCP gets a slot, which it must hold until it ends.
     fn admit(
         &self,
         request: &Request<Body>,
@@ -194,7 +195,7 @@ impl Guarded {
             Err(error) => return Status::from(error).into_http(),
         };
         if call.caller.role < ApiRole::Administrator {
-            let too_long = |_| Status::invalid_argument("the request is too long, or broke off");
+            let too_long = |_| Status::invalid_argument("the request is too long, or incomplete");
             request =
                 request.map(|body| Body::new(Limited::new(body, MAX_REQUEST).map_err(too_long)));
         }
@@ -204,7 +205,7 @@ impl Guarded {
             Ok(Ok(response)) => response.map(|body| background::spawning_on(self.member, body)),
             Err(error) => return Status::internal(error.to_string()).into_http(),
         };
-        // A stream holds its place until it ends or its reader goes away.
+        // A stream holds its slot until it ends or its reader goes away.
         let holding = move |error| {
             let _held = &place;
             error

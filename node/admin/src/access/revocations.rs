@@ -26,7 +26,7 @@ struct Listed {
 }
 
 fn tag(issuer: &[u8], serial: &[u8]) -> CertificateTag {
-    // A name in DER says where it ends.
+    // A name in DER includes its length.
     let mut hasher = Hasher::new(&SHA256);
     hasher.update(issuer);
     hasher.update(serial);
@@ -80,14 +80,14 @@ impl CrlFile {
             .copied()
             .collect();
         if !new.is_empty() && node.coordinator.quorum.lost_for().is_none() {
-            // What is lost here is proposed again at the next look.
+            // Entries whose proposal is lost are proposed again at the next check.
             let _ = node
                 .replica
                 .propose_lazy(vec![Command::RevokeApiCertificates(new)]);
         }
     }
 
-    /// Says so if the other members will never learn of some entries.
+    /// Returns a warning if some entries cannot be replicated to the other members.
     pub(super) fn unshared(&self, node: &RunningMember) -> Option<String> {
         let shared = shared(node);
         let count = self.listed.load().tags.difference(&shared).count();

@@ -4,7 +4,7 @@ use crate::AdminError;
 use evergate_proto::admin::Role;
 use evergate_state::ApiRole;
 
-/// The calls of readers.
+/// The calls that readers may make.
 const READING: &[&str] = &[
     "DiffRevisions",
     "GetCaller",
@@ -31,7 +31,8 @@ const READING: &[&str] = &[
     "WatchGateways",
 ];
 
-/// The further calls of operators. Diagnose is among them because it makes every member work.
+/// The further calls that operators may make. Diagnose is among them because it causes work on
+/// every member.
 const OPERATING: &[&str] = &[
     "Diagnose",
     "DrainGateways",
@@ -44,8 +45,8 @@ const OPERATING: &[&str] = &[
     "Unblock",
 ];
 
-/// The lowest role that may call a path. Whatever is not listed is for administrators. That
-/// includes dry runs of ApplyConfig, because they would confirm guesses at secrets.
+/// The lowest role that may call a path. Calls that are not listed need the administrator role.
+/// That includes dry runs of ApplyConfig, because they would confirm guesses at secrets.
 pub(super) fn needed_for(path: &str) -> ApiRole {
     match path.rsplit_once('/').unwrap_or_default() {
         ("/evergate.admin.v1.Admin", method) if READING.contains(&method) => ApiRole::Reader,

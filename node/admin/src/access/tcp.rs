@@ -1,5 +1,5 @@
-//! Connections over TCP. Anybody can open one, so until it has authenticated it holds one of a few
-//! places, for a few seconds.
+//! Connections over TCP. Anybody can open a connection, so unauthenticated connections are limited
+//! to a few slots and a few seconds.
 
 use super::{Access, ApiStream, ApiTls, connection::ApiClient};
 use crate::AdminError;
@@ -56,7 +56,7 @@ pub(crate) async fn accept(
     let unauthenticated = HandshakeLimiter::new(Vec::new);
     loop {
         for _ in 0..ACCEPTED_AT_ONCE {
-            // An error is a connection that is gone again, or a passing lack of descriptors.
+            // An error is a connection that is gone again, or a temporary lack of file descriptors.
             let Ok((tcp, from)) = listener.accept().await else {
                 break;
             };
@@ -80,7 +80,7 @@ async fn attend(
     server: mpsc::Sender<ApiStream>,
 ) {
     let began = Instant::now();
-    // If this fails the socket is dead, which the handshake finds out.
+    // If this fails the socket is dead, which the handshake detects.
     let _ = tcp.set_nodelay(true);
     let trust = tls.current();
     let accepted = timeout_at(began + PROBATION, trust.acceptor.accept(tcp)).await;
@@ -88,14 +88,15 @@ async fn attend(
         Ok(stream) => stream,
         Err(error) => {
             access.log_refusal(from, &format_args!("TLS: {error}"));
-            // Holding the place makes the number of places a limit on the rate too.
+            // Holding the slot makes the number of slots a rate limit too.
             return sleep_until(began + MIN_HOLD_TIME).await;
         }
     };
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let chain = chain.iter().map(|der| der.to_vec()).collect();
     let client = ApiClient::remote(from, tls, chain, probation);
-    // A certificate ends the probation at once. If it does not, the first call is told why.
+    // A certificate ends the probation at once. If it does not, the first call fails with the
+    // reason.
     let _ = client.caller(&access, None);
     let connection = ApiStream::new(Box::new(stream), Arc::clone(&client));
     if server.send(connection).await.is_err() {
@@ -104,7 +105,7 @@ async fn attend(
     let check = || {
         if client.is_on_probation() && began.elapsed() > PROBATION {
             return Err(AdminError::Unauthenticated(
-                "it was not admitted in time".into(),
+                "the client was not admitted in time".into(),
             ));
         }
         client.check_again(&access)

@@ -30,11 +30,12 @@ use zeroize::Zeroizing;
 /// Interval at which the files are compared with those in use.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The TLS settings, which follow their files.
+/// The TLS settings, which are reloaded when their files change.
 pub(crate) struct ApiTls {
     config: AdminConfig,
     trust: ArcSwap<Trust>,
-    /// They are read apart from the other files, so that no fault of those holds a revocation up.
+    /// The CRLs are read separately, so that an error in the other files does not delay a
+    /// revocation.
     crls: Vec<CrlFile>,
 }
 
@@ -71,7 +72,7 @@ impl Files {
 fn objects<T: PemObject>(pem: &[u8], key: &str) -> anyhow::Result<Vec<T>> {
     let all: Result<Vec<T>, _> = T::pem_slice_iter(pem).collect();
     let all = all.ok().filter(|all| !all.is_empty());
-    all.with_context(|| format!("{key} does not hold what it should, in PEM"))
+    all.with_context(|| format!("{key} does not hold the expected objects, in PEM"))
 }
 
 impl Trust {
@@ -83,7 +84,8 @@ impl Trust {
         }
         let crls = files.crl.as_deref().map(crls);
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        // A client without a certificate may have a token, and is otherwise told what it lacks.
+        // A client without a certificate may have a token, and otherwise gets an error that names
+        // what is missing.
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
                 .with_crls(crls.transpose()?.unwrap_or_default())
@@ -108,7 +110,7 @@ impl Trust {
         })
     }
 
-    /// The path from a caller's certificate up to a CA. Unlike the TLS handshake, this heeds the
+    /// The path from a caller's certificate up to a CA. Unlike the TLS handshake, this checks the
     /// validity and the constraints of the CA's own certificate.
     fn path(&self, own: &[u8], between: &[Vec<u8>]) -> Result<Vec<Certificate>, CertificateError> {
         let between: Vec<&[u8]> = between.iter().map(Vec::as_slice).collect();
@@ -147,7 +149,7 @@ impl ApiTls {
         lists.into_iter().collect()
     }
 
-    /// Tells the other members of the revocations that they do not know yet.
+    /// Replicates the revocations that the other members do not have yet.
     pub(crate) fn share_revocations(&self, node: &RunningMember) {
         for file in &self.crls {
             file.share(node);
@@ -157,15 +159,18 @@ impl ApiTls {
     /// The reasons why a revocation might not count.
     pub(crate) fn failures(&self, node: &RunningMember) -> Vec<String> {
         let none = self.crls.is_empty().then(|| {
-            "its API has no CRL, so it cannot learn that a caller's certificate is revoked: set crl in [cluster] or [admin]".to_owned()
+            "the member's API has no CRL, so it cannot learn that a caller's certificate is \
+             revoked: set crl in [cluster] or [admin]"
+                .to_owned()
         });
         let unusable = self.crls.iter().filter_map(|file| file.reload().err());
-        let unusable = unusable.map(|e| format!("its API learns of no revocations: {e:#}"));
+        let unusable =
+            unusable.map(|e| format!("the member's API learns of no revocations: {e:#}"));
         let unshared = self.crls.iter().filter_map(|file| file.unshared(node));
         unusable.chain(unshared).chain(none).collect()
     }
 
-    /// Follows the files forever, and says once what is wrong with them.
+    /// Reloads the files whenever they change, and logs each error once. Never returns.
     pub(crate) async fn follow(self: Arc<Self>, node: Arc<RunningMember>) {
         let mut said = None;
         loop {
@@ -182,7 +187,8 @@ impl ApiTls {
         }
     }
 
-    /// The caller that a chain of certificates stands for now. Its key has been proven.
+    /// The caller that a chain of certificates stands for now. The TLS handshake has proved
+    /// possession of the key.
     pub(super) fn caller(
         &self,
         node: &RunningMember,

@@ -18,7 +18,7 @@ const PREFIX: &str = "evergate-api-";
 
 const DAY: u64 = 86_400;
 
-/// Lifetime of a token in days, unless the request names one, and the longest.
+/// Lifetime of a token in days, unless the request names one, and the maximum lifetime.
 const DEFAULT_DAYS: u64 = 30;
 const MAX_DAYS: u64 = 366;
 
@@ -70,8 +70,8 @@ pub(super) fn bearer(
     })
 }
 
-/// The reason why a token is not valid. One that goes back to a certificate counts only while that
-/// certificate could make it again.
+/// The reason why a token is not valid. A token that was created with a certificate is valid only
+/// while that certificate could create it again.
 fn refusal(node: &RunningMember, tls: Option<&ApiTls>, token: &ApiToken) -> Option<String> {
     if token.until <= node.gateways.parts.local.clock.now() {
         return Some("has expired".into());
@@ -174,7 +174,7 @@ pub(crate) async fn commit(node: &RunningMember, command: Command) -> Result<(),
         Ok(Ok(_)) => Ok(()),
         Ok(Err(failed)) => Err(AdminError::Unavailable(failed.to_string())),
         Err(_) => Err(AdminError::TimedOut(
-            "no quorum: the change takes effect if it returns".into(),
+            "no quorum: the change takes effect if the quorum returns".into(),
         )),
     }
 }

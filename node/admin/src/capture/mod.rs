@@ -23,7 +23,7 @@ use tokio::{
 };
 
 evergate_catalog::limits! {
-    /// Packets of a capture. More than people look through.
+    /// Packets of a capture. The limit is more than a person can review.
     const MAX_PACKETS: u64 = 1_000_000;
     /// Bytes of a capture. This bounds the disk space.
     const MAX_BYTES: u64 = 1 << 30;
@@ -323,7 +323,7 @@ impl CaptureTask {
         };
         let last = self.chunk(pending_keys, Some(end));
         match out.send_timeout(Ok(last), FINAL_CHUNK_TIMEOUT).await {
-            Ok(()) => "it is complete",
+            Ok(()) => "the capture is complete",
             Err(_) => "the client stopped reading",
         }
     }

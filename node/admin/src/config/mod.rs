@@ -1,5 +1,5 @@
-//! Changes of the policy, and its history. A call that has nothing to change leaves no trace, so a
-//! controller may apply the same document over and over.
+//! Changes of the policy, and its history. A call that has nothing to change creates no version and
+//! no audit entry, so a controller may apply the same document over and over.
 
 pub(crate) mod resources;
 pub(crate) mod trial;
@@ -263,7 +263,8 @@ fn refuse_unknown_pools(given: &Policy, whole: &Policy) -> Result<(), AdminError
 }
 
 /// Refuses a CRL at a path that the policy does not have yet. Only the own file of a standalone
-/// member may name one: in a cluster it would not be replicated, and no caller makes a member read.
+/// member may name one: in a cluster it would not be replicated, and a caller must not make a
+/// member read a local file.
 fn refuse_new_paths(given: &Policy, present: &Policy) -> Result<(), AdminError> {
     let is_known = |uri: &String| present.authorities.iter().any(|a| a.crl_uris.contains(uri));
     let mut uris = given.authorities.iter().flat_map(|a| &a.crl_uris);

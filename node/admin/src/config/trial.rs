@@ -29,7 +29,7 @@ pub(super) fn time_limit(seconds: u32) -> Result<Option<Duration>, AdminError> {
     }
 }
 
-/// The time by which the policy in force must be confirmed, by this host's calendar.
+/// The time by which the policy in force must be confirmed, by this host's system clock.
 pub(super) fn deadline_ms(node: &RunningMember) -> Option<u64> {
     let deadline = node
         .replica
@@ -61,7 +61,7 @@ pub(crate) async fn enforce_deadlines(node: Arc<RunningMember>) {
         let left = trial.map(|(_, deadline)| deadline.since(parts.local.clock.now()));
         if let (Some((version, _)), Some(Duration::ZERO)) = (trial, left) {
             match parts.log.propose(Command::RevertPolicy(version)).await {
-                // Another member was faster, or the confirmation was.
+                // Another member rolled back first, or the version was confirmed.
                 Ok(Outcome::Refused(Refusal::NoPolicyTrial(_))) => {}
                 Ok(Outcome::Refused(refusal)) => {
                     log!(

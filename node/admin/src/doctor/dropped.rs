@@ -18,7 +18,8 @@ const MANY: u64 = 5;
 const REASONS: [(&str, &str); 6] = [
     (
         "no_child",
-        "no Child SA matches them: check local_ts and remote_ts at both ends, and look for a source NAT rule (masquerade) that applies before the tunnel",
+        "no Child SA matches the packets: check local_ts and remote_ts at both ends, and look \
+         for a source NAT rule (masquerade) that applies before the tunnel",
     ),
     (
         "selector_mismatch",
@@ -26,19 +27,21 @@ const REASONS: [(&str, &str); 6] = [
     ),
     (
         "member_port",
-        "they come out of a tunnel and go to a member's cluster, API, metrics or health port: if that is meant, see management_from in [dataplane]",
+        "the packets come out of a tunnel and go to a member's cluster, API, metrics or health \
+         port: if that is intended, see management_from in [dataplane]",
     ),
     (
         "link_local",
-        "they come out of a tunnel and go to a link-local or cloud metadata address: if that is meant, see allow_link_local in [dataplane]",
+        "the packets come out of a tunnel and go to a link-local or cloud metadata address: if \
+         that is intended, see allow_link_local in [dataplane]",
     ),
     (
         "send_failed",
-        "the kernel refuses to send them: check the firewall and the route to the peer",
+        "the kernel refuses to send the packets: check the firewall and the route to the peer",
     ),
     (
         "overrun",
-        "they arrive faster than they are processed: the CPUs are overloaded",
+        "the packets arrive faster than they are processed: the CPUs are overloaded",
     ),
 ];
 

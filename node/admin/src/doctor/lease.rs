@@ -1,4 +1,4 @@
-//! The lease that suits this cluster, by how late its renewals have been.
+//! Recommends a lease duration for this cluster, from the measured delays of renewals.
 
 use evergate_ownership::lease::recommended_ms;
 use evergate_proto::{admin::LeaseAdvice, forward::Examination};
@@ -7,7 +7,7 @@ use evergate_proto::{admin::LeaseAdvice, forward::Examination};
 /// recommended.
 const ENOUGH_SECONDS: u64 = 600;
 
-/// Returns the advice that the members' reports allow. A member that is alone needs none.
+/// Returns the advice that the members' reports allow. A standalone member needs none.
 pub(super) fn advice(reports: &[(&str, &Examination)]) -> Option<LeaseAdvice> {
     let (member, latest) = reports.iter().max_by_key(|(_, r)| r.renewal_delay_ms)?;
     let observed_seconds = reports.iter().map(|(_, r)| r.observed_seconds).min()?;

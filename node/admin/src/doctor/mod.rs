@@ -138,7 +138,7 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     }
 }
 
-/// An arbiter takes no call, so it has a report only if no path to it answers.
+/// An arbiter answers no diagnosis call, so it has a report only if no path to it answers.
 fn silent_arbiters(node: &RunningMember) -> impl Iterator<Item = (String, MemberReport)> {
     let cluster = node.replica.cluster();
     let paths = cluster.paths();
@@ -195,12 +195,15 @@ async fn ask(node: &RunningMember, member: &MemberStatus) -> Result<Examination,
 fn silence(port: PortState) -> &'static str {
     match port {
         PortState::Unreachable => {
-            "its host is down, the network to it is cut, or its disk is full or has failed"
+            "the member's host is down, the network to it is cut, or its disk is full or has \
+             failed"
         }
         PortState::Closed => {
-            "its host is up, but the member was stopped, has crashed, or has a failed disk"
+            "the host is up, but the member was stopped, has crashed, or has a failed disk"
         }
-        PortState::Open => "its process exists, but is starting, hangs, or refuses this member",
+        PortState::Open => {
+            "the member's process exists, but is starting, hangs, or refuses this member"
+        }
     }
 }
 
@@ -222,7 +225,9 @@ fn failure(node: &RunningMember) -> String {
     let log = node.replica.failed().borrow().clone();
     match log {
         Some(reason) => reason.to_string(),
-        None if node.health.has_failed() => "the event `passive` in its log has the reason".into(),
+        None if node.health.has_failed() => {
+            "the event `passive` in the member's log has the reason".into()
+        }
         None => String::new(),
     }
 }

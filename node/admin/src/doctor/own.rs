@@ -1,4 +1,4 @@
-//! A member's checks of itself, its host and its gateways that need no comparison with other
+//! A member's checks of itself, its host and its gateways. They need no comparison with other
 //! members.
 
 use super::Doctor;
@@ -111,7 +111,8 @@ fn lost_lines(doctor: &Doctor) -> Vec<(Severity, String)> {
         .as_ref()
         .map_or(0, |e| (e.dropped_lines)());
     let text = format!(
-        "{count} lines of its log were dropped: the reader of its standard error hangs, or has hung"
+        "{count} lines of the member's log were dropped: the reader of its standard error hangs, \
+         or has hung"
     );
     Vec::from_iter((count > 0).then_some((Severity::Warning, text)))
 }
@@ -154,7 +155,8 @@ fn uncovered(node: &RunningMember) -> Vec<(Severity, String)> {
     .collect()
 }
 
-/// Reports known peers that have SAs, but do not answer. People's devices do that all the time.
+/// Reports known peers that have SAs, but do not answer. Remote access clients are left out,
+/// because they often disappear.
 async fn unresponsive(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
     let mut found = Vec::new();
     for service in node.gateways.all() {
@@ -237,7 +239,8 @@ fn holdovers(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
     found.collect()
 }
 
-/// Reports what keeps gateways from this member. A link without carrier is found with the host.
+/// Reports the uplink failures that keep gateways off this member. A link without carrier is found
+/// with the host.
 fn uplinks(node: &RunningMember) -> Vec<(Severity, String)> {
     let faults = node.coordinator.uplinks.faults().into_iter();
     let say = |fault: UplinkFault| {
@@ -301,7 +304,8 @@ fn authority(node: &RunningMember) -> Vec<(Severity, String)> {
     let found = period.and_then(|period| age(period, calendar()));
     let say = |(found, when)| {
         let text = format!(
-            "a certificate in its ca file {when}: member certificates from that CA are refused while it is invalid"
+            "a certificate in the member's ca file {when}: member certificates from that CA are \
+             refused while it is invalid"
         );
         (severity(found), text)
     };
@@ -405,12 +409,14 @@ fn file(node: &RunningMember, path: &Path) -> Option<String> {
                 .find(|line| line.contains("error"))
                 .unwrap_or(&error);
             return Some(format!(
-                "a restart would fail with its configuration file: {first}"
+                "a restart would fail with the member's configuration file: {first}"
             ));
         }
     };
     let Some(member) = &config.member else {
-        return Some("a restart would fail: its configuration file has no [member] table".into());
+        return Some(
+            "a restart would fail: the member's configuration file has no [member] table".into(),
+        );
     };
     if !policy_file::has_changed(&config, member) {
         return None;
@@ -424,7 +430,7 @@ fn file(node: &RunningMember, path: &Path) -> Option<String> {
     };
     let what = changes::describe(&changes);
     (!changes.is_empty())
-        .then(|| format!("its configuration file has changed, and {how}; it {what}"))
+        .then(|| format!("the member's configuration file has changed, and {how}; the file {what}"))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The things that a commit needs: the paths to other members, their acknowledgements, and the
-//! disk. A member that answers the doctor may lack any of them.
+//! Checks of what a commit needs: the paths to other members, their acknowledgements, and the disk.
+//! A member that answers the doctor may lack any of them.
 
 use crate::subject::Subject;
 use evergate_cluster::raft::{CopyKind, MemberStatus};
@@ -16,17 +16,17 @@ use tokio::time::timeout;
 /// Time for the test commit, beyond what the measured round trips and writes explain.
 const COMMIT: Duration = Duration::from_secs(3);
 
-/// Silence of a path, or of a voter, from which it is reported.
+/// Time without an answer on a path, or from a voter, after which the doctor reports it.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// Duration of a write, and of a round trip, from which they are reported.
+/// Durations of a write and of a round trip above which the doctor reports them.
 const SLOW_WRITE: Duration = Duration::from_millis(50);
 const FAR: Duration = Duration::from_millis(20);
 
 /// Duration of a write that counts as a fault. Peers retransmit their requests after a few seconds.
 const HUNG_WRITE: Duration = Duration::from_secs(2);
 
-/// Wait for a CPU from which it is reported, and from which it counts as a fault.
+/// CPU wait times above which the doctor reports a warning, and a fault.
 const BUSY: Duration = Duration::from_millis(10);
 const STARVED: Duration = Duration::from_millis(500);
 
@@ -51,7 +51,8 @@ pub(super) async fn test_commit(node: &RunningMember) -> Found {
 pub(super) fn single_path(node: &RunningMember) -> Found {
     let paths = node.replica.cluster().paths();
     let is_single = !paths.is_empty() && paths.values().all(|paths| paths.len() == 1);
-    let text = "there is one path between members: the failure of its network would cost the majority. Give each member an address on a second one";
+    let text = "there is one path between members: the failure of its network would lose the \
+        quorum. Give each member an address on a second network";
     Vec::from_iter(is_single.then(|| (Subject::Network, Severity::Info, text.to_owned())))
 }
 
@@ -62,7 +63,7 @@ pub(super) fn on_two_paths(node: &RunningMember) -> BTreeSet<String> {
     all.into_keys().collect()
 }
 
-/// Returns what this member has measured, as far as it matters.
+/// Returns findings from this member's own measurements.
 pub(super) fn own(node: &RunningMember) -> Found {
     let cluster = node.replica.cluster();
     let mut found = disk(cluster.measured().usual_write);
@@ -81,7 +82,8 @@ pub(super) fn own(node: &RunningMember) -> Found {
 }
 
 fn workers(progress: Progress) -> Found {
-    let text = "its workers make no progress, so peers get no answers: it gives its gateways up as soon as another member can take them";
+    let text = "the member's workers make no progress, so peers get no answers: the member gives \
+        its gateways up as soon as another member can take them";
     let stalled = progress
         .is_stalled
         .then(|| (Subject::Workers, Severity::Error, text.to_owned()));
@@ -92,7 +94,7 @@ fn workers(progress: Progress) -> Found {
         Severity::Info
     };
     let text = format!(
-        "its host is overloaded: packets and handshakes wait {} ms for a CPU",
+        "the member's host is overloaded: packets and handshakes wait {} ms for a CPU",
         wait.as_millis()
     );
     let busy = (wait >= BUSY).then_some((Subject::Cpu, severity, text));
@@ -113,7 +115,8 @@ fn copy(
             "the disk of {member} was restored from a copy: it does not count for the majority until it is started again and has rejoined"
         ),
         CopyKind::Clone => format!(
-            "a clone of {member} asks to join with its certificate, and is turned away: stop the clone"
+            "a clone of {member} asks to join with its certificate, and is refused: stop the \
+             clone"
         ),
     };
     (Subject::Quorum, Severity::Warning, text)
@@ -126,7 +129,8 @@ fn disk(write: Duration) -> Found {
         _ => return Vec::new(),
     };
     let text = format!(
-        "a write to its log takes {} ms: handshakes wait for a few of them, and a takeover for up to ten",
+        "a write to the member's Raft log takes {} ms: handshakes wait for a few of them, and a \
+         takeover for up to ten",
         write.as_millis()
     );
     vec![(Subject::Disk, severity, text)]
@@ -141,7 +145,8 @@ fn paths(member: &str, all: &[PathStatus]) -> Found {
     let finding = |path: &PathStatus| {
         let address = &path.address;
         if is_down(path) {
-            let text = format!("its path to {member} at {address} is down: another one is used");
+            let text =
+                format!("the member's path to {member} at {address} is down: another path is used");
             return Some((Subject::Network, Severity::Warning, text));
         }
         let millis = path.round_trip.filter(|time| *time >= FAR)?.as_millis();

@@ -1,4 +1,5 @@
-//! Checks of the replicated state: exhausted pools, and addresses that two have.
+//! Checks of the replicated state: exhausted pools, and addresses that both a peer and a member
+//! have.
 
 use crate::{pools, subject::Subject};
 use evergate_member::running::RunningMember;
@@ -28,7 +29,8 @@ fn contested(state: &State) -> Vec<String> {
     let said = state.member_addresses().filter_map(|(member, address)| {
         let peer = state.lease_of(address)?.identity();
         Some(format!(
-            "{address} is leased to {peer}, and is an address of {member} too: `ctl terminate` that peer, which then gets another"
+            "{address} is leased to {peer}, and is an address of {member} too: `ctl terminate` \
+             that peer, which then gets another address"
         ))
     });
     said.collect()

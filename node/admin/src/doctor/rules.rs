@@ -55,9 +55,9 @@ pub(super) struct ClusterFacts {
     abilities: BTreeMap<String, MemberCapabilities>,
     first_keys: BTreeMap<String, KeyId>,
     format_versions: BTreeMap<String, FormatVersion>,
-    /// Whether the asked member has no connections to the others, because its log has failed.
+    /// Whether the queried member has no connections to the others, because its log has failed.
     pub(super) is_detached: bool,
-    /// The members that the asked one reaches on more than one path.
+    /// The members that the queried member reaches on more than one path.
     pub(super) on_two_paths: BTreeSet<String>,
     /// The gateways whose owners go on forwarding without a majority.
     pub(super) watches_for_successor: BTreeSet<String>,
@@ -183,23 +183,25 @@ fn failures(facts: &ClusterFacts, found: &mut FindingList) {
         // A sole member reports no lease.
         let text = match report.remaining_ms == Some(0) || facts.voters.len() == 1 {
             true => format!(
-                "it commits nothing, and only established tunnels go on: {}",
+                "the member commits nothing, and only established tunnels go on: {}",
                 report.failure
             ),
-            false => format!("it has stopped serving: {}", report.failure),
+            false => format!("the member has stopped serving: {}", report.failure),
         };
         found.add(Severity::Error, name, Subject::Failure, text);
     }
     if facts.is_detached && facts.voters.iter().any(|voter| *voter != facts.asked) {
-        let text = "after its failure it cannot examine the other members: ask one of them";
+        let text = "after its failure the member cannot examine the other members: ask one of them";
         found.add(Severity::Info, &facts.asked, Subject::Failure, text.into());
     }
 }
 
-/// Warns against the view of a member that reaches nobody, if the others could be a majority.
+/// Warns that the view of an isolated member may be wrong, if the other members could form a
+/// quorum.
 fn isolation(facts: &ClusterFacts, found: &mut FindingList) {
     if facts.voters.len() > 2 && facts.examined().count() + facts.arbiters().count() == 1 {
-        let text = "it reaches no other member: if they run, this member is isolated, and they may serve without it. Ask one of them before any recovery";
+        let text = "the member reaches no other member: if they run, this member is isolated, and \
+            they may serve without it. Ask one of them before any recovery";
         found.add(
             Severity::Warning,
             &facts.asked,
@@ -220,7 +222,7 @@ fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, seen) in &facts.members {
         let Err(why) = &seen.report else { continue };
         if facts.stopped.contains(name) {
-            let text = "it was stopped, and has handed over its vote until it returns";
+            let text = "the member was stopped, and has handed over its vote until it returns";
             found.add(Severity::Warning, name, Subject::Quorum, text.into());
             continue;
         }
@@ -233,11 +235,11 @@ fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
             Severity::Error,
             name,
             Subject::Quorum,
-            format!("it does not answer ({role}): {why}"),
+            format!("the member does not answer ({role}): {why}"),
         );
     }
     for name in &facts.returning {
-        let text = "it lost its state and is catching up: it does not vote yet".to_owned();
+        let text = "the member lost its state and is catching up: it does not vote yet".to_owned();
         found.add(Severity::Warning, name, Subject::Quorum, text);
     }
     if lost > bears {
@@ -275,7 +277,7 @@ fn quorum(facts: &ClusterFacts, found: &mut FindingList) {
                 Severity::Error,
                 name,
                 Subject::Quorum,
-                "it knows no leader".into(),
+                "the member knows no leader".into(),
             );
         }
     }
@@ -305,7 +307,8 @@ fn clocks(facts: &ClusterFacts, found: &mut FindingList) {
                 name,
                 Subject::Clock,
                 format!(
-                    "its clock is {}.{} s {way} that of {}: this affects certificate validation",
+                    "the member's clock is {}.{} s {way} that of {}: this affects certificate \
+                     validation",
                     apart / 1000,
                     apart % 1000 / 100,
                     facts.asked
@@ -336,7 +339,10 @@ fn leases(facts: &ClusterFacts, found: &mut FindingList) {
                 Severity::Error,
                 name,
                 Subject::Lease,
-                "it has no lease for a gateway that it serves: that gateway is silent unless it is in holdover; the event holdover-ended says why a holdover is over".into(),
+                "the member has no lease for a gateway that it serves: that gateway sends \
+                 nothing unless it is in holdover; the event holdover-ended says why a holdover \
+                 is over"
+                    .into(),
             );
         } else if remaining * 3 < report.lease_ms {
             found.add(
@@ -344,7 +350,8 @@ fn leases(facts: &ClusterFacts, found: &mut FindingList) {
                 name,
                 Subject::Lease,
                 format!(
-                    "its lease of {} ms has only {remaining} ms left: renewals are late, because a host or the network between members is slow",
+                    "the member's lease of {} ms has only {remaining} ms left: renewals are \
+                     late, because a host or the network between members is slow",
                     report.lease_ms
                 ),
             );
@@ -361,7 +368,7 @@ fn replication(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, report) in facts.examined() {
         let behind = most - report.applied;
         if behind > BEHIND {
-            let text = format!("it is {behind} log entries behind");
+            let text = format!("the member is {behind} log entries behind");
             found.add(Severity::Warning, name, Subject::Replication, text);
         }
     }
@@ -464,11 +471,12 @@ fn disks(facts: &ClusterFacts, found: &mut FindingList) {
     }
 }
 
-/// Describes a disk with so many free bytes of so many, if they are few.
+/// Describes a disk that is nearly full, given its free and total bytes.
 pub(super) fn nearly_full((free, total): (u64, u64)) -> Option<String> {
     (free < total / LEAST_FREE).then(|| {
         format!(
-            "the disk with its state has {} MiB left: a member whose disk is full commits nothing",
+            "the disk with the member's state has {} MiB left: a member whose disk is full \
+             commits nothing",
             free >> 20
         )
     })
@@ -482,8 +490,10 @@ fn certificates(facts: &ClusterFacts, found: &mut FindingList) {
             continue;
         };
         let severity = crate::subject::severity(severity);
-        let text =
-            format!("its certificate {when}: new connections to other members need a valid one");
+        let text = format!(
+            "the member's certificate {when}: new connections to other members need a valid \
+                 one"
+        );
         found.add(severity, name, Subject::Certificate, text);
     }
 }
@@ -499,8 +509,10 @@ fn differences(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, abilities) in &facts.abilities {
         for (ability, what) in lacks {
             if !abilities.has(ability) {
-                let text =
-                    format!("its data plane does not support {what}: no member negotiates that");
+                let text = format!(
+                    "the member's data plane does not support {what}: no member negotiates \
+                         that"
+                );
                 found.add(Severity::Info, name, Subject::Abilities, text);
             }
         }
@@ -514,7 +526,8 @@ fn differences(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, format_version) in &facts.format_versions {
         if *format_version < latest {
             let text =
-                "it runs an older version than other members: their new features are not used yet"
+                "the member runs an older version than other members: their new features are not \
+                 used yet"
                     .to_owned();
             found.add(Severity::Info, name, Subject::Version, text);
         }
@@ -529,7 +542,7 @@ fn differences(facts: &ClusterFacts, found: &mut FindingList) {
             Severity::Info,
             name,
             Subject::Placement,
-            "it is drained: it gets no gateways".into(),
+            "the member is drained: it gets no gateways".into(),
         );
     }
 }

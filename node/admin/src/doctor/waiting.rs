@@ -1,5 +1,5 @@
-//! The diagnosis of a member that has not started: what its file, its host and the ports of the
-//! other members tell.
+//! The diagnosis of a member that has not started, from its configuration file, its host and the
+//! ports of the other members.
 
 use super::{own::truncated, space};
 use crate::{
@@ -17,7 +17,7 @@ pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
     let own = config.member.as_ref().map(|member| member.name.clone());
     let own = own.unwrap_or_default();
     let (subject, why) = awaited(&own, &config).await;
-    let text = format!("it has not started and serves nothing: it is {why}");
+    let text = format!("the member has not started and serves nothing: it is {why}");
     let mut findings = vec![subject.finding(Severity::Error, text)];
     findings.extend(
         crate::blocking(move || local(&config))

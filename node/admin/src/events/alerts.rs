@@ -1,5 +1,5 @@
-//! Alerts: lasting conditions that the leader finds without asking anybody. They are replicated, so
-//! a new leader neither repeats nor forgets one.
+//! Alerts: lasting conditions that the leader finds without querying other members. They are
+//! replicated, so a new leader neither repeats nor forgets an alert.
 
 use super::condition::Found;
 use crate::{certificates, config, error::clipped, pools};
@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 /// Interval between checks. An alert is raised when two in a row find it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Silence after which a member counts as unreachable.
+/// Time without an answer after which a member counts as unreachable.
 const SILENCE: Duration = Duration::from_secs(3);
 
 /// Checks forever, whenever this member leads.

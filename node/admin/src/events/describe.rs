@@ -31,7 +31,7 @@ pub(super) fn describe(event: &SaEvent, at: UnixMillis, member: &str) -> Option<
     })
 }
 
-/// The kind, the reason in a word, and the sentence.
+/// The kind of the event, its reason as one word, and its description.
 fn told(what: &IkeEvent) -> Option<(EventKind, &'static str, String)> {
     use EventKind as Kind;
     Some(match what {
@@ -45,9 +45,9 @@ fn told(what: &IkeEvent) -> Option<(EventKind, &'static str, String)> {
         } => (
             Kind::ChildRekeyed,
             "",
-            format!("it replaces Child SA 0x{old:08x}"),
+            format!("the new Child SA replaces Child SA 0x{old:08x}"),
         ),
-        // The tunnel stays up, and the rekey has been told.
+        // The tunnel stays up, and the rekey has been reported.
         IkeEvent::ChildClosed {
             reason: CloseReason::Rekeyed,
             ..
@@ -68,12 +68,12 @@ fn told(what: &IkeEvent) -> Option<(EventKind, &'static str, String)> {
         IkeEvent::IkeRekeyed { by } => (
             Kind::IkeRekeyed,
             "",
-            format!("IKE SA 0x{:016x} replaces it", by.0),
+            format!("IKE SA 0x{:016x} replaces this IKE SA", by.0),
         ),
         IkeEvent::Reauthenticating { by } => (
             Kind::IkeReauthenticating,
             "started",
-            format!("IKE SA 0x{:016x} is to replace it", by.0),
+            format!("IKE SA 0x{:016x} is to replace this IKE SA", by.0),
         ),
         IkeEvent::AskedToReauthenticate => (
             Kind::IkeReauthenticating,
@@ -103,17 +103,17 @@ fn told(what: &IkeEvent) -> Option<(EventKind, &'static str, String)> {
 
 fn sentence(reason: CloseReason) -> &'static str {
     match reason {
-        CloseReason::DeletedByPeer => "the peer deleted it",
-        CloseReason::DeletedByUs => "we deleted it",
+        CloseReason::DeletedByPeer => "the peer deleted the SA",
+        CloseReason::DeletedByUs => "we deleted the SA",
         CloseReason::PeerSilent => "the peer stopped answering",
         CloseReason::PeerLostState => "the peer proved that it has lost the SA",
-        CloseReason::Rekeyed => "a rekey replaced it",
-        CloseReason::Childless => "it was left without a Child SA",
-        CloseReason::Withdrawn => "the policy no longer admits it",
+        CloseReason::Rekeyed => "a rekey replaced the SA",
+        CloseReason::Childless => "the SA was left without a Child SA",
+        CloseReason::Withdrawn => "the policy no longer admits the SA",
         CloseReason::Displaced => "the peer authenticated again with a new IKE SA",
         CloseReason::Reauthenticated => "we authenticated again with a new IKE SA",
         CloseReason::Redirected => "the client left for another gateway",
-        CloseReason::Expired => "its lifetime ended",
-        CloseReason::SetupFailed => "setting it up failed",
+        CloseReason::Expired => "the SA's lifetime ended",
+        CloseReason::SetupFailed => "setting up the SA failed",
     }
 }

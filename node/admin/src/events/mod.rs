@@ -20,7 +20,7 @@ use futures::{
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// Interval at which a reader that has seen everything looks again. Waking all readers with every
+/// Interval at which a reader that has seen everything polls again. Waking all readers with every
 /// commit would cost more under load.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -137,7 +137,8 @@ impl Reader {
             .read(|state| advance(state, &mut self.after));
         let Some((first, _)) = piece.first() else {
             if self.node.health.has_failed() || self.node.coordinator.quorum.lost_for().is_some() {
-                let why = "this member is cut off and hears of no events: go on at another";
+                let why =
+                    "this member is cut off and hears of no events: continue at another member";
                 return Err(AdminError::Unavailable(why.into()));
             }
             sleep(POLL_INTERVAL).await;

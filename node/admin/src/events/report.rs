@@ -1,7 +1,8 @@
 //! Reports this process's events to the replicated state.
 //!
 //! Events are gathered for a moment and proposed lazily: under load they join an entry that is
-//! written anyway, and no handshake waits for them. Those of its last moment die with a process.
+//! written anyway, and no handshake waits for them. Events that are not reported yet are lost when
+//! the process dies.
 
 use super::describe::describe;
 use evergate_gateway::events::{GatewayEvent, Notice, StreamItem};
@@ -17,7 +18,8 @@ evergate_catalog::limits! {
     const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 }
 
-/// Events that make a report before its time. They fit into an entry at their longest.
+/// Events at which a report is sent before the interval ends. This many fit into one log entry,
+/// even at their maximum length.
 const MAX_BATCH: usize = 512;
 
 struct Reporter {
@@ -25,7 +27,7 @@ struct Reporter {
     batch: Vec<Arc<Event>>,
     /// Events that could not be reported since the last report.
     lost: u64,
-    /// The epoch of each served gateway, and whether it had its lease at the last look.
+    /// The epoch of each served gateway, and whether it had its lease at the last check.
     served: BTreeMap<GatewayId, (u32, bool)>,
     leads: bool,
 }
@@ -43,7 +45,11 @@ pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
         leads: false,
     };
     for service in before.iter().filter(|service| service.may_send()) {
-        reporter.serves(service.gateway, service.epoch, "it is served".into());
+        reporter.serves(
+            service.gateway,
+            service.epoch,
+            "the gateway is served".into(),
+        );
     }
     async move {
         let mut period = interval(REPORT_INTERVAL);
@@ -113,12 +119,12 @@ impl Reporter {
                 sas,
             } => {
                 let established = sas.iter().filter(|r| r.identities().is_some()).count();
-                let text = format!("it is served, with {established} IKE SAs");
+                let text = format!("the gateway is served, with {established} IKE SAs");
                 self.serves(*gateway, *epoch, text);
             }
             GatewayEvent::Released { gateway, epoch } => {
                 self.served.remove(gateway);
-                let text = "it is no longer served here".into();
+                let text = "the gateway is no longer served here".into();
                 self.add_of_gateway(EventKind::GatewayReleased, (*gateway, *epoch), text);
             }
             GatewayEvent::Sa(event) => {
@@ -148,13 +154,16 @@ impl Reporter {
                 epoch,
                 took,
             } => {
-                let text = format!("its SAs were installed in {took:.1?}; it waits for its lease");
+                let text = format!(
+                    "the gateway's SAs were installed in {took:.1?}; the gateway waits for its \
+                     lease"
+                );
                 self.add_of_gateway(EventKind::GatewayPrepared, (gateway, epoch), text);
             }
         }
     }
 
-    /// Finds the changes that nothing publishes: of leases, and of the leader.
+    /// Polls for the changes that publish no event: those of leases, and of the leader.
     fn look(&mut self) {
         for service in self.node.gateways.all() {
             let holds_over = self.node.coordinator.is_in_holdover(&service);
@@ -168,18 +177,20 @@ impl Reporter {
             };
             *had = leased;
             match leased {
-                true => {
-                    self.add_of_gateway(EventKind::LeaseRegained, at, "it has a lease again".into())
-                }
+                true => self.add_of_gateway(
+                    EventKind::LeaseRegained,
+                    at,
+                    "the gateway has a lease again".into(),
+                ),
                 false if holds_over => self.add_of_gateway(
                     EventKind::LeaseLost,
                     at,
-                    "it has no lease, and forwards in holdover".into(),
+                    "the gateway has no lease, and forwards in holdover".into(),
                 ),
                 false => self.add_of_gateway(
                     EventKind::LeaseLost,
                     at,
-                    "it has no lease, and sends nothing".into(),
+                    "the gateway has no lease, and sends nothing".into(),
                 ),
             }
         }

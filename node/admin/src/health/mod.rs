@@ -2,8 +2,8 @@
 //!
 //! - `live`, and the empty name: the process works, though it may be waiting for its cluster.
 //! - `ready`: see [`RunningMember::is_ready`].
-//! - `gateway/NAME`: it serves that gateway with a valid lease.
-//! - the name of the administration API: it answers calls.
+//! - `gateway/NAME`: the member serves that gateway with a valid lease.
+//! - the name of the administration API: the member answers calls.
 
 mod starting;
 mod tcp;
@@ -24,7 +24,7 @@ use tonic_health::pb::{
     health_server::{Health, HealthServer},
 };
 
-/// Interval at which a watched status is looked at.
+/// Interval at which a watched status is checked.
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum size of a request in bytes. It holds only a name.

@@ -28,9 +28,9 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-/// Answers health checks and `Diagnose`, and tells other callers what it waits for. On drop the
-/// socket is removed and its clients are told to connect again, so that [`serve`](crate::serve) can
-/// take its place.
+/// Answers health checks and `Diagnose`, and tells other callers what the member waits for. On drop
+/// the socket is removed and its clients are told to connect again, so that [`serve`](crate::serve)
+/// can take its place.
 pub struct StartingSocket {
     path: PathBuf,
     _stop: DropGuard,
@@ -80,8 +80,8 @@ struct NotYet {
 }
 
 impl NotYet {
-    /// The answer to every call that needs the replicated state. It stays an error for `GetStatus`
-    /// too, by which programs wait for a member.
+    /// The answer to every call that needs the replicated state. `GetStatus` gets this error too,
+    /// because programs use that call to wait for a member.
     fn refusal(&self) -> Status {
         let name = self.config.member.as_ref().map_or("", |m| &m.name);
         let (version, seconds) = (env!("CARGO_PKG_VERSION"), self.since.elapsed().as_secs());

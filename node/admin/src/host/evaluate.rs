@@ -38,7 +38,9 @@ pub(crate) fn evaluate(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> 
         && count >= most - most / 20
     {
         let text = format!(
-            "its conntrack table holds {count} of at most {most} connections (net.netfilter.nf_conntrack_max): when it is full, new connections are dropped, including those of peers"
+            "the host's conntrack table holds {count} of at most {most} connections \
+             (net.netfilter.nf_conntrack_max): when it is full, new connections are dropped, \
+             including those of peers"
         );
         add(Severity::Error, Subject::Firewall, text);
     }

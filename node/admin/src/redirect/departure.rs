@@ -1,4 +1,4 @@
-//! Asks one peer to leave, and watches the replicated state for what it does.
+//! Asks one peer to leave, and watches the replicated state for the peer's reaction.
 
 use crate::{AdminError, forward};
 use evergate_gateway::operations::is_usable;
@@ -22,13 +22,13 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// One peer that is to leave.
 pub(super) struct Departure {
     node: Arc<RunningMember>,
-    /// Its IKE SA, as last seen in use.
+    /// The peer's IKE SA, as last seen in use.
     record: Arc<Record>,
-    /// The time of an earlier redirect that it did not follow.
+    /// The time of an earlier redirect that the peer did not follow.
     earlier: Option<UnixMillis>,
-    /// The gateway that it was told to go to.
+    /// The gateway that the peer was told to go to.
     told: Option<String>,
-    /// The problem that has kept us from asking it; `None` once it is asked.
+    /// The problem that has prevented the redirect request; `None` once the request is sent.
     problem: Option<String>,
     /// The outcome if the wait ends now.
     so_far: RedirectOutcome,
@@ -37,7 +37,7 @@ pub(super) struct Departure {
 impl Departure {
     pub(super) fn new(node: Arc<RunningMember>, record: Arc<Record>) -> Self {
         let earlier = record.redirect.sent().map(|(_, at)| at);
-        let problem = Some("it was not reached".to_owned());
+        let problem = Some("the peer was not reached".to_owned());
         Self {
             node,
             record,
@@ -73,7 +73,7 @@ impl Departure {
             }
             self.told = self.destination_in(&self.record);
             if self.told.is_some() {
-                // Also if the member that committed the request died before it could say so.
+                // Also if the member that committed the request died before it could reply.
                 self.problem = None;
             } else if refused {
                 return RedirectOutcome::Skipped;
@@ -118,7 +118,7 @@ impl Departure {
             return self.ending_elsewhere(last.as_deref());
         }
         self.so_far = RedirectOutcome::Lost;
-        // A peer may delete the first Child SA that it gets, so one look is not enough.
+        // A peer may delete the first Child SA that it gets, so one check is not enough.
         let mut before = Err(String::new());
         loop {
             let now = self.node.replica.read(|state| arrival(state, &self.record));
@@ -132,12 +132,13 @@ impl Departure {
         }
     }
 
-    /// The outcome for a peer that was sent where this cluster cannot look.
+    /// The outcome for a peer that was sent to a gateway outside this cluster.
     fn ending_elsewhere(&mut self, last: Option<&Record>) -> RedirectOutcome {
         let by_peer = [CloseReason::Redirected, CloseReason::DeletedByPeer];
         match last.map(|last| &last.phase) {
             Some(Phase::Closed(closed)) if by_peer.contains(&closed.reason) => {
-                self.problem = Some("only that site can tell whether it has a tunnel".to_owned());
+                self.problem =
+                    Some("only that site can tell whether the peer has a tunnel".to_owned());
                 RedirectOutcome::Left
             }
             _ => RedirectOutcome::Closed,
@@ -148,7 +149,7 @@ impl Departure {
 /// Our SPIs of the Child SAs that carry on those of an ended IKE SA at another gateway.
 ///
 /// # Errors
-/// What is missing there.
+/// A description of what the peer lacks at that gateway.
 fn arrival(state: &State, old: &Record) -> Result<Vec<u32>, String> {
     let is_heir = |new: &&Arc<Record>| {
         new.gateway != old.gateway
@@ -159,21 +160,21 @@ fn arrival(state: &State, old: &Record) -> Result<Vec<u32>, String> {
     };
     let heirs: Vec<_> = state.tunnels_like(old).filter(is_heir).collect();
     if heirs.is_empty() {
-        return Err("it has not arrived there".to_owned());
+        return Err("the peer has not arrived there".to_owned());
     }
     let has_family = |of: &&IpAddr| {
         let mut all = heirs.iter().flat_map(|new| new.peer_vips());
         all.any(|address| address.is_ipv4() == of.is_ipv4())
     };
     if let Some(lost) = old.peer_vips().iter().find(|of| !has_family(of)) {
-        return Err(format!("it has no address there in place of {lost}"));
+        return Err(format!("the peer has no address there in place of {lost}"));
     }
     let children = || heirs.iter().flat_map(|new| new.children());
     let carries_on = |before: &ChildRecord| {
         children().any(|c| c.name == before.name || c.local_ts == before.local_ts)
     };
     match old.children().iter().find(|before| !carries_on(before)) {
-        Some(lost) => Err(format!("it has no Child SA {:?} there", lost.name)),
+        Some(lost) => Err(format!("the peer has no Child SA {:?} there", lost.name)),
         None => Ok(children().map(|child| child.spi_in).collect()),
     }
 }

@@ -86,7 +86,7 @@ fn select(node: &RunningMember, request: &RedirectRequest) -> Result<Vec<Arc<Rec
     Ok(all)
 }
 
-/// A percentage of the SAs, those that can be redirected first.
+/// A percentage of the SAs, preferring the SAs that can be redirected.
 fn share(
     node: &RunningMember,
     mut all: Vec<Arc<Record>>,

@@ -1,11 +1,11 @@
-//! The answer to the question which single failure would stop the traffic of established tunnels.
+//! Finds the single failures that would stop the traffic of established tunnels.
 
 use super::{ClusterFacts, FindingList, OwnedGateway};
 use crate::{doctor::progress::silent_voter, subject::Subject};
 use evergate_proto::{admin::Severity, forward::Examination};
 
-/// Adds a finding for each such failure, or one that there is none. They are remarks: a fault that
-/// has used the redundancy up has a finding of its own.
+/// Adds a finding for each such failure, or one finding that there is none. These findings are
+/// informational: a fault that has used up the redundancy has a finding of its own.
 pub(super) fn single_failures(facts: &ClusterFacts, found: &mut FindingList) {
     let is_served = |g: &&OwnedGateway| facts.examined().any(|(name, _)| owns(name, g));
     let served: Vec<_> = facts.gateways.iter().filter(is_served).collect();
@@ -82,7 +82,7 @@ fn working(facts: &ClusterFacts) -> impl Iterator<Item = (&str, &Examination)> {
     })
 }
 
-/// Whether a member that can be reached counts at the leader.
+/// Whether the leader gets acknowledgements from a reachable member.
 fn acknowledges(facts: &ClusterFacts, name: &str) -> bool {
     let silent = silent_voter(name);
     let mut findings = facts.examined().flat_map(|(_, report)| &report.findings);
@@ -97,7 +97,8 @@ fn is_majority(facts: &ClusterFacts, remains: impl Fn(&str) -> bool) -> bool {
     voters.count() * 2 > facts.voters.len()
 }
 
-/// Whether another member could serve as well as this one. A drained one does if it must.
+/// Whether another member could serve as well as this one. A drained member serves if no other
+/// member can.
 fn has_successor(facts: &ClusterFacts, owner: &str, own: &Examination) -> bool {
     working(facts).any(|(name, report)| {
         // A member that never serves has registered no data plane.
