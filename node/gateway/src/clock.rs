@@ -28,7 +28,7 @@ pub struct ClusterClock {
     started: Duration,
     /// The time of `started` in milliseconds; zero as long as it is not known.
     offset: AtomicU64,
-    /// Whether the state appeared long unwritten at startup.
+    /// Whether, at startup, the last write to the state appeared to be long ago.
     away: AtomicBool,
     /// Reads the system's clock.
     calendar: fn() -> UnixMillis,
@@ -59,7 +59,7 @@ impl ClusterClock {
         Self { calendar, ..self }
     }
 
-    /// The calendar time, by which certificates are judged.
+    /// The calendar time, against which certificates are validated.
     pub fn calendar(&self) -> UnixMillis {
         (self.calendar)()
     }
@@ -89,8 +89,9 @@ impl ClusterClock {
         self.offset.fetch_max(offset, Ordering::Relaxed);
     }
 
-    /// Follows the timestamp of an entry that was just applied. Clocks tick at different moments
-    /// within a millisecond, and would drive each other ahead if they adopted that difference.
+    /// Follows the timestamp of an entry that was just applied. The members' clocks tick at
+    /// different moments within a millisecond, and would drive each other ahead if they adopted
+    /// that difference.
     pub fn observe(&self, written: UnixMillis) {
         self.follow(UnixMillis(written.0.saturating_sub(1)));
     }

@@ -7,7 +7,7 @@ use std::{error::Error, sync::Arc};
 /// The log failed to respond: the proposal may or may not be committed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LogFailed {
-    /// The log did not take the proposal, or lost track of it.
+    /// The log did not accept the proposal, or lost track of it.
     #[error("the log failed: {0}")]
     Proposal(Arc<dyn Error + Send + Sync>),
     /// The log answered without an outcome for the command.

@@ -27,8 +27,8 @@ evergate_catalog::events! {
     INFO NextAddress = "next-address",
     /// The peer does not answer over UDP, so a new IKE SA, `by`, is set up over TCP.
     INFO TcpFallback = "tcp-fallback",
-    /// A gateway that was silent has answered IKE_SA_INIT, so a new IKE SA, `by`, presents our
-    /// ticket again.
+    /// A gateway that did not respond earlier has answered IKE_SA_INIT, so a new IKE SA, `by`,
+    /// presents our ticket again.
     INFO ResumptionRetried = "resumption-retried",
     /// Our ticket was refused or ignored, so a new IKE SA, `by`, is set up with a full handshake.
     INFO ResumptionFailed = "resumption-failed",
@@ -37,10 +37,10 @@ evergate_catalog::events! {
     /// Remedy: Follow the field `advice`, and see [usual
     /// causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
     WARN InitRefused = "init-refused",
-    /// An exchange failed, or was refused by us or by the peer. The line says why, [once for each
-    /// cause](telemetry.md#why-a-tunnel-does-not-come-up).
-    /// Remedy: Follow the field `advice`, and see [usual
-    /// causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
+    /// An exchange failed, or was refused by us or by the peer. The line gives the reason,
+    /// [once for each cause](telemetry.md#why-a-tunnel-does-not-come-up).
+    /// Remedy: Follow the field `advice`, and see
+    /// [usual causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
     WARN NegotiationFailed = "negotiation-failed",
     /// A request of the peer collided with one of ours, and was answered with TEMPORARY_FAILURE.
     DEBUG RequestPostponed = "request-postponed",
@@ -114,7 +114,7 @@ evergate_catalog::events! {
     INFO SasRechecked = "sas-rechecked",
     /// A session is ended because of its Session-Timeout, its Idle-Timeout or a Disconnect-Request.
     INFO SessionEnding = "session-ending",
-    /// A peer's fixed address belongs to a member or a gateway, or is no host address. The peer
+    /// A peer's fixed address belongs to a member or a gateway, or is not a host address. The peer
     /// gets an address from its pools instead.
     /// Remedy: Assign another address to the peer.
     WARN AddressUnusable = "address-unusable",
@@ -122,8 +122,8 @@ evergate_catalog::events! {
     /// removed from it.
     /// Remedy: Check that the interface exists.
     ERROR VirtualAddressFailed = "virtual-address-failed",
-    /// A peer gets no address from DHCP, or its DHCP lease could not be renewed yet. The line says
-    /// why.
+    /// A peer gets no address from DHCP, or its DHCP lease could not be renewed yet. The line gives
+    /// the reason.
     /// Remedy: Check the DHCP server, its range, and its route to the relay address.
     WARN DhcpFailed = "dhcp-failed",
     /// A DHCP lease was renewed.
@@ -144,8 +144,8 @@ evergate_catalog::events! {
     /// After a takeover, the peer has skipped sequence numbers. Packets up to `edge` can no longer
     /// be replayed.
     INFO ReplayWindowClosed = "replay-window-closed",
-    /// Since the replay window was advanced after a takeover, only older packets have arrived:
-    /// somebody replays them, or the peer did not skip. The Child SA is rekeyed.
+    /// Since the replay window was advanced after a takeover, only older packets have arrived: an
+    /// attacker is replaying them, or the peer did not skip. The Child SA is rekeyed.
     /// Remedy: If this happens after each takeover, check the peer's support for RFC 6311.
     WARN ReplayWindowAhead = "replay-window-ahead",
     /// The replicated state rejected a change. The change had no effect, and is retried.
@@ -155,7 +155,7 @@ evergate_catalog::events! {
     DEBUG ReportRefused = "report-refused",
     /// A worker stopped before its last changes were committed. No state that a peer relies on is
     /// lost.
-    /// Remedy: Check that the cluster has a majority.
+    /// Remedy: Check that the cluster has a quorum.
     WARN CommitsUnfinished = "commits-unfinished",
     /// A line of output of an `updown` [program](running.md#updown-scripts).
     INFO UpdownOutput = "updown-output",

@@ -38,16 +38,16 @@ pub enum OperationError {
     /// The gateway does not have the IKE SA, or too many operations on it are pending.
     #[error("there is no IKE SA 0x{0}, or too many requests are queued for it")]
     NoSa(SaId),
-    /// The IKE SA cannot do it, or the peer refuses.
+    /// The IKE SA cannot perform the operation, or the peer refused it.
     #[error("{0}")]
     Failed(Failure),
     /// There is nowhere to redirect the peer to.
     #[error("no other gateway can take the peer")]
     NoDestination,
-    /// The IKE SA ended first.
+    /// The IKE SA ended before the operation completed.
     #[error("the IKE SA was closed")]
     IkeClosed,
-    /// The Child SA ended first.
+    /// The Child SA ended before the operation completed.
     #[error("the Child SA was closed")]
     ChildClosed,
     /// This process does not serve the IKE SA any more.
@@ -57,21 +57,21 @@ pub enum OperationError {
     #[error("the member is stopping")]
     Stopping,
     /// The peer has not answered yet.
-    #[error("no answer; still trying")]
+    #[error("the peer has not answered yet; still trying")]
     TimedOut,
 }
 
-/// The result of an operation.
 /// The refusal of a further per-CPU Child SA, which no operation has asked for.
 const ENOUGH_CPUS: Failure = Failure::PeerRefused(NotifyType::TS_MAX_QUEUE);
 
+/// The result of an operation.
 type OperationResult<T> = Result<T, OperationError>;
 
 /// A pending operation.
 pub struct PendingOperation<T>(oneshot::Receiver<OperationResult<T>>);
 
 impl<T> PendingOperation<T> {
-    /// Waits until it is done.
+    /// Waits until the operation is done.
     ///
     /// # Errors
     /// If the operation fails, times out or loses its SA.
@@ -88,7 +88,7 @@ impl<T> PendingOperation<T> {
 /// defaults to the connection's first. Returns the IKE SA and our SPI of the Child SA.
 ///
 /// # Errors
-/// If it is not configured, or setup fails.
+/// If the child is not configured, or setup fails.
 pub async fn initiate(
     service: &Arc<GatewayService>,
     connection: &str,
@@ -128,8 +128,8 @@ pub async fn initiate(
     PendingOperation(outcome).done().await
 }
 
-/// The IKE SA and first Child SA of a child that has one for each of its pairs of networks or
-/// CPUs. Asking again would only double one of them.
+/// The IKE SA and first Child SA of a child that already has a Child SA for each of its pairs of
+/// networks or CPUs. Another request would only duplicate one of these SAs.
 fn complete_in_parts(
     service: &GatewayService,
     connection: &str,
@@ -165,8 +165,8 @@ fn child_of<'p>(
     })
 }
 
-/// Whether another Child SA can be made in an IKE SA: it is established, and its end is not
-/// decided.
+/// Whether another Child SA can be created in an IKE SA: the IKE SA is established, and not
+/// scheduled to end.
 pub fn is_usable(record: &Record) -> bool {
     let stays = (record.phase.established()).is_some_and(|e| e.deadline.is_none());
     stays && record.identities().is_some()
@@ -191,10 +191,10 @@ pub enum RekeyKind {
     Child(u32),
 }
 
-/// Replaces an SA. Returns our SPI of the new one, or zero if the peer was asked to create it.
+/// Replaces an SA. Returns our SPI of the new SA, or zero if the peer was asked to create it.
 ///
 /// # Errors
-/// If the gateway does not have the SA, or it is not replaced.
+/// If the gateway does not have the SA, or the SA is not replaced.
 pub async fn renew(service: &GatewayService, sa: SaId, renewal: RekeyKind) -> OperationResult<u64> {
     let (wanted, old) = match renewal {
         RekeyKind::Rekey => (SaCommand::RekeyIke, None),

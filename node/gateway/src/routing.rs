@@ -27,7 +27,7 @@ enum IkeDestination {
     InvalidSpi(u32),
     /// A request of another major version.
     OtherVersion {
-        /// Whether it is the first message of an IKEv1 exchange, and so no mere junk.
+        /// Whether the message is the first of an IKEv1 exchange, rather than junk.
         begins_ikev1: bool,
     },
     /// The message is dropped.
@@ -116,7 +116,7 @@ pub fn route(
         IkeDestination::Drop(reason, why) => return admission.dropped(reason, local, remote, &why),
     };
     let busy = || {
-        let why = "the queue of its worker is full";
+        let why = "the queue of the SA's worker is full";
         admission.dropped(IkeDrop::WorkerBusy, local, remote, &why);
     };
     let Some(queue) = service.workers.of(sa) else {

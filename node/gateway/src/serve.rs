@@ -19,27 +19,28 @@ use std::{collections::HashSet, sync::Arc, thread, time::Duration};
 use tokio::{runtime::Handle, sync::mpsc, time::sleep};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// Number of Child SAs from which installing them is worth threads. Each takes tens of
-/// microseconds.
+/// Number of Child SAs from which installation is spread over threads. Installing one SA takes tens
+/// of microseconds.
 const MANY: usize = 1024;
 
-/// Time for each SA, and in all, for which the tasks of a gateway leave the CPUs to packets that
-/// have queued up while its SAs were installed. Several begin by reading every SA.
+/// The pause before a gateway's tasks start, per SA and at most. The pause leaves the CPUs to the
+/// packets that queued up while the SAs were installed, because several tasks begin by reading
+/// every SA.
 const PAUSE_PER_SA: Duration = Duration::from_micros(30);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// A virtual gateway whose Child SAs are installed, but which is not served yet.
 pub struct PreparedGateway {
     service: Arc<GatewayService>,
-    /// Its IKE SAs.
+    /// The gateway's IKE SAs.
     sas: Vec<Arc<Record>>,
     /// The standby's state for those SAs. Freeing it can wait until packets pass.
     preinstalled: Preinstalled,
     workers: Vec<(Worker, mpsc::Receiver<WorkerMessage>)>,
 }
 
-/// Takes over the gateway's SAs by installing their committed state in the data plane. They are not
-/// processed until the gateway is served.
+/// Takes over the gateway's SAs by installing their committed state in the data plane. The SAs are
+/// not processed until the gateway is served.
 pub fn prepare(service: &Arc<GatewayService>, mut preinstalled: Preinstalled) -> PreparedGateway {
     let inboxes = service.workers.open();
     let sas: Vec<Arc<Record>> = service.parts.log.read(|state| {
@@ -78,7 +79,7 @@ pub fn prepare(service: &Arc<GatewayService>, mut preinstalled: Preinstalled) ->
 }
 
 /// Creates the workers with their SAs. If many Child SAs are `missing` from the plane, all CPUs
-/// install them, because none passes traffic until all are done.
+/// install them, because no SA passes traffic until all are installed.
 fn resume(
     service: &Arc<GatewayService>,
     shares: Vec<Vec<Arc<Record>>>,
@@ -116,8 +117,8 @@ impl PreparedGateway {
         &self.service
     }
 
-    /// Serves the gateway from now on; or, if it is lost already, takes its SAs out of the data
-    /// plane.
+    /// Starts serving the gateway. If the gateway is already lost, removes its SAs from the data
+    /// plane instead.
     pub fn run(self, stop: &CancellationToken, tasks: &TaskTracker) {
         let service = self.service;
         // A handover must lose no IKE message, and inboxes could overflow during a pause.
@@ -163,7 +164,7 @@ impl<'a> LaterTasks<'a> {
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let (pause, task) = (self.pause, task.boxed());
         self.tasks.spawn(async move {
-            // A timer would make a whole millisecond of less.
+            // A timer would round a shorter pause up to a whole millisecond.
             if pause.as_millis() > 0 {
                 sleep(pause).await;
             }

@@ -1,9 +1,9 @@
 //! The periodic pass over a gateway's SAs, for everything that depends on their traffic: volume
 //! limits, `inactivity`, on-demand dead peer detection (DPD) and accounting.
 //!
-//! Each of these checks visits the IKE SAs, with which it shares one reading of their counters, and
-//! acts when the round is over. While no check has an SA to watch, the sweep sleeps until the
-//! replicated state changes.
+//! Each of these checks visits the IKE SAs, shares one reading of their counters with the other
+//! checks, and acts when the round is over. While no check has an SA to watch, the sweep sleeps
+//! until the replicated state changes.
 
 use crate::{
     accounting::supervision::SessionCheck,
@@ -36,8 +36,8 @@ evergate_catalog::limits! {
 /// Number of rounds in which DPD visits every SA once. A few seconds' delay matters little to it.
 const SHARDS: u64 = 5;
 
-/// Records read at a time. Nothing is applied while the state is read, and the runtime is that of
-/// the IKE workers, so a round holds neither for longer.
+/// Records read at a time. Nothing is applied while the state is read, and the sweep shares its
+/// runtime with the IKE workers, so a round must not block either for longer.
 const PIECE: usize = 256;
 
 /// Sweeps until the service stops.
@@ -69,7 +69,7 @@ pub(crate) async fn sweep_every(service: &GatewayService, period: Duration) {
     }
 }
 
-/// Changes with everything that can give a check an SA to watch.
+/// A value that changes whenever a check may have a new SA to watch.
 fn version(state: &State) -> impl PartialEq + Send + Sync + use<> {
     (
         state.changes(),

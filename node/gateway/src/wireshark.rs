@@ -65,7 +65,7 @@ pub fn ike(record: &Record) -> Option<String> {
 }
 
 /// Lines of the table `esp_sa` for both directions, if Wireshark knows the algorithms. Addresses
-/// are left open: a NAT may change them on the way, and SPIs suffice.
+/// are wildcards: a NAT may change them on the way, and SPIs suffice.
 pub fn child(child: &ChildRecord, path: &Path) -> Option<String> {
     let encryption = match child.suite.encryption {
         Encryption::AesGcm16 { .. } => "AES-GCM with 16 octet ICV [RFC4106]",

@@ -1,4 +1,5 @@
-//! Tells RADIUS servers that a NAS address has no sessions, before its first Start (RFC 2866 §5.1).
+//! Sends Accounting-On, by which RADIUS servers learn that a NAS address has no sessions, before
+//! the first Start from that address (RFC 2866 §5.1).
 
 use crate::service::GatewayService;
 use evergate_ike::policy::{Policy, RadiusGroup};
@@ -15,8 +16,8 @@ evergate_catalog::limits! {
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The groups and NAS addresses for which this gateway owes Accounting-On: those that are
-/// configured, and those of sessions that have yet to be started.
+/// The groups and NAS addresses for which this gateway must send Accounting-On: the configured
+/// ones, and those of sessions whose Start has not been sent yet.
 pub(super) fn owed(service: &GatewayService, state: &State) -> BTreeSet<(String, IpAddr)> {
     let (policy, mut all) = (state.policy(), BTreeSet::new());
     for group in policy.radius.iter().filter(|g| accounts(policy, g)) {
@@ -45,8 +46,9 @@ fn accounts(policy: &Policy, group: &RadiusGroup) -> bool {
     group.accounting || named.any(|name| *name == group.name)
 }
 
-/// The NAS addresses that are known to be this gateway's. The first gateway speaks for one that all
-/// have in common. A host's other addresses may be private ones that another NAS has, too.
+/// The NAS addresses that are known to belong to this gateway. If all gateways share one address,
+/// the first gateway sends for it. A host's other addresses are left out: they may be private
+/// addresses that another NAS uses too.
 fn configured(service: &GatewayService, policy: &Policy, group: &RadiusGroup) -> Vec<IpAddr> {
     if let Some(common) = group.nas_address {
         let is_first = policy.gateway_ids().first() == Some(&service.gateway);
@@ -60,7 +62,7 @@ fn configured(service: &GatewayService, policy: &Policy, group: &RadiusGroup) ->
     own
 }
 
-/// Sends Accounting-On until it is acknowledged, no longer owed, or given up. Returns whether the
+/// Sends Accounting-On until it is acknowledged, no longer needed, or given up. Returns whether the
 /// group's other records may follow.
 pub(super) async fn send(service: &GatewayService, group: &str, nas: IpAddr) -> bool {
     for _ in 0..MAX_ATTEMPTS {
@@ -68,7 +70,7 @@ pub(super) async fn send(service: &GatewayService, group: &str, nas: IpAddr) -> 
             break;
         }
         let policy = service.parts.policy.load_full();
-        // For an address that all gateways have in common, the others wait for the first.
+        // If all gateways share the NAS address, the other gateways wait for the first gateway.
         let is_common = policy
             .radius_group(group)
             .is_some_and(|g| g.nas_address.is_some());

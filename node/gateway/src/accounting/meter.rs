@@ -1,5 +1,6 @@
-//! Counts the traffic of sessions. The data plane counts for each Child SA, from when this process
-//! installed it; the meter adds those up, on top of what earlier epochs have reported.
+//! Counts the traffic of accounting sessions. The data plane counts per Child SA, from the time
+//! this process installed the SA. The meter adds these counters to the traffic that earlier epochs
+//! have reported.
 
 use crate::children::counters::ChildCounters;
 use evergate_dataplane::DataPlane;
@@ -8,7 +9,7 @@ use evergate_state::Traffic;
 use evergate_sync::{Mutex, MutexGuard};
 use std::collections::HashMap;
 
-/// The traffic of a gateway's sessions, each known by its first IKE SA.
+/// The traffic of a gateway's sessions, each identified by its first IKE SA.
 #[derive(Default)]
 pub(crate) struct Meter(Mutex<Tallies>);
 
@@ -21,13 +22,13 @@ struct Tallies {
 
 struct Tally {
     total: Traffic,
-    /// Its Child SAs, with their counters as last read.
+    /// The session's Child SAs, with their counters as last read.
     children: Vec<(u32, Traffic)>,
 }
 
 impl Meter {
-    /// Counts a Child SA from its counters `now`. A session that is new here goes on from its
-    /// `reported` traffic.
+    /// Starts counting a Child SA from the counter values `now`. A session that is new to this
+    /// process continues from its `reported` traffic.
     pub(super) fn watch(&self, (id, reported): (SaId, Traffic), spi_in: u32, now: Traffic) {
         let tallies = &mut *self.lock();
         if tallies.owners.insert(spi_in, id) != Some(id) {
@@ -39,7 +40,8 @@ impl Meter {
         }
     }
 
-    /// Reads a Child SA that is about to be removed, and its counters with it.
+    /// Reads the counters of a Child SA that is about to be removed, since they are removed with
+    /// it.
     pub(crate) fn retire(&self, plane: &dyn DataPlane, spi_in: u32) {
         let owner = self.lock().owners.get(&spi_in).copied();
         if let Some(id) = owner {
@@ -47,8 +49,9 @@ impl Meter {
         }
     }
 
-    /// A session's traffic; `None` if it has had no Child SA here. Unless it must be `exact`, Child
-    /// SAs that seem idle are passed over, because the kernel's cost two queries each.
+    /// Returns a session's traffic; `None` if the session has had no Child SA in this process.
+    /// Unless `exact` is set, Child SAs that seem idle are skipped, because reading one from the
+    /// kernel costs two queries.
     pub(super) fn read(
         &self,
         counters: &mut ChildCounters<'_>,

@@ -1,8 +1,8 @@
-//! The sessions that RADIUS knows of, as the owner of their gateway serves them: it reports their
-//! traffic, ends those whose time is over, and sends their accounting records.
+//! RADIUS accounting sessions. The member that owns a gateway reports the traffic of its sessions,
+//! ends sessions that have timed out, and sends the accounting records.
 //!
-//! Every decision is committed before it takes effect, so a successor only has to look at the
-//! replicated sessions and go on.
+//! Every decision is committed before it takes effect, so a successor only has to read the
+//! replicated sessions and continue.
 
 mod accounting_on;
 pub(crate) mod meter;
@@ -25,8 +25,8 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     service.passive.run_until_cancelled(both).await;
 }
 
-/// Counts a Child SA that is installed, if it belongs to a session. `so_far` is what it has carried
-/// before this service knew it.
+/// Starts counting an installed Child SA, if it belongs to a session. `so_far` is the traffic that
+/// the SA carried before this service knew it.
 pub(crate) fn watch(service: &GatewayService, spi_in: u32, so_far: Option<&ChildStats>) {
     let session = service.parts.log.read(|state| {
         let id = state.session_of_child(spi_in)?;
@@ -38,7 +38,8 @@ pub(crate) fn watch(service: &GatewayService, spi_in: u32, so_far: Option<&Child
     }
 }
 
-/// Logs why the session of an IKE SA ends, if its end is the session's doing.
+/// Logs why the session of an IKE SA ends, if the cause is a session timeout or a
+/// Disconnect-Request.
 pub(crate) fn log_ending(service: &GatewayService, sa: SaId) {
     let session = service.parts.log.read(|state| {
         let id = state.session_of(sa)?;
@@ -46,9 +47,9 @@ pub(crate) fn log_ending(service: &GatewayService, sa: SaId) {
     });
     if let Some((session, SessionStage::Ending(cause))) = session {
         let why = match cause {
-            EndCause::IdleTimeout => "it has had no traffic for its Idle-Timeout",
-            EndCause::SessionTimeout => "its Session-Timeout is over",
-            _ => "a Disconnect-Request asks for it",
+            EndCause::IdleTimeout => "the Idle-Timeout has expired without traffic",
+            EndCause::SessionTimeout => "the Session-Timeout has expired",
+            _ => "a Disconnect-Request was received",
         };
         log!(SessionEnding, %sa, %session, "ending a session: {why}");
     }

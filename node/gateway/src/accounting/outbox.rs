@@ -1,8 +1,8 @@
-//! Sends the accounting records that a gateway's sessions owe.
+//! Sends the accounting records that are due for a gateway's sessions.
 //!
 //! Only the holder of the gateway's lease sends, one record of a session at a time, and only what
 //! is committed. So counters never go back, nothing follows a Stop, and a Stop that has to be
-//! repeated says the same from any member.
+//! repeated has the same content, whichever member sends it.
 
 use super::{
     accounting_on,
@@ -41,7 +41,7 @@ const RECHECK: Duration = Duration::from_millis(100);
 /// Time that a handover waits for acknowledgements, so that the successor repeats nothing.
 const DRAIN: Duration = Duration::from_millis(250);
 
-/// The record that a session owes, and the time of what that reports.
+/// The record that is due for a session, and the time of the event that it reports.
 fn owed(
     session: &AccountingSession,
     policy: &Policy,
@@ -55,12 +55,12 @@ fn owed(
     }
 }
 
-/// The time at which a live session owes its next interim update.
+/// The time at which the next interim update of a live session is due.
 fn next_interim(session: &AccountingSession, policy: &Policy) -> Option<UnixMillis> {
     let last = session
         .accounted_at
         .filter(|_| session.stage == SessionStage::Live)?;
-    // What is configured here overrides the server (RFC 2869 §2.1).
+    // The local configuration overrides the server's interval (RFC 2869 §2.1).
     let configured = policy
         .radius_group(session.accounted_by.as_deref()?)?
         .interim_interval;
@@ -71,13 +71,13 @@ fn next_interim(session: &AccountingSession, policy: &Policy) -> Option<UnixMill
 /// The last pass over the sessions, which decides when the next one is due.
 #[derive(Clone, Copy)]
 struct Pass {
-    /// The [`version`] of the sessions that it saw.
+    /// The [`version`] of the sessions that the pass saw.
     seen: (u64, u64),
     /// The earliest time of the next pass, if a change causes it.
     rests_until: Instant,
     /// The earliest time of the next pass, if `owed_at` causes it.
     rescan_at: UnixMillis,
-    /// The time from which a session may owe a record although the version is the same.
+    /// The time from which a record may be due even if the version has not changed.
     owed_at: Option<UnixMillis>,
 }
 
@@ -92,11 +92,13 @@ impl Pass {
     }
 }
 
-/// The sessions that wait for one group. Each has its own, so that a silent one delays no other.
+/// The sessions that wait for one RADIUS group. Each group has its own queue, so that an
+/// unresponsive group does not delay the others.
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<SaId>,
-    /// A NAS address whose Accounting-On comes before the sessions, and whether it is under way.
+    /// A NAS address whose Accounting-On must precede the sessions' records, and whether that
+    /// request is in flight.
     first: Option<(IpAddr, bool)>,
     under_way: usize,
     paused_until: Option<Instant>,
@@ -105,10 +107,10 @@ struct Queue {
 struct Outbox<'s> {
     service: &'s GatewayService,
     queues: BTreeMap<String, Queue>,
-    /// The sessions that wait or are under way.
+    /// The sessions whose records are queued or in flight.
     known: HashSet<SaId>,
-    /// Each resolves to its group, its session unless it is an Accounting-On, and whether it was
-    /// acknowledged.
+    /// The requests in flight. Each resolves to its group, its session (none for an Accounting-On),
+    /// and whether it was acknowledged.
     under_way: FuturesUnordered<BoxFuture<'s, (String, Option<SaId>, bool)>>,
     /// Cancelled when the lease runs out, which ends retransmissions.
     leased: CancellationToken,
@@ -137,8 +139,8 @@ pub(super) async fn run(service: &GatewayService, stop: &CancellationToken) {
 }
 
 impl Outbox<'_> {
-    /// Queues the sessions that owe a record. One that failed goes to the end, so that a record
-    /// which the servers will never take holds up no other.
+    /// Queues the sessions that have a record due. A session whose record failed goes to the end of
+    /// the queue, so that a record which the servers never accept does not block the others.
     fn collect(&mut self) -> Pass {
         let service = self.service;
         let now = service.parts.local.clock.now();
@@ -171,7 +173,7 @@ impl Outbox<'_> {
         })
     }
 
-    /// Whether a record waits or is under way.
+    /// Whether a record is queued or in flight.
     fn has_pending(&self) -> bool {
         !self.known.is_empty() || self.queues.values().any(|queue| queue.first.is_some())
     }
@@ -209,11 +211,11 @@ impl Outbox<'_> {
         let queue = self.queues.entry(group).or_default();
         let Some(id) = id else {
             queue.first = None;
-            // Another address may be next, and no Start may get ahead of it.
+            // Another address may need Accounting-On next, and that must precede every Start.
             *pass = self.collect();
             return;
         };
-        // The session may owe the same record again, or its next one.
+        // The same record may be due again, or the session's next record.
         pass.owed_at = Some(pass.rescan_at);
         self.known.remove(&id);
         queue.under_way = queue.under_way.saturating_sub(1);
@@ -221,7 +223,7 @@ impl Outbox<'_> {
     }
 }
 
-/// Sends the record that a session owes, and commits its acknowledgement.
+/// Sends the record that is due for a session, and commits the acknowledgement.
 async fn send(service: &GatewayService, id: SaId, leased: CancellationToken) -> bool {
     let clock = &service.parts.local.clock;
     let now = clock.now();

@@ -6,9 +6,10 @@ use evergate_state::{AccountingSession, EndCause};
 use futures::future::BoxFuture;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
-/// Takes records to RADIUS servers.
+/// Sends accounting records to RADIUS servers.
 pub trait Accounting: Send + Sync {
-    /// Resolves to whether the record is dealt with. If not, it will be offered again.
+    /// Sends a record, and resolves to whether the record is finished with. If not, the caller
+    /// retries it.
     fn send(&self, policy: Arc<Policy>, record: AccountingRecord) -> BoxFuture<'static, bool>;
 
     /// Sends Accounting-On for a NAS address to a group. Resolves like [`Self::send`].
@@ -37,8 +38,8 @@ pub struct AccountingRecord {
 pub enum RecordKind {
     /// The session has begun.
     Start,
-    /// It goes on.
+    /// The session continues.
     Interim,
-    /// It has ended.
+    /// The session has ended.
     Stop(EndCause),
 }

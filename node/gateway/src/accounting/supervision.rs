@@ -1,5 +1,5 @@
-//! Reports the traffic of sessions, ends those whose time is over, and settles those that have
-//! ended.
+//! Reports the traffic of sessions, ends sessions that have timed out, and settles ended sessions
+//! by reporting their final traffic.
 
 use crate::{children::counters::ChildCounters, service::GatewayService};
 use evergate_ike::record::Record;
@@ -10,14 +10,15 @@ use evergate_state::{
 use std::time::Duration;
 use tokio::{task::yield_now, time::sleep};
 
-/// Sessions whose traffic is read in one period, on average. More take turns, because each that is
-/// busy costs queries of the data plane and room in every member's log.
+/// Sessions whose traffic is read in one period, on average. If there are more, they take turns,
+/// because each busy session costs data plane queries and space in every member's log.
 const READ_AT_ONCE: usize = 16_384;
 
 /// Sessions that are settled before other tasks get their turn.
 const YIELD_AFTER: usize = 256;
 
-/// Least time between two passes over the sessions that changes cause. It coalesces the changes.
+/// Minimum time between two passes over the sessions that are triggered by changes. Changes within
+/// this time are coalesced.
 pub(super) const COALESCE: Duration = Duration::from_millis(100);
 
 /// Updates in one command, which must fit into a log entry.
@@ -25,8 +26,8 @@ const AT_ONCE: usize = 32_768;
 
 type Updates = Vec<(SaId, SessionUpdate)>;
 
-/// Changes when a session opens or changes its stage or terms, and with the policy, which can give
-/// a gateway the sessions of another.
+/// A value that changes when a session opens or changes its stage or terms. The value also changes
+/// with the policy, which can move sessions from one gateway to another.
 pub(super) fn version(state: &State) -> (u64, u64) {
     (state.session_changes(), state.policy_version())
 }
@@ -52,7 +53,8 @@ impl SessionCheck {
         self.sessions > 0
     }
 
-    /// Checks the session of an IKE SA. Returns whether it has one that is metered or expires.
+    /// Checks the session of an IKE SA. Returns whether the SA has a session that is metered or
+    /// expires.
     pub(crate) fn visit(
         &mut self,
         service: &GatewayService,
@@ -129,8 +131,8 @@ pub(super) fn command(service: &GatewayService, updates: &[(SaId, SessionUpdate)
     }
 }
 
-/// Whether the traffic of one of so many sessions is read in this period. The upper half of an SPI
-/// is random.
+/// Whether a session's traffic is read in this period, given the number of sessions. The choice
+/// uses the upper half of the SPI, which is random.
 fn has_turn(id: SaId, sessions: usize, period: u64) -> bool {
     let turns = sessions.div_ceil(READ_AT_ONCE).max(1) as u64;
     (id.0 >> 32) % turns == period % turns
@@ -150,8 +152,8 @@ fn forget_settled(service: &GatewayService) {
     }
 }
 
-/// The session data that a round needs, so that the state is not held while the data plane is
-/// asked.
+/// The session data that a round needs, so that the state is not locked while the data plane is
+/// queried.
 struct Outline {
     id: SaId,
     stage: SessionStage,
@@ -189,7 +191,7 @@ impl Outline {
         matches!(self.stage, SessionStage::Ended(..))
     }
 
-    /// Its traffic, if that is more than was reported.
+    /// The session's traffic, if it exceeds the reported traffic.
     fn news(
         &self,
         service: &GatewayService,

@@ -48,7 +48,7 @@ ike_drops! {
     HalfOpenLimit = "half_open_limit",
     /// A retransmitted IKE_SA_INIT request for an SA that is past that exchange.
     LateInit = "late_init",
-    /// An IKE_SA_INIT request that does not merit a response.
+    /// An IKE_SA_INIT request that is invalid and gets no response.
     BadInit = "bad_init",
     /// A resumption ticket that is damaged, forged, or from another cluster or generation. Invalid,
     /// expired, spent and mismatching tickets are answered with TICKET_NACK, or in IKE_AUTH with

@@ -1,8 +1,8 @@
 //! Key exchanges with peers that have not authenticated.
 //!
-//! Anyone can request one, and it can take milliseconds. They therefore run on dedicated threads,
-//! on the CPU time that established SAs leave, behind a bounded queue. A real peer retransmits a
-//! dropped request.
+//! Anyone can request a key exchange, and each can take milliseconds. Key exchanges therefore run
+//! on dedicated threads, on the CPU time that established SAs leave, behind a bounded queue. A real
+//! peer retransmits a dropped request.
 
 use crate::clock::SystemEntropy;
 use evergate_ike::crypto::{BadPublicValue, Group};
@@ -33,7 +33,7 @@ type Exchanged = Result<(Vec<u8>, Secret), BadPublicValue>;
 /// A job that performs a key exchange.
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Threads for key exchanges. They end when this is dropped.
+/// Threads for key exchanges. The threads end when the pool is dropped.
 pub struct KeyExchangePool(crossbeam_channel::Sender<Work>);
 
 impl KeyExchangePool {

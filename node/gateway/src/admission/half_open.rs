@@ -12,12 +12,13 @@ use std::{
 };
 
 /// The limit of a /56 as a multiple of that of a /64. Providers assign at most a /56 to one
-/// customer, or share it among 256.
+/// customer, or share it among 256 customers.
 const PER_SITE: usize = 4;
 
 evergate_catalog::limits! {
     /// Half-open IKE SAs of a source, as a multiple of `block_threshold`. One more evicts the
-    /// source's oldest, so that logins which are kept open lock nobody out behind the same address.
+    /// source's oldest, so that logins which are kept open do not lock out other peers behind the
+    /// same address.
     const MOST_PER_SOURCE: usize = 10;
 
     /// Interval between half-open IKE SAs from a source at its limit. Other peers may share the
@@ -50,12 +51,12 @@ pub struct HalfOpenConfig {
     pub half_open: usize,
     /// Time a half-open SA waits for IKE_AUTH.
     pub timeout: Duration,
-    /// Addresses that stand for many peers. Only the totals limit them.
+    /// Addresses that many peers share. Only the total limits apply to them.
     pub shared_addresses: Vec<IpNet>,
 }
 
-/// Callback that evicts an IKE SA, if still possible. It runs while another SA is admitted and must
-/// not block.
+/// Callback that evicts an IKE SA, if still possible. The callback runs while another SA is
+/// admitted and must not block.
 pub(crate) type EvictFn = Box<dyn Fn() + Send + Sync>;
 
 /// Counts the process's half-open IKE SAs, including those that failed while half-open.
@@ -129,7 +130,8 @@ fn reached(limit: usize, count: usize) -> bool {
 }
 
 impl HalfOpenCounts {
-    /// Returns the sources of an address that have reached the limit times their multiplier.
+    /// Returns the sources of an address whose count has reached the limit times the source's
+    /// multiplier.
     fn with(&self, address: IpAddr, limit: usize) -> impl Iterator<Item = Source> {
         sources(address).filter_map(move |(source, times)| {
             let count = self.by_source.get(&source).map_or(0, |s| s.count);

@@ -17,7 +17,7 @@ evergate_catalog::limits! {
     const MAX_DETAIL: usize = 600;
 }
 
-/// Truncates the description of what a peer offered, or of what we would have taken.
+/// Truncates the description of what a peer offered, or of what we would have accepted.
 pub(crate) fn truncated_detail(mut text: String) -> String {
     if let Some((end, _)) = text.char_indices().nth(MAX_DETAIL) {
         text.replace_range(end.., "…");
@@ -63,7 +63,7 @@ struct Second {
 }
 
 impl PerSecondLimit {
-    /// Creates a limit of which nothing is used yet.
+    /// Creates a limit with its full budget.
     pub fn new(per_second: u32) -> Self {
         Self {
             per_second,

@@ -28,9 +28,9 @@ impl RedirectCounts {
 /// The redirects of this process.
 #[derive(Debug, Default)]
 pub struct RedirectCounters {
-    /// Those that it sent as gateway.
+    /// Redirects that this process sent as a gateway.
     pub sent: RedirectCounts,
-    /// Those that it followed as client.
+    /// Redirects that this process followed as a client.
     pub followed: RedirectCounts,
 }
 

@@ -7,8 +7,8 @@ use std::{
     time::SystemTime,
 };
 
-/// The counters of Child SAs, by inbound SPI. Each is read when it is first needed, and only once.
-/// All methods return `None` for a Child SA that is not in the data plane.
+/// The counters of Child SAs, by inbound SPI. Each SA's counters are read when first needed, and
+/// only once. All methods return `None` for a Child SA that is not in the data plane.
 pub(crate) struct ChildCounters<'p> {
     plane: &'p dyn DataPlane,
     last_packets: BTreeMap<u32, LastPackets>,
@@ -43,7 +43,8 @@ impl<'p> ChildCounters<'p> {
         })
     }
 
-    /// The traffic, or `None` also for an idle Child SA, of which there may be a hundred thousand.
+    /// The traffic. Also returns `None` for an idle Child SA, to save queries: there may be a
+    /// hundred thousand idle SAs.
     pub(crate) fn traffic_unless_idle(&mut self, spi_in: u32) -> Option<Traffic> {
         match self.is_idle(spi_in)? {
             true => None,

@@ -21,8 +21,8 @@ use zeroize::Zeroizing;
 const DEFAULT_WINDOW: u32 = 1024;
 
 /// Time for which a peer-initiated Child SA leaves sending to an older one for the same traffic.
-/// Until the peer uses the new SA or deletes the old one, it may not have installed it (make before
-/// break). A peer that missed our response retransmits within four seconds.
+/// Until the peer uses the new SA or deletes the old one, the peer may not have installed the new
+/// SA (make before break). A peer that missed our response retransmits within four seconds.
 const GIVES_WAY: Duration = Duration::from_secs(5);
 
 /// The settings that a Child SA gets from its IKE SA's path and from the policy.
@@ -38,8 +38,9 @@ pub(crate) struct ChildSettings {
 }
 
 impl ChildSettings {
-    /// `in_force` is the policy for negotiations. It omits features that some data planes lack,
-    /// which an existing SA must not silently lose: those come from the `committed` one.
+    /// `in_force` is the policy for negotiations. That policy omits features that some data planes
+    /// lack. An existing SA must not silently lose such features, so they are taken from the
+    /// `committed` policy.
     pub(crate) fn of(
         (in_force, committed): (&Policy, &Policy),
         child: &ChildRecord,
@@ -108,7 +109,8 @@ pub(crate) fn activation(
     child: &ChildRecord,
     now: UnixMillis,
 ) -> Activation {
-    // Only this epoch's numbers are ours: a process that has since taken over has others.
+    // Only this epoch's sequence numbers are ours: a process that has taken over since then has its
+    // own reservation.
     let reservation = state.reservation_in(child.spi_in, epoch);
     Activation {
         reservation: reservation.unwrap_or(Activation::default().reservation),
@@ -153,8 +155,9 @@ pub(crate) fn install(
     Ok(())
 }
 
-/// Does for a preinstalled Child SA what its activation has left out. Its peer's traffic does not
-/// wait for this: every member protects the networks of all records.
+/// Performs the steps that the activation of a preinstalled Child SA has left out. The peer's
+/// traffic does not wait for these steps, because every member protects the networks of all
+/// records.
 pub(crate) fn complete(service: &GatewayService, child: &ChildRecord) {
     if let (Some(source), Some(plane)) = (protect(service, child), service.parts.plane.standby()) {
         plane.set_source_hint(child.spi_in, source);
@@ -164,7 +167,7 @@ pub(crate) fn complete(service: &GatewayService, child: &ChildRecord) {
 /// Protects a Child SA's remote networks for as long as it is installed. Returns the preferred
 /// source for the routes to them.
 fn protect(service: &GatewayService, child: &ChildRecord) -> Option<IpAddr> {
-    // The routes into a tunnel interface are the operator's.
+    // The operator manages the routes into a tunnel interface.
     if child.interface.is_some() {
         return None;
     }
@@ -175,7 +178,8 @@ fn protect(service: &GatewayService, child: &ChildRecord) -> Option<IpAddr> {
 /// Returns the remaining time for which a Child SA leaves sending to others.
 fn gives_way(child: &ChildRecord, now: UnixMillis) -> Duration {
     match (child.state, child.initiated) {
-        // Until the peer sends on it, or deletes what it replaces (RFC 7296 §2.8).
+        // Defer until the peer sends on this SA, or deletes the SA that it replaces (RFC 7296
+        // §2.8).
         (ChildState::Standby, _) => GIVES_WAY,
         (ChildState::Replaced, _) | (ChildState::Live, true) => Duration::ZERO,
         (ChildState::Live, false) => GIVES_WAY.saturating_sub(now.since(child.created)),
@@ -185,7 +189,7 @@ fn gives_way(child: &ChildRecord, now: UnixMillis) -> Duration {
 /// Takes a Child SA out of the data plane.
 ///
 /// # Errors
-/// If it is not installed.
+/// If the Child SA is not installed.
 pub(crate) fn remove(
     service: &GatewayService,
     spi_in: u32,
@@ -200,7 +204,7 @@ pub(crate) fn remove(
     removed
 }
 
-/// Removes an IKE SA's state from the data plane, as another process may serve it now.
+/// Removes an IKE SA's state from the data plane, as another process may serve the SA now.
 pub fn uninstall(service: &GatewayService, record: &Record) {
     service.parts.plane.release_claim(record.id.0);
     for child in record.children() {

@@ -1,7 +1,7 @@
 //! Tracks the prefixes the data plane protects: those in the policy, whether or not a Child SA is
-//! up, plus those negotiated by existing Child SAs of peers at unforeseen addresses. Every member
-//! protects them, whichever serves the SAs, because packets for a peer may be routed through any
-//! member.
+//! up, plus those negotiated by existing Child SAs of peers at addresses outside the policy. Every
+//! member protects these prefixes, whichever member serves the SAs, because packets for a peer may
+//! be routed through any member.
 //!
 //! A selector that is limited to a protocol or port protects its whole prefix: routes know no
 //! ports, and what does not match a Child SA is dropped rather than let out (fail closed).
@@ -41,7 +41,7 @@ struct TrackerState {
     children: HashMap<u32, Vec<IpNet>>,
     /// Prefixes outside the policy that IKE SAs anywhere in the cluster need.
     cluster: HashMap<SaId, Vec<IpNet>>,
-    /// The addresses that are kept for certain peers, and the state's digest of them.
+    /// The fixed addresses that are reserved for particular peers, and the state's digest of them.
     fixed: (u64, BTreeSet<IpNet>),
     /// The tunnel interfaces of the policy.
     interfaces: Vec<InterfaceSpec>,
@@ -71,7 +71,8 @@ impl PrefixTracker {
         inner.update_all(needs(all));
         inner.update_fixed(log.read(fixed));
         let interfaces: Vec<InterfaceSpec> = policy.interfaces.iter().map(spec).collect();
-        // A network may go from an interface to a protected prefix, or back, without a gap.
+        // A network must stay protected while it moves from an interface to a protected prefix, or
+        // back.
         let before = std::mem::replace(&mut inner.interfaces, interfaces);
         let meanwhile = still_closed(&before, &inner.interfaces);
         report(plane.set_interfaces(&meanwhile));
@@ -150,8 +151,8 @@ fn apply(plane: &Arc<dyn DataPlane>, (more, released): (Vec<ProtectedPrefix>, Re
     released.apply(plane);
 }
 
-/// The fixed addresses outside any pool. Those within are routed with their pool, which for a
-/// route-based child is not our business.
+/// The fixed addresses outside any pool. An address within a pool is routed with that pool, and for
+/// a route-based child the operator manages that route.
 fn fixed(state: &State) -> (u64, BTreeSet<IpNet>) {
     let is_outside = |address: &IpAddr| state.policy().pool_of(*address).is_none();
     let all = state.fixed_addresses().filter(is_outside).map(IpNet::from);
@@ -170,7 +171,8 @@ fn spec(interface: &TunnelInterface) -> InterfaceSpec {
     }
 }
 
-/// The interfaces of a new policy, with blackholes for the networks that only the old ones had.
+/// The interfaces of a new policy, with blackholes for the networks that only the old interfaces
+/// had.
 fn still_closed(before: &[InterfaceSpec], now: &[InterfaceSpec]) -> Vec<InterfaceSpec> {
     let mut all = now.to_vec();
     for old in before {
@@ -263,8 +265,8 @@ impl TrackerState {
         }
     }
 
-    /// Records a Child SA's prefixes and returns the newly protected ones. Those the policy covers
-    /// are recorded too, as a later policy may not cover them.
+    /// Records a Child SA's prefixes and returns the newly protected ones. Prefixes that the policy
+    /// covers are recorded too, as a later policy may not cover them.
     fn hold(&mut self, spi_in: u32, remote_ts: &[TrafficSelector]) -> Vec<ProtectedPrefix> {
         if self.children.contains_key(&spi_in) {
             return Vec::new();
@@ -291,8 +293,8 @@ impl TrackerState {
     fn update(&mut self, news: Needs) -> (Vec<ProtectedPrefix>, Released) {
         let (mut more, mut released) = (Vec::new(), Released::default());
         for (id, needed) in news {
-            // These are rare: a peer at an unforeseen address, or selectors an earlier policy
-            // allowed.
+            // Such prefixes are rare: they come from a peer at an address outside the policy, or
+            // from selectors that an earlier policy allowed.
             let beyond_policy = needed.into_iter().filter(|net| !self.is_settled(net));
             let needed: Vec<IpNet> = beyond_policy.collect();
             let before = self.cluster.get(&id).map_or(&[][..], Vec::as_slice);
@@ -317,7 +319,7 @@ impl TrackerState {
         (more, released)
     }
 
-    /// Replaces the fixed addresses, which are protected while their peers are away, too.
+    /// Replaces the fixed addresses, which are protected even while their peers are disconnected.
     fn update_fixed(&mut self, now: (u64, BTreeSet<IpNet>)) -> (Vec<ProtectedPrefix>, Released) {
         let (_, before) = std::mem::take(&mut self.fixed);
         let added = now.1.difference(&before);

@@ -12,8 +12,8 @@ evergate_catalog::limits! {
     const LEAST_EXTENSION: u64 = 1 << 20;
 }
 
-/// An extension covers this many seconds at the observed peak rate. The data plane asks again
-/// until it has enough for a time without a majority.
+/// An extension covers this many seconds at the observed peak rate. The data plane asks again until
+/// it has enough numbers to outlast a loss of quorum.
 const EXTENSION_SECONDS: u64 = 150;
 
 evergate_catalog::limits! {
@@ -22,8 +22,8 @@ evergate_catalog::limits! {
     const SPACE_LEFT: u64 = 1 << 30;
 }
 
-/// The most that is skipped for a peer: the largest delta that RFC 6311 §5.2 suggests, and well
-/// below the 2^32 that an ESN receiver can bridge.
+/// The maximum number of sequence numbers skipped for a peer: the largest delta that RFC 6311 §5.2
+/// suggests, and well below the 2^32 that an ESN receiver can bridge.
 const MAX_SKIP: u64 = 1 << 30;
 
 /// Reserves more sequence numbers for a Child SA.
@@ -33,9 +33,9 @@ pub async fn extend(service: Arc<GatewayService>, spi_in: u32, rate: u64) {
     rekey_if_short(&service, spi_in);
 }
 
-/// Skips outbound sequence numbers for a peer (RFC 6311 §5.2). They are reserved first, so the
-/// Child SA has as many left as before, and a successor starts beyond them too. A Child SA that
-/// cannot go that far keeps sending as it is, and is rekeyed.
+/// Skips outbound sequence numbers for a peer (RFC 6311 §5.2). The skipped numbers are reserved
+/// first, so the Child SA has as many left as before, and a successor starts beyond them too. A
+/// Child SA that cannot skip that far keeps sending without the skip, and is rekeyed.
 pub(crate) async fn skip(service: &GatewayService, spi_in: u32, delta: u64) {
     let Some(unreserved) = service.parts.log.read(|state| state.unreserved(spi_in)) else {
         return;

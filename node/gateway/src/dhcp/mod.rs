@@ -1,5 +1,5 @@
-//! Leases from DHCP servers (RFC 2131): getting one for a peer, and extending it for as long as the
-//! peer has the address. The leases are replicated, so a successor goes on with them.
+//! Leases from DHCP servers (RFC 2131): obtains a lease for a peer, and renews it for as long as
+//! the peer has the address. The leases are replicated, so a successor continues to renew them.
 
 pub mod query;
 
@@ -19,10 +19,10 @@ use std::{
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// The least time between two looks at the leases, in which the changes of a busy log add up.
+/// Minimum time between two checks of the leases. Changes from a busy log are coalesced meanwhile.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// The time before its end at which a lease is given up: ending a tunnel takes a second.
+/// How long before its expiry a lease is given up. Ending the tunnel takes a second.
 const MARGIN: Duration = Duration::from_secs(2);
 
 /// The least time between two attempts to extend a lease.
@@ -33,7 +33,7 @@ evergate_catalog::limits! {
     const MAX_RENEWALS: usize = 64;
 }
 
-/// Gets a lease for one slot of an identity. Logs why if there is none.
+/// Obtains a lease for one slot of an identity. Logs the reason on failure.
 pub(crate) async fn acquire(
     service: &GatewayService,
     pool: &str,
@@ -76,7 +76,7 @@ async fn ask(
         IpAddr::V6(_) => None,
     });
     servers.relay_address = servers.relay_address.or_else(|| inner.next());
-    // No identity can pass for another's slot, since its own slot always comes last.
+    // The slot always comes last, so one identity's client name cannot equal another's.
     let client = format!("{peer}#{slot}");
     // A lease counts from the request (RFC 2131 §4.4.1).
     let began = service.parts.local.clock.now();
@@ -138,7 +138,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     stop.run_until_cancelled(until_passive).await;
 }
 
-/// What the leases need of one gateway.
+/// The pending DHCP work of one gateway.
 #[derive(Default)]
 struct Work {
     /// The leases to extend now, each with its peer.
@@ -189,7 +189,7 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
         }
         Err(error) => {
             let is_lost = matches!(error, DhcpError::Refused(_)) || left() < LEAST_RETRY;
-            // Half of the rest each time (RFC 2131 §4.4.5).
+            // Retry after half of the remaining time (RFC 2131 §4.4.5).
             let retry = service.parts.local.clock.now() + left() / 2;
             match is_lost {
                 true => {

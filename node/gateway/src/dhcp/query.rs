@@ -7,11 +7,12 @@ use std::{io, net::Ipv4Addr, time::Duration};
 pub struct DhcpQuery {
     /// The servers, with the relay address if the policy gives one.
     pub servers: DhcpServers,
-    /// The name by which the servers know the client. It is the same on all members.
+    /// The name by which the servers know the client. The name is the same on all members.
     pub client: String,
     /// The address to extend, and the server that has leased it; `None` for a new lease.
     pub extends: Option<(Ipv4Addr, Ipv4Addr)>,
-    /// Whether a peer has an address already. A server that has lost its leases offers such.
+    /// Tests whether a peer already has an address. A server that has lost its leases may offer
+    /// such an address.
     pub is_in_use: Box<dyn Fn(Ipv4Addr) -> bool + Send + Sync>,
 }
 
@@ -22,9 +23,9 @@ pub struct DhcpGrant {
     pub address: Ipv4Addr,
     /// The server's identifier.
     pub server: Ipv4Addr,
-    /// The DNS servers that it names.
+    /// The DNS servers in the acknowledgement.
     pub dns: Vec<Ipv4Addr>,
-    /// The time after which it wants to be asked again (T1).
+    /// The time after which the lease should be renewed (T1).
     pub renewal: Duration,
     /// The duration of the lease.
     pub lifetime: Duration,
@@ -35,16 +36,16 @@ pub struct DhcpGrant {
 pub enum DhcpError {
     /// No server has answered.
     #[error(
-        "no server answers: it is down, has no address left, or does not serve the relay address"
+        "no server answers: the DHCP server is down, has no address left, or does not serve the relay address"
     )]
     Silent,
     /// The server has sent DHCPNAK, with this message.
-    #[error("the server refuses{}", if .0.is_empty() { String::new() } else { format!(" ({:?})", .0) })]
+    #[error("the server refuses the request{}", if .0.is_empty() { String::new() } else { format!(" ({:?})", .0) })]
     Refused(String),
-    /// The servers insist on an address that a peer has.
-    #[error("the server offers {0}, which another peer has: it may have lost its leases")]
+    /// The servers keep offering an address that another peer has.
+    #[error("the server offers {0}, which another peer has: the server may have lost its leases")]
     InUse(Ipv4Addr),
-    /// Nothing could be sent.
+    /// The request could not be sent.
     #[error("cannot send from port 67 of {0}: {1}")]
     Socket(Ipv4Addr, io::Error),
     /// The host has no address in the servers' network.

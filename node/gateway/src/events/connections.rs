@@ -1,5 +1,5 @@
-//! Remembers why each connection last failed: for operators who ask, and so that the log does not
-//! tell of every retry.
+//! Remembers why each connection last failed, so that operators can query the reason and the log
+//! need not report every retry.
 
 use super::failures::REPEAT_AFTER;
 use crate::admission::rate::{TruncatedText, truncated_detail};
@@ -11,21 +11,22 @@ use evergate_sync::Mutex;
 use std::{collections::BTreeMap, fmt::Display, net::SocketAddr, time::Instant};
 
 evergate_catalog::limits! {
-    /// Connections whose last failure a member remembers. Only configured ones get here, but
-    /// configurations come and go. Further ones are not explained, and their retries are logged.
+    /// Connections whose last failure a member remembers. Only configured connections are recorded,
+    /// but the configuration changes over time. For further connections no reason is shown, and
+    /// every retry is logged.
     const MAX_CONNECTIONS: usize = 16_384;
 }
 
 /// A connection's last failure.
 #[derive(Clone, Debug)]
 pub struct LastFailure {
-    /// When.
+    /// The time of the failure.
     pub at: Instant,
     /// The peer's address.
     pub peer: SocketAddr,
     /// The class of the failure.
     pub reason: FailureReason,
-    /// The failure, what each end had, and what to change.
+    /// A description of the failure, the values of both ends, and the advice.
     pub text: String,
 }
 
@@ -57,7 +58,7 @@ impl ConnectionFailures {
         all.iter().filter_map(failed).collect()
     }
 
-    /// Records a failure, in which we had this role.
+    /// Records a failure and our role in the exchange.
     pub(super) fn failed(
         &self,
         connection: &str,
@@ -91,7 +92,7 @@ impl ConnectionFailures {
     }
 
     /// Records that we begin an attempt, and returns whether it only repeats one that has just
-    /// failed. One that an operator `asked` for never does.
+    /// failed. An attempt that an operator `asked` for never counts as a repeat.
     pub(crate) fn attempt(&self, connection: &str, asked: bool) -> bool {
         self.0.lock().get_mut(connection).is_some_and(|trouble| {
             trouble.is_retried = !asked && trouble.own_failed.is_some_and(is_recent);
@@ -104,8 +105,8 @@ impl ConnectionFailures {
         self.0.lock().get(connection).is_some_and(|t| t.is_retried)
     }
 
-    /// Whether a line of a log event about a connection differs from the last, or that was long
-    /// ago. If so, it counts as logged.
+    /// Whether a log line about a connection differs from the previous line of the same event, or
+    /// the previous line is old. If so, the line is recorded as logged.
     pub(crate) fn is_news(
         &self,
         connection: &str,
@@ -124,7 +125,7 @@ impl ConnectionFailures {
         is_known != Some(true)
     }
 
-    /// Changes what is known of a connection, if there is room for it.
+    /// Updates the entry of a connection, if the table has room for it.
     fn update<R>(&self, connection: &str, change: impl FnOnce(&mut Trouble) -> R) -> Option<R> {
         let (mut all, updated) = (self.0.lock(), Instant::now());
         if all.len() >= MAX_CONNECTIONS && !all.contains_key(connection) {

@@ -23,12 +23,12 @@ evergate_catalog::limits! {
     /// Time until a cause of failure is logged again. Peers retry every few seconds.
     pub(super) const REPEAT_AFTER: Duration = Duration::from_secs(300);
 
-    /// Causes of failure that are remembered. More than unauthenticated peers can have logged
-    /// before one is repeated; further ones are logged every time.
+    /// Causes of failure that are remembered. This is more than unauthenticated peers can get
+    /// logged within the repeat interval; further causes are logged every time.
     const MAX_CAUSES: usize = 4096;
 
-    /// Causes of failure that are remembered for one address. No peer may take all places; further
-    /// ones are logged every time.
+    /// Causes of failure that are remembered for one address. One peer must not fill the table;
+    /// further causes are logged every time.
     const MAX_CAUSES_PER_ADDRESS: usize = 32;
 
     /// Refused IKE_SA_INIT requests diagnosed per second. Further ones are only counted: they come
@@ -39,19 +39,19 @@ evergate_catalog::limits! {
 /// Minimum interval between searches of a full table for old causes.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A peer's address, and a digest of what is wrong with it.
+/// A peer's address, and a digest of the failure.
 type Cause = (IpAddr, u64);
 
-/// The last line about a cause.
+/// The last log line about a cause.
 #[derive(Debug)]
 struct Logged {
     at: Instant,
-    /// Occurrences since then.
+    /// Occurrences since that line.
     repeats: u64,
 }
 
-/// The counts of a line: earlier occurrences of its cause, and lines lost to the rate limit, that
-/// were not logged.
+/// The counts that a log line reports: earlier occurrences of its cause that were not logged, and
+/// lines suppressed by the rate limit.
 #[derive(Debug, PartialEq, Eq)]
 struct Omitted {
     repeats: Option<u64>,
@@ -152,7 +152,7 @@ impl FailureLog {
         }
         let diagnosis = failure.diagnose(policy, ends, None);
         let Endpoints { local, remote, .. } = ends;
-        // Only the addresses tell which connection the peer means.
+        // At this stage, only the addresses identify the connection.
         let mut candidates = policy.candidates(local, remote);
         if let Some(meant) = candidates.find(|c| !c.remote_addrs.is_empty()) {
             let connections = &self.connections;
@@ -195,7 +195,8 @@ impl FailureLog {
         let peer = record.path.remote;
         let connections = &self.connections;
         connections.failed(&record.connection, record.role, peer, failure, &diagnosis);
-        // A closed record has no identities, so an authenticated initiator is then known by its SA.
+        // A closed record has no identities, so an authenticated initiator is then identified by
+        // its SA.
         let identities = record.identities();
         let is_nameless = identities.is_none() && limit.is_none() && record.role == Role::Responder;
         let who = (
@@ -239,8 +240,8 @@ impl FailureLog {
         self.counts[failure.reason() as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Decides whether a cause is logged now. One that the limit holds back is not remembered, so
-    /// the peer's next try can be logged.
+    /// Decides whether a cause is logged now. A cause that the rate limit suppresses is not
+    /// remembered, so the peer's next attempt can be logged.
     fn admit(&self, cause: Cause, limit: Option<&PerSecondLimit>, now: Instant) -> Option<Omitted> {
         let mut causes = self.causes();
         if let Some(logged) = causes.logged.get_mut(&cause).filter(|l| l.is_recent(now)) {

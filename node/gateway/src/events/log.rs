@@ -9,8 +9,8 @@ use evergate_ike::{
 use std::time::Instant;
 use tracing::{Level, enabled};
 
-/// Logs an event, except a failure: see [`FailureLog`](super::FailureLog). What unauthenticated
-/// peers cause is rate-limited.
+/// Logs an event, except a failure: see [`FailureLog`](super::FailureLog). Lines caused by
+/// unauthenticated peers are rate-limited.
 pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
     let record = &event.record;
     let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
@@ -95,7 +95,7 @@ fn other_way(event: &SaEvent) {
             log!(NextAddress, %sa, connection, %from, %to, "trying the peer at {to}: {why}")
         }
         IkeEvent::Resuming { by } => {
-            log!(ResumptionRetried, %sa, connection, %peer, %by, "the peer answers; presenting the ticket again")
+            log!(ResumptionRetried, %sa, connection, %peer, %by, "the peer answers now; presenting the resumption ticket again")
         }
         IkeEvent::NotResumed { by, why } => {
             log!(ResumptionFailed, %sa, connection, %peer, %by, "the session is not resumed: {why}; starting a full handshake")
@@ -116,7 +116,7 @@ fn other_way(event: &SaEvent) {
 }
 
 /// Logs the end of an IKE SA. Any failure was already logged as a warning, and an attempt that
-/// fails like the one before it adds nothing to that.
+/// fails like the one before it adds no information.
 fn ike_closed(event: &SaEvent, reason: CloseReason, bus: &EventBus) {
     let record = &event.record;
     let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);

@@ -65,7 +65,7 @@ pub enum GatewayEvent {
         /// The IKE SAs set up by earlier processes or other members.
         sas: Vec<Arc<Record>>,
     },
-    /// This process no longer serves the gateway. Its SAs continue in another process.
+    /// This process no longer serves the gateway. The gateway's SAs continue in another process.
     Released {
         /// The gateway.
         gateway: GatewayId,
@@ -83,7 +83,7 @@ pub struct SaEvent {
     pub epoch: u32,
     /// The IKE SA after the event.
     pub record: Arc<Record>,
-    /// The IKE SA before the change that closed it. A closed one no longer names its peer.
+    /// The IKE SA before the change that closed it. A closed record no longer names its peer.
     pub ended: Option<Arc<Record>>,
     /// The event.
     pub what: sa::IkeEvent,
@@ -141,7 +141,7 @@ impl EventBus {
         });
     }
 
-    /// Publishes that a gateway is served no longer, if it was.
+    /// Publishes that a gateway is no longer served, if it was being served.
     pub fn release(&self, gateway: GatewayId) {
         let mut served = self.served_now();
         if let Some(epoch) = served.remove(&gateway) {
@@ -149,8 +149,8 @@ impl EventBus {
         }
     }
 
-    /// Publishes an IKE SA event. An unauthenticated peer can cause any number of events, so those
-    /// go only to the rate-limited log and to command watchers. Otherwise junk could make
+    /// Publishes an IKE SA event. An unauthenticated peer can cause any number of events, so such
+    /// events go only to the rate-limited log and to command watchers. Otherwise junk could make
     /// subscribers miss real events.
     pub(crate) fn publish(&self, event: SaEvent, is_unauthenticated: bool) {
         log::write(&event, is_unauthenticated, self);
@@ -181,8 +181,8 @@ impl EventBus {
         self.served_now().clone()
     }
 
-    /// Registers a watcher for the outcome of a command to an IKE SA. Returns false if it has too
-    /// many.
+    /// Registers a watcher for the outcome of a command to an IKE SA. Returns false if the SA has
+    /// too many watchers.
     pub(crate) fn watch(&self, sa: SaId, watcher: OutcomeWatcher) -> bool {
         self.watchers.watch(sa, watcher)
     }

@@ -9,8 +9,9 @@ use evergate_sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio::sync::broadcast::{self, error::RecvError};
 
-/// Refusals in a row that become notices, and the interval at which further ones do; the others
-/// are counted. Anybody can cause them, and the cluster keeps only so many events.
+/// Consecutive refusals that become notices, and the interval between further notices; other
+/// refusals are only counted. Anyone can cause refusals, and the cluster keeps a limited number of
+/// events.
 const REFUSALS_AT_ONCE: u32 = 20;
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -24,14 +25,14 @@ pub enum Notice {
     Refused {
         /// The failure.
         event: SaEvent,
-        /// Refusals since the previous notice that got none.
+        /// Refusals since the previous notice for which no notice was published.
         suppressed: u64,
     },
-    /// The SAs of a gateway are installed, and it waits for its lease.
+    /// The SAs of a gateway are installed, and the gateway waits for its lease.
     Prepared {
         /// The gateway.
         gateway: GatewayId,
-        /// Its new epoch.
+        /// The gateway's new epoch.
         epoch: u32,
         /// Duration of the installation.
         took: Duration,
@@ -89,7 +90,7 @@ impl Notices {
         }
     }
 
-    /// Passes on an event of an unauthenticated peer, if it is a failure.
+    /// Publishes an event of an unauthenticated peer as a notice, if the event is a failure.
     pub(super) fn of_unauthenticated_peer(&self, event: &SaEvent) {
         let budget = || self.refusals.lock();
         if matches!(event.what, IkeEvent::Failed { .. })

@@ -1,9 +1,9 @@
 //! Spans for distributed traces, and the trace of a handshake.
 //!
-//! A trace is a root span with one child for each phase. Its spans are made on several threads, or
-//! by several members, and share only a key: whoever exports them derives the IDs of the trace and
-//! of its root from the field [`KEY`]. No context has to travel in a message or in the replicated
-//! state. The spans are never entered, so they do not show in log lines.
+//! A trace is a root span with one child for each phase. The spans of a trace are created on
+//! several threads, or by several members, and share only a key: the exporter derives the IDs of
+//! the trace and of its root from the field [`KEY`]. No context has to travel in a message or in
+//! the replicated state. The spans are never entered, so they do not show in log lines.
 
 use crate::admission::rate::{PerSecondLimit, TruncatedText};
 use evergate_ike::{
@@ -27,7 +27,7 @@ pub const KEY: &str = "trace.key";
 /// The field that marks the root of a trace.
 pub const ROOT: &str = "trace.root";
 
-/// The field with the microseconds by which a span began before it was made.
+/// The field with the microseconds by which a span began before it was created.
 pub const BEGAN_AGO: &str = "trace.began_ago";
 
 /// The field with the microseconds by which a span ended before it was dropped.
@@ -48,13 +48,13 @@ pub fn micros(duration: Duration) -> i64 {
 pub struct HandshakeSampler(OnceLock<PerSecondLimit>);
 
 impl HandshakeSampler {
-    /// Traces the first handshakes of each second from now on: all of a quiet gateway, and no more
-    /// than these of a storm or a flood. Only the first call has an effect.
+    /// Traces the first handshakes of each second from now on: all handshakes on a quiet gateway,
+    /// and at most this number during a login storm or a flood. Only the first call has an effect.
     pub fn enable(&self, per_second: u32) {
         self.0.get_or_init(|| PerSecondLimit::new(per_second));
     }
 
-    /// Begins the trace of a handshake whose first message arrived, or was made, at `began`.
+    /// Begins the trace of a handshake whose first message arrived, or was created, at `began`.
     pub(crate) fn begin(
         &self,
         (sa, role): (SaId, Role),

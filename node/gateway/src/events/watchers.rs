@@ -1,7 +1,7 @@
 //! Watchers that wait for the outcome of a command.
 //!
 //! A command to an IKE SA has one outcome, and the caller must receive it however busy the process
-//! is. Nothing is queued here: a [`OutcomeWatcher`] sees each event as it is published, and the
+//! is. Nothing is queued here: an [`OutcomeWatcher`] sees each event as it is published, and the
 //! first decisive one produces the outcome.
 
 use evergate_ike::sa::IkeEvent;
@@ -59,7 +59,7 @@ impl fmt::Debug for OutcomeWatcher {
 
 impl OutcomeWatcher {
     /// Creates a watcher and the receiver for its outcome. `decide` returns the outcome for the
-    /// decisive event. It runs on the IKE SA's worker and must not block.
+    /// decisive event. `decide` runs on the IKE SA's worker and must not block.
     pub(crate) fn new<T: Send + 'static>(
         decide: impl Fn(SaId, &IkeEvent) -> Option<T> + Send + 'static,
     ) -> (Self, oneshot::Receiver<T>) {
@@ -81,7 +81,7 @@ impl Watchers {
         self.0.lock()
     }
 
-    /// Adds a watcher. Returns false if the IKE SA has too many.
+    /// Adds a watcher. Returns false if the IKE SA has too many watchers.
     pub(super) fn watch(&self, sa: SaId, watcher: OutcomeWatcher) -> bool {
         let mut all = self.lock();
         all.retain(|_, of_sa| {
@@ -96,7 +96,8 @@ impl Watchers {
         has_room
     }
 
-    /// Passes an event to the IKE SA's watchers. If the SA is replaced, they move to its successor.
+    /// Passes an event to the IKE SA's watchers. If the SA is replaced, the watchers move to its
+    /// successor.
     pub(super) fn notify(&self, sa: SaId, event: &IkeEvent) {
         let mut all = self.lock();
         let Some(mut of_sa) = all.remove(&sa) else {

@@ -9,13 +9,13 @@ use std::net::{IpAddr, SocketAddr};
 /// A Child SA event reported to a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
-    /// It was set up.
+    /// The Child SA was set up.
     Up,
-    /// It is gone, for this reason if that is known.
+    /// The Child SA is gone, with the reason if known.
     Down(Option<CloseReason>),
-    /// This process took it over.
+    /// This process took the Child SA over.
     Takeover,
-    /// This process no longer serves it, but it still exists.
+    /// This process no longer serves the Child SA, but the SA still exists.
     Release,
 }
 
@@ -88,7 +88,7 @@ impl HookClient {
     }
 }
 
-/// The smallest network that has both addresses.
+/// The smallest network that contains both addresses.
 fn around(start: IpAddr, end: IpAddr) -> String {
     let common = |a: u128, b: u128, unused: u32| (a ^ b).leading_zeros().saturating_sub(unused);
     let (bits, len) = match (start, end) {

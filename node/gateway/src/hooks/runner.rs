@@ -153,7 +153,7 @@ async fn run(launcher: &HookLauncher, job: Job, longest: Duration) {
     };
     let words = shlex::split(program).unwrap_or_default();
     let Some((path, arguments)) = words.split_first() else {
-        return failed(&"it names no program");
+        return failed(&"the updown command names no program");
     };
     let mut command = Command::new(path);
     command
@@ -196,13 +196,13 @@ async fn run(launcher: &HookLauncher, job: Job, longest: Duration) {
 
 /// Waits for the program to exit. Returns `None` if it had to be killed.
 async fn wait(child: &mut Child, longest: Duration) -> Option<std::io::Result<ExitStatus>> {
-    // It leads a process group of its own.
+    // The program leads its own process group.
     let group = child.id().and_then(|id| i32::try_from(id).ok());
     if let Ok(ended) = timeout(longest, child.wait()).await {
         return Some(ended);
     }
     if let Some(group) = group {
-        // It may have ended just now.
+        // The program may have just exited.
         let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
     }
     let _ = child.wait().await;

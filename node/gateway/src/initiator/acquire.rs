@@ -16,7 +16,8 @@ use std::{collections::HashMap, net::IpAddr};
 use tokio::sync::Notify;
 
 evergate_catalog::limits! {
-    /// Packets without a Child SA remembered per child. Others will trigger again.
+    /// Packets without a Child SA remembered per child. Further packets will trigger an acquire
+    /// again later.
     const MAX_FLOWS: usize = 16;
 }
 
@@ -34,7 +35,7 @@ pub struct TriggerPacket {
     pub protocol: u8,
     /// Source and destination port, where they are known.
     pub ports: Option<(u16, u16)>,
-    /// The tunnel interface that it was routed into.
+    /// The tunnel interface that the packet was routed into.
     pub interface: Option<InterfaceId>,
 }
 
@@ -92,7 +93,7 @@ impl AcquireQueue {
         self.notify.notified().await;
     }
 
-    /// Takes all.
+    /// Takes all queued acquires.
     pub(crate) fn take(&self) -> HashMap<Target, Vec<TriggerFlow>> {
         std::mem::take(&mut *self.flows.lock())
     }
@@ -117,7 +118,7 @@ fn traps(child: &ChildConfig) -> bool {
     [child.start_action, child.close_action, child.dpd_action].contains(&StartAction::Trap)
 }
 
-/// Whether a Child SA may be waiting for traffic, or is wanted without any.
+/// Whether a Child SA may be waiting for traffic, or should be up even without traffic.
 fn is_wanted(child: &ChildConfig) -> bool {
     let actions = [child.start_action, child.close_action, child.dpd_action];
     actions != [StartAction::None; 3]

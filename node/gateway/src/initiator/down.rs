@@ -27,9 +27,9 @@ pub struct DownChild {
 /// The attempts to bring up a Child SA.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retries {
-    /// Attempts since it was last up.
+    /// Attempts since the Child SA was last up.
     pub made: u32,
-    /// The earliest time of the next.
+    /// The earliest time of the next attempt.
     pub next: Option<Instant>,
     /// Whether `keyingtries` are used up.
     pub gave_up: bool,

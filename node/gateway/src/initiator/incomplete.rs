@@ -8,8 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The coverage that those children lack, with the time it was first missing, for reporting to
-/// operators.
+/// The networks that each such child lacks, with the time since which they have been missing, for
+/// reporting to operators.
 #[derive(Debug, Default)]
 pub struct IncompleteChildren(Mutex<BTreeMap<Target, (Instant, String)>>);
 
@@ -24,7 +24,7 @@ impl IncompleteChildren {
         *known = now.collect();
     }
 
-    /// The children that have missed networks for at least this long, each with a description.
+    /// The children that have lacked networks for at least this long, each with a description.
     pub fn lasting(&self, least: Duration) -> Vec<(Target, String)> {
         let known = self.0.lock();
         let long = known.iter().filter(|(_, (at, _))| at.elapsed() >= least);

@@ -85,7 +85,7 @@ impl Actions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ChildStatus {
     Down,
-    /// Its IKE SA is up and idle, so the child can be created in it.
+    /// The child's IKE SA is up and idle, so the Child SA can be created in it.
     IkeUp(SaId),
     Pending,
     Up,
@@ -105,9 +105,9 @@ pub(super) struct ChildIntent {
     pub(super) attempts: u32,
     /// Whether all attempts are used up.
     pub(super) gave_up: bool,
-    /// Whether it is reported as missing in [`crate::initiator::down::DownChildren`].
+    /// Whether the child is reported as missing in [`crate::initiator::down::DownChildren`].
     pub(super) reported_missing: bool,
-    /// Whether it was up at the last check.
+    /// Whether the child was up at the last check.
     pub(super) was_up: bool,
     /// The earliest time of the next attempt, and the delay leading up to it.
     pub(super) next: Option<(Instant, Duration)>,
@@ -156,7 +156,7 @@ impl ChildIntent {
         true
     }
 
-    /// Whether it should be up but is not.
+    /// Whether the child should be up but is down.
     pub(super) fn is_missing(&self, status: ChildStatus) -> bool {
         status != ChildStatus::Up && (self.mode == IntentMode::Wanted || self.gave_up)
     }

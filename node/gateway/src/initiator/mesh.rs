@@ -1,6 +1,6 @@
 //! Traps without a named peer: traffic to a host sets up a Child SA with that host.
 //!
-//! Nothing is retried here. Traffic that continues asks again.
+//! Nothing is retried here. Further traffic triggers a new attempt.
 
 use crate::{
     initiator::down::Target,
@@ -29,7 +29,7 @@ evergate_catalog::limits! {
     const MAX_CALLS: usize = 256;
 }
 
-/// The hosts that were called lately, by connection.
+/// The hosts to which an IKE SA was initiated recently, by connection.
 #[derive(Default)]
 pub(super) struct MeshInitiator {
     called: HashMap<(String, IpAddr), Instant>,
@@ -38,7 +38,7 @@ pub(super) struct MeshInitiator {
 
 /// The SA that must be set up for a packet to a host.
 enum Need {
-    /// Nothing: a Child SA carries it, or an IKE SA is being set up.
+    /// Nothing: a Child SA carries the packet, or an IKE SA is being set up.
     Nothing,
     /// A Child SA in this IKE SA.
     Child(SaId),
@@ -47,7 +47,7 @@ enum Need {
 }
 
 impl MeshInitiator {
-    /// Calls the destinations of the packets that belong to such traps.
+    /// Initiates SAs to the destinations of the packets that match such traps.
     pub(super) fn call_hosts(
         &mut self,
         service: &Arc<GatewayService>,

@@ -13,8 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Interval between checks. Pairs are asked for once two checks miss the same ones, because either
-/// end may still be setting them up.
+/// Interval between checks. Pairs are requested only after two checks have found the same pairs
+/// missing, because either end may still be setting them up.
 const CHECK: Duration = Duration::from_secs(2);
 
 evergate_catalog::limits! {
@@ -26,7 +26,7 @@ evergate_catalog::limits! {
     const LONGEST_RETRY: Duration = Duration::from_secs(900);
 }
 
-/// The children that are up in part.
+/// The children that are only partly up.
 #[derive(Debug, Default)]
 pub(super) struct MissingPairRequests {
     checked: Option<Instant>,
@@ -41,8 +41,9 @@ struct PairRequest {
 }
 
 impl PairRequest {
-    /// Notes what is missing now. Once we have asked, only a loss begins the delays anew: a peer
-    /// that closes one pair for each that it grants would otherwise be asked without end.
+    /// Records which pairs are missing now. After our first request, the backoff is reset only when
+    /// a pair is lost. Otherwise we would send requests forever to a peer that closes one pair for
+    /// each pair that it grants.
     fn after(before: Option<Self>, missing: MissingPairs, now: Instant) -> Self {
         let goes_on = |p: &Self| {
             let has_asked = p.next.1 > FIRST_RETRY;
@@ -54,7 +55,7 @@ impl PairRequest {
         Self { missing, next }
     }
 
-    /// Whether to ask now; if so, doubles the delay.
+    /// Whether a request is due now; if so, doubles the delay.
     fn due(&mut self, now: Instant) -> bool {
         let (at, wait) = self.next;
         if at <= now {
@@ -65,8 +66,8 @@ impl PairRequest {
 }
 
 impl MissingPairRequests {
-    /// Has the IKE SAs of the `wanted` children ask for what is missing, and notes that for
-    /// operators.
+    /// Makes the IKE SAs of the `wanted` children request the missing pairs, and records these
+    /// pairs for operators.
     pub(super) fn complete<'a>(
         &mut self,
         service: &GatewayService,
@@ -85,7 +86,7 @@ impl MissingPairRequests {
         for target in wanted {
             let config = connections.get(&target.0[..]);
             let config = config.and_then(|c| c.child(&target.1));
-            // A pair that was closed for being idle comes back with its packets.
+            // A pair that was closed for inactivity is set up again when it has traffic.
             let Some(config) = config.filter(|c| c.inactivity.is_zero()) else {
                 continue;
             };

@@ -44,8 +44,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Interval between checks, in addition to those triggered by events. There are none while the
-/// policy has no child that this gateway initiates.
+/// Interval between checks, in addition to those triggered by events. No periodic checks run while
+/// the policy has no child that this gateway initiates.
 const PERIOD: Duration = Duration::from_millis(500);
 evergate_catalog::limits! {
     /// IKE SAs and Child SAs that a gateway initiates at once. The rest follow at the next check.
@@ -243,7 +243,7 @@ impl ChildInitiator {
         self.service.initiator.down.note(newly_missing, still);
     }
 
-    /// Completes the children that are to stay up, and are up in part.
+    /// Requests the missing pairs of children that should stay up and are only partly up.
     fn complete(&mut self) {
         let wanted = self.intents.iter();
         let wanted = wanted.filter(|(_, i)| i.mode == IntentMode::Wanted && i.was_up);

@@ -16,7 +16,8 @@ use std::{
 
 evergate_catalog::limits! {
     /// Initial backoff for an address pair that has triggered an additional Child SA. If the same
-    /// pair triggers again, the peer granted nothing that carries it, and the backoff doubles.
+    /// pair triggers again, the peer granted nothing that carries the pair's traffic, and the
+    /// backoff doubles.
     const FIRST_REST: Duration = Duration::from_secs(5);
     /// Maximum backoff for an address pair that has triggered an additional Child SA. The peer has
     /// by then refused the pair more than ten times.

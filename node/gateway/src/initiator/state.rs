@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 pub struct InitiatorState {
     /// Pending acquires: packets that need a Child SA.
     pub(crate) acquires: AcquireQueue,
-    /// Wakes an initiator that has had no child to keep up.
+    /// Wakes the initiator task, which sleeps while it has no child to keep up.
     pub(crate) policy_changed: Notify,
     /// Child SAs that should be up but are down.
     pub down: DownChildren,

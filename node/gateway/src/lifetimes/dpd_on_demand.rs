@@ -1,9 +1,9 @@
-//! Liveness checks for peers that are sent packets but send none (RFC 7296 §2.4), even without
-//! `dpd_delay`.
+//! Dead peer detection (DPD) for peers to which we send packets but which send none back (RFC 7296
+//! §2.4), even without `dpd_delay`.
 //!
-//! A responder-only peer that lost its state stays silent. It is checked only if there is a remedy:
-//! the tunnel would be initiated again, or the peer has another one by now. Otherwise a path outage
-//! of a few minutes would close SAs that could have survived it.
+//! A responder-only peer that lost its state sends nothing. Such a peer is checked only if
+//! detection would help: the tunnel would be initiated again, or the peer has another tunnel by
+//! now. Otherwise a path outage of a few minutes would close SAs that could have survived it.
 
 use crate::{
     children::counters::ChildCounters,
@@ -25,13 +25,14 @@ const OUTBOUND_ONLY: Duration = SILENCE;
 /// Finds the IKE SAs that need a liveness check.
 #[derive(Default)]
 pub(crate) struct DpdCheck {
-    /// Those that this round has found.
+    /// The IKE SAs that this round has found.
     silent: Vec<SaId>,
 }
 
 impl DpdCheck {
-    /// Reads the last packets of an IKE SA if a liveness check could help, and returns whether it
-    /// could. `connection` may be left out unless it [has an action](has_action).
+    /// Reads the times of an IKE SA's last packets if a liveness check could help, and returns
+    /// whether a check could help. `connection` may be left out unless it
+    /// [has an action](has_action).
     pub(crate) fn visit(
         &mut self,
         service: &GatewayService,

@@ -1,7 +1,7 @@
-//! Deletes Child SAs that have carried nothing for their `inactivity`.
+//! Deletes Child SAs that have carried no traffic for their `inactivity`.
 //!
-//! The time belongs to a tunnel and not to an SA, so a rekey does not restart it. A takeover does:
-//! the successor cannot know when its predecessor last saw a packet.
+//! The idle time belongs to a tunnel and not to an SA, so a rekey does not restart it. A takeover
+//! does restart it: the successor cannot know when its predecessor last saw a packet.
 
 use crate::{children::counters::ChildCounters, service::GatewayService};
 use evergate_catalog::log;
@@ -24,16 +24,17 @@ type TunnelKey = u64;
 /// The Child SAs of a tunnel that has a limit.
 struct Tunnel {
     limit: Duration,
-    /// Their IKE SAs and inbound SPIs. There are several during a rekey.
+    /// The IKE SA and inbound SPI of each Child SA. A tunnel has several Child SAs during a rekey.
     children: Vec<(SaId, u32)>,
-    /// Whether one of them sends.
+    /// Whether one of the Child SAs is sending.
     is_live: bool,
-    /// The time of their last packet, which may lag.
+    /// The time of the tunnel's last packet, which may lag.
     last_packet: Option<SystemTime>,
 }
 
 /// The last packet of each tunnel by the data plane's clock, and when it was noticed by ours. The
-/// calendar may be set at any time, so its values are only compared for equality.
+/// system clock may be set at any time, so the data plane's timestamps are only compared for
+/// equality.
 #[derive(Default)]
 struct IdleTimes(HashMap<TunnelKey, (Option<SystemTime>, Instant)>);
 
@@ -67,7 +68,8 @@ pub(crate) struct InactivityCheck {
 }
 
 impl InactivityCheck {
-    /// Reads the last packets of an IKE SA's Child SAs. Returns whether any of them has a limit.
+    /// Reads the times of the last packets of an IKE SA's Child SAs. Returns whether any of them
+    /// has a limit.
     pub(crate) fn visit(
         &mut self,
         connection: &Connection,
@@ -125,7 +127,7 @@ fn is_over(
     if times.idle_for(key, tunnel.last_packet, now) < tunnel.limit || !tunnel.is_live {
         return false;
     }
-    // The kernel's times lag, and fresh ones cost two queries.
+    // The kernel's cached times lag, and current times cost two queries.
     let fresh = tunnel
         .children
         .iter()

@@ -1,6 +1,6 @@
-//! Ends the SAs that have lost their access (invariant 11). All are [judged](Judge) when the
+//! Ends the SAs that have lost their access (invariant 11). All SAs are [checked](Judge) when the
 //! service starts and whenever the policy, a user or a CRL changes. In between, each record is
-//! judged when it changes, since a login may end after the change that would have refused it.
+//! checked when it changes, since a login may complete after the change that would have refused it.
 
 use crate::service::{GatewayService, authenticator::FetchedCrls, mailbox::WorkerMessage};
 use evergate_catalog::log;
@@ -20,10 +20,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Records judged at a time. The runtime is that of the IKE workers.
+/// Records checked at a time. The check shares its runtime with the IKE workers.
 const PIECE: usize = 64;
 
-/// Least time between two looks, in which the changes of a busy log add up.
+/// Minimum time between two checks. Changes from a busy log are coalesced meanwhile.
 const PAUSE: Duration = Duration::from_millis(20);
 
 evergate_catalog::limits! {
@@ -44,7 +44,8 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     }
 }
 
-/// Fetches the CRLs of established SAs when they are due, since no login may come to do it.
+/// Fetches the CRLs of established SAs when they are due, since there may be no login that triggers
+/// the fetch.
 async fn follow_crls(service: &GatewayService, mut wanted: watch::Receiver<BTreeSet<String>>) {
     loop {
         let uris = Vec::from_iter(wanted.borrow_and_update().iter().cloned());
@@ -57,19 +58,19 @@ async fn follow_crls(service: &GatewayService, mut wanted: watch::Receiver<BTree
     }
 }
 
-/// The state of a service's judgements.
+/// The state of a service's reauthorization checks.
 struct Reauthorizer<'a> {
     service: &'a GatewayService,
     judge: Judge,
     fetched: watch::Receiver<FetchedCrls>,
     users_version: (u64, u64),
-    /// Whether an input has changed since the last look at all records began.
+    /// Whether an input has changed since the last check of all records began.
     is_stale: bool,
-    /// The IKE SAs and Child SAs that were told to end.
+    /// The IKE SAs and Child SAs that were sent the command to end.
     told: BTreeSet<(SaId, Option<u32>)>,
     /// The SAs whose workers did not know them yet, as just after a rekey.
     missed: BTreeSet<SaId>,
-    /// The CRLs of the SAs that were seen since the last look at all records began.
+    /// The CRLs of the SAs that were seen since the last check of all records began.
     crls: BTreeSet<String>,
     followed: watch::Sender<BTreeSet<String>>,
 }
@@ -123,7 +124,7 @@ impl<'a> Reauthorizer<'a> {
         }
     }
 
-    /// Brings the judge up to date.
+    /// Updates the inputs of the check.
     async fn update(&mut self) {
         let read = |state: &State| (Arc::clone(state.policy()), state.users_version());
         let (policy, users_version) = self.service.parts.log.read(read);
@@ -181,11 +182,11 @@ impl<'a> Reauthorizer<'a> {
         }
     }
 
-    /// Judges those of these records that are the gateway's, and returns their number.
+    /// Checks those of these records that belong to the gateway, and returns their number.
     async fn judge_piece(&mut self, mut piece: Vec<Arc<Record>>) -> usize {
         let service = self.service;
         piece.retain(|record| record.gateway == service.gateway && record.identities().is_some());
-        // No record may be judged by an older policy than the one that admitted it.
+        // A record must not be checked against an older policy than the one that admitted it.
         self.update().await;
         let (now, mut lost) = (service.parts.local.clock.calendar(), Vec::new());
         for record in &piece {
@@ -207,7 +208,7 @@ impl<'a> Reauthorizer<'a> {
         piece.len()
     }
 
-    /// Notes the places of the CRLs that may list the certificates of a record.
+    /// Records the URIs of the CRLs that may list the certificates of a record.
     fn note_crls(&mut self, record: &Record) {
         let proof = record.phase.established().map(|sa| &sa.proof);
         let Some(proof) = proof.filter(|proof| proof.has_certificates()) else {
@@ -221,7 +222,7 @@ impl<'a> Reauthorizer<'a> {
     }
 }
 
-/// Tells an SA to end. Returns whether its worker knows it.
+/// Sends an SA the command to end. Returns whether the SA's worker knows the SA.
 async fn end(service: &GatewayService, record: &Record, Loss { child, reason }: &Loss) -> bool {
     let (sa, (reply, is_known)) = (record.id, oneshot::channel());
     let end = Deadline::after_delete(service.parts.local.clock.now(), CloseReason::Withdrawn);

@@ -1,6 +1,6 @@
-//! Passes the cluster's decisions that SAs end to those SAs (invariant 11). Each decision has its
-//! deadline already, so neither this task's delay nor a takeover moves the end. An SA whose address
-//! is contested ends only if its peer does not answer.
+//! Delivers the cluster's termination decisions to the SAs concerned (invariant 11). Each decision
+//! has its deadline already, so neither this task's delay nor a takeover moves the end. An SA whose
+//! address is contested ends only if its peer does not answer.
 
 use crate::{accounting, children, service::GatewayService};
 use evergate_ike::{
@@ -13,11 +13,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// The least time between two checks. It must leave most of the time before a deadline to the
-/// Delete.
+/// Minimum time between two checks. Most of the time before a deadline must remain for the Delete
+/// exchange.
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// Runs until the service stops. An SA is told again until its record has the deadline.
+/// Runs until the service stops. The command is repeated until the SA's record has the deadline.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let tell = async {
         let (mut told, mut applied) = (BTreeSet::new(), service.applied());
@@ -49,7 +49,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     stop.run_until_cancelled(until_passive).await;
 }
 
-/// Has the contested SAs prove that they are alive, once for each contest. Returns the contests.
+/// Starts a liveness check on each contested SA, once per contest. Returns the contests.
 async fn ask_contested(
     service: &GatewayService,
     asked: &BTreeSet<(SaId, UnixMillis)>,
@@ -78,8 +78,8 @@ fn untold(service: &GatewayService, state: &State) -> Vec<(SaKey, SaId, Deadline
         .collect()
 }
 
-/// Stops the packets of each Child SA at its deadline, or at most `slack` later. For a gateway that
-/// still forwards while its workers end, and so run no timers. Never returns.
+/// Stops the packets of each Child SA at its deadline, or at most `slack` later. This is needed
+/// while a gateway still forwards but its workers are stopping and run no timers. Never returns.
 pub async fn enforce_deadlines(service: &GatewayService, slack: Duration) {
     let version = |state: &State| (state.changes(), Vec::from_iter(state.endings()));
     // Workers usually end at once, and then a handover does not pay for a pass over all SAs.
@@ -102,7 +102,7 @@ fn stop_overdue(service: &GatewayService) -> Option<UnixMillis> {
             .collect()
     });
     for (spi_in, _) in deadlines.iter().filter(|(_, at)| *at <= now) {
-        // It may be gone already.
+        // The Child SA may be gone already.
         let _ = children::remove(service, *spi_in, Duration::ZERO);
     }
     deadlines

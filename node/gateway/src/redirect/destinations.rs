@@ -7,13 +7,13 @@ use std::net::IpAddr;
 /// A peer that could be redirected.
 #[derive(Clone, Copy, Debug)]
 pub struct RedirectCandidate<'a> {
-    /// The gateway that it is at.
+    /// The gateway that the peer is connected to.
     pub gateway: GatewayId,
-    /// Its address. In IKE_SA_INIT, this may be forged.
+    /// The peer's address. In IKE_SA_INIT, the address may be spoofed.
     pub address: IpAddr,
-    /// Its SPI, which is the same in a retransmitted request.
+    /// The peer's SPI, which is the same in a retransmitted request.
     pub spi: u64,
-    /// Its connection.
+    /// The peer's connection.
     pub connection: &'a Connection,
 }
 
@@ -24,13 +24,14 @@ pub struct RedirectCandidate<'a> {
 /// the peer covers it. Unauthenticated peers cause calls at any rate, so calls must be cheap and
 /// not block.
 pub trait Destinations: Send + Sync {
-    /// Returns the address that a new peer should go to, to even out the load; `None` if it should
-    /// stay. It is asked once per setup, and never about a peer that was just redirected.
+    /// Returns the address that a new peer should go to, to even out the load; `None` if the peer
+    /// should stay. Called once per setup, and never for a peer that was just redirected.
     fn for_new_peer(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
 
     /// The address of this gateway, if it is eligible.
     fn address_of(&self, gateway: GatewayId, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
 
-    /// The best gateway for a peer that an operator tells to leave, however the load is spread.
+    /// The best gateway for a peer that an operator redirects, regardless of how the load is
+    /// spread.
     fn for_evacuee(&self, peer: &RedirectCandidate<'_>) -> Option<IpAddr>;
 }

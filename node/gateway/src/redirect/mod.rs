@@ -25,8 +25,8 @@ impl<'a> RedirectCandidate<'a> {
 }
 
 impl GatewayService {
-    /// The redirect that answers a first message, if its addresses tell that the peer belongs
-    /// elsewhere. The message is not parsed unless something asks for redirects.
+    /// Returns the redirect that answers a first message, if the message's addresses show that the
+    /// peer belongs at another gateway. The message is parsed only if redirects are in use.
     pub(crate) fn redirect_new_peer(
         &self,
         request: &[u8],
@@ -60,8 +60,8 @@ impl GatewayService {
         Some(response)
     }
 
-    /// Returns the gateway that a new peer belongs at; `None` if it stays. `ends` are those of its
-    /// first message.
+    /// Returns the gateway that a new peer belongs at; `None` if the peer stays. `ends` are the
+    /// endpoints of its first message.
     pub(crate) fn place(
         &self,
         peer: &RedirectCandidate<'_>,
@@ -85,14 +85,15 @@ impl GatewayService {
         self.parts.log.read(|s| s.evacuation(self.gateway).cloned())
     }
 
-    /// Whether a first message comes along the path of an established SA, so that a redirect would
-    /// move a tunnel in use. The IKE port tells nothing: a host's new connections start there too.
+    /// Whether a first message arrives on the path of an established SA, so that a redirect would
+    /// move a tunnel in use. Arrival on the IKE port is no evidence: a host's new connections start
+    /// there too.
     fn is_reauthentication(&self, ends: Endpoints) -> bool {
         ends.local.port() != self.parts.local.ports.ike
             && self.parts.log.read(|s| s.has_sa_on(ends))
     }
 
-    /// The gateway to name to a peer that should leave; `None` if there is none that it can use.
+    /// The gateway to redirect a peer to; `None` if there is no gateway that the peer can use.
     pub(crate) fn destination(
         &self,
         to: &RedirectPolicy,
@@ -110,7 +111,7 @@ impl GatewayService {
         address.map(GatewayIdentity::Address)
     }
 
-    /// Checks an address that an operator gave, which may be one of this cluster after all.
+    /// Checks an address that an operator gave, which may belong to this cluster.
     fn check_address(&self, address: IpAddr, peer: &RedirectCandidate<'_>) -> Option<IpAddr> {
         let policy = self.parts.policy.load();
         let mut gateways = policy.gateways.iter();

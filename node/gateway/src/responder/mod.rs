@@ -4,7 +4,7 @@
 //! responses (`IncomingInit`). Its queue is bounded; a real peer retransmits a dropped request.
 //! Admitted requests are queued for
 //! [`KeyExchangePool`](crate::admission::exchanges::KeyExchangePool). The SA's worker then receives
-//! it with its keys, and commits it before responding.
+//! the new SA with its keys, and commits the SA before responding.
 
 mod cookie_times;
 mod request;
@@ -22,7 +22,7 @@ evergate_catalog::limits! {
     const QUEUE_LEN: usize = 1024;
 }
 
-/// Serves peers that have not authenticated. Its thread ends when this is dropped.
+/// Serves peers that have not authenticated. The thread ends when the responder is dropped.
 pub struct InitResponder(mpsc::Sender<IncomingInit>);
 
 impl InitResponder {

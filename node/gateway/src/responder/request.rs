@@ -22,17 +22,17 @@ use tokio::sync::mpsc;
 
 /// A received IKE_SA_INIT request.
 pub(crate) struct IncomingInit {
-    /// The gateway service it is addressed to.
+    /// The gateway service that the request is addressed to.
     pub(crate) service: Arc<GatewayService>,
     /// The message.
     pub(crate) bytes: Vec<u8>,
     /// The initiator's SPI.
     pub(crate) initiator_spi: u64,
-    /// Whether it is an IKE_SESSION_RESUME request, which needs no key exchange.
+    /// Whether this is an IKE_SESSION_RESUME request, which needs no key exchange.
     pub(crate) resumes: bool,
     /// Local address, remote address and transport.
     pub(crate) ends: Endpoints,
-    /// The time when it was queued.
+    /// The time when the request was queued.
     pub(crate) arrived: Instant,
 }
 
@@ -208,7 +208,7 @@ impl IncomingInit {
 }
 
 impl AcceptedInit {
-    /// Makes the SA and its keys, and hands it to its worker.
+    /// Creates the SA and its keys, and passes the SA to its worker.
     fn compute(mut self) {
         self.trace.phase("key_exchange");
         let service = Arc::clone(&self.request.service);

@@ -44,10 +44,11 @@ pub trait Authenticator: Send + Sync {
     /// Parses the CRLs that are part of a policy.
     fn held_crls(&self, policy: &Policy) -> BoxFuture<'static, Vec<Arc<Crl>>>;
 
-    /// The CRLs that were fetched so far, for whichever purpose.
+    /// The CRLs that were fetched so far, for any purpose.
     fn fetched_crls(&self) -> watch::Receiver<FetchedCrls>;
 
-    /// Fetches those of these CRLs that are due at time `now`, and resolves when the next one is.
+    /// Fetches those of these CRLs that are due at time `now`, and resolves when the next CRL is
+    /// due.
     fn follow_crls(&self, uris: Vec<String>, now: UnixMillis) -> BoxFuture<'static, ()>;
 
     /// Runs a step of EAP-TLS.

@@ -6,14 +6,16 @@ use evergate_state::State;
 use std::{future::pending, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// Least time between two evaluations of a condition. It coalesces the entries of a busy log.
+/// Least time between two evaluations of a condition. Entries from a busy log are coalesced
+/// meanwhile.
 const COALESCE: Duration = Duration::from_millis(20);
 
 impl GatewayService {
     /// Waits until the state meets a condition, or the cluster's clock reaches the deadline.
     ///
     /// The condition is evaluated at once and after entries were applied, so no change is lost if
-    /// the future is dropped and made again. It must be cheap: nothing is applied while it runs.
+    /// the future is dropped and recreated. The condition must be cheap: nothing is applied while
+    /// it runs.
     pub(crate) async fn wait_for(
         &self,
         deadline: Option<UnixMillis>,

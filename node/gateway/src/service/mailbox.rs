@@ -25,7 +25,8 @@ evergate_catalog::limits! {
     const QUEUE: usize = 1024;
 }
 
-/// Checks without a turn after which a worker is woken, since it may be idle.
+/// Progress checks without a loop iteration after which a worker is woken, since the worker may
+/// just be idle.
 const IDLE_CHECKS: u32 = 4;
 
 /// A message to a worker.
@@ -69,7 +70,7 @@ pub(crate) enum WorkerMessage {
     Admit(Box<Record>),
     /// Evict a half-open or failed SA to make room for another.
     Evict(SaId),
-    /// Makes an idle worker take a turn, to show that it can.
+    /// Makes an idle worker run one loop iteration, to show that it is not stuck.
     Wake,
     /// The policy changed, which may affect timers.
     PolicyChanged,
@@ -101,11 +102,11 @@ pub(crate) enum WorkerMessage {
 pub(crate) struct NewSa {
     /// The SA.
     pub(crate) record: Record,
-    /// Its half-open permit.
+    /// The SA's half-open permit.
     pub(crate) permit: Permit,
-    /// Keeps its IKE_SA_INIT request from creating a second SA.
+    /// Keeps the SA's IKE_SA_INIT request from creating a second SA.
     pub(crate) claim: InitClaim,
-    /// The trace of its handshake.
+    /// The trace of the SA's handshake.
     pub(crate) trace: HandshakeTrace,
 }
 
@@ -114,7 +115,7 @@ pub(crate) struct NewSa {
 pub struct UnresponsivePeer {
     /// The IKE SA.
     pub record: Arc<Record>,
-    /// The time for which that has been so.
+    /// The time for which the peer has been unresponsive.
     pub silence: Duration,
 }
 
@@ -129,7 +130,8 @@ pub(crate) fn worker_of(sa: SaId, workers: usize) -> usize {
 pub(crate) struct Mailboxes {
     workers: usize,
     queues: OnceLock<Vec<mpsc::Sender<WorkerMessage>>>,
-    /// For each worker, one more than the checks since its last turn; 0 until it runs.
+    /// For each worker, the number of progress checks since its last loop iteration, plus one; 0
+    /// until the worker runs.
     checks: Vec<AtomicU32>,
 }
 
@@ -166,7 +168,7 @@ impl Mailboxes {
         self.all().get(worker_of(sa, self.workers))
     }
 
-    /// Queues a command for an SA, whose outcome nobody awaits.
+    /// Queues a command for an SA, without waiting for the outcome.
     pub(crate) fn command(
         &self,
         sa: SaId,
@@ -198,7 +200,8 @@ impl Mailboxes {
         self.checks[worker].store(1, Relaxed);
     }
 
-    /// Counts a check, and returns the most checks that a worker has had since its last turn.
+    /// Counts a progress check, and returns the highest number of checks that any worker has had
+    /// since its last loop iteration.
     pub(crate) fn check_progress(&self) -> u32 {
         let check = |(checks, queue): (&AtomicU32, &mpsc::Sender<WorkerMessage>)| {
             if checks.load(Relaxed) == 0 {

@@ -75,7 +75,8 @@ pub trait Process: Send + Sync {
     fn hold_back(&self, gateway: GatewayId, ends: Endpoints, message: Vec<u8>) -> Option<Vec<u8>>;
 }
 
-/// Decides whether an address is somebody else's, so that a peer may not claim it in a selector.
+/// Decides whether an address belongs to someone else, so that a peer may not claim it in a
+/// selector.
 pub type TakenRule = fn(&GatewayService, &Policy, IpAddr) -> bool;
 
 /// Process-wide components, shared by all gateway services.
@@ -96,7 +97,7 @@ pub struct ServiceParts {
     pub exchanges: Arc<KeyExchangePool>,
     /// Creates signatures and verifies peers.
     pub authenticator: Arc<dyn Authenticator>,
-    /// Takes accounting records to RADIUS servers.
+    /// Sends accounting records to RADIUS servers.
     pub accounting: Arc<dyn Accounting>,
     /// Chooses where peers are redirected to.
     pub destinations: Arc<dyn Destinations>,
@@ -122,7 +123,7 @@ pub struct GatewayService {
     pub epoch: u32,
     /// The components that all services of the process share.
     pub parts: Arc<ServiceParts>,
-    /// Nothing is sent while it is closed.
+    /// Nothing is sent while the gate is closed.
     pub gate: Arc<Gate>,
     /// Cancelled when another process owns the gateway or the log has failed. Nothing may be sent
     /// afterwards.
@@ -131,23 +132,23 @@ pub struct GatewayService {
     pub(crate) ivs: IvCounter,
     /// The secret of new QCD tokens, which lasts as long as the generation.
     pub(crate) qcd_secret: Option<Secret>,
-    /// The queues of its workers.
+    /// The queues of the gateway's workers.
     pub(crate) workers: Mailboxes,
     /// The IKE_SA_INIT requests that have an SA.
     pub(crate) inits: Arc<InitTable>,
-    /// Packets without an SA that wait for their answers.
+    /// Packets with unknown SPIs that have not been answered yet.
     unknown_spis: UnknownSpiQueue,
     /// The Child SAs that are wanted and not up.
     pub initiator: InitiatorState,
     /// The state of replay protection across takeovers.
     pub(crate) replay: ReplayState,
-    /// The traffic of its sessions.
+    /// The traffic of the gateway's accounting sessions.
     pub(crate) meter: Meter,
 }
 
 impl GatewayService {
     /// Creates the service for a gateway and epoch, without starting it. `gate` and `activity` are
-    /// those of the Child SAs that are preinstalled for it.
+    /// shared with the Child SAs that are preinstalled for it.
     pub(crate) fn new(
         parts: &Arc<ServiceParts>,
         gateway: GatewayId,
@@ -191,7 +192,7 @@ impl GatewayService {
         self.parts.process.applied()
     }
 
-    /// Commits a report whose outcome decides nothing. Returns false if the log has failed, and the
+    /// Commits a report whose outcome needs no action. Returns false if the log has failed, and the
     /// service is now passive.
     pub(crate) async fn report(&self, command: Command) -> bool {
         match self.parts.log.propose(command).await {
@@ -253,8 +254,8 @@ impl GatewayService {
                 .read(|state| state.is_member_address(address))
     }
 
-    /// Keeps a peer from leasing what is the cluster's (invariant 9). Members may have addresses
-    /// that they have not reported yet, so the state alone does not tell.
+    /// Keeps a peer from leasing an address that belongs to the cluster (invariant 9). Members may
+    /// have addresses that they have not reported yet, so the replicated state alone is not enough.
     pub(crate) fn restrict(&self, policy: &Policy, peer: &Identity, terms: &mut AddressTerms) {
         for own in [&mut terms.granted, &mut terms.fixed] {
             own.retain(|address| self.may_assign(policy, peer, *address));
@@ -277,7 +278,7 @@ impl GatewayService {
             log!(
                 AddressUnusable,
                 %address,
-                "{peer} does not get the address {address} that is assigned to it: the address is no host address, or belongs to a member or a gateway"
+                "{peer} does not get the address {address} that is assigned to it: the address is not a host address, or belongs to a member or a gateway"
             );
         }
         may
@@ -337,7 +338,8 @@ impl GatewayService {
         }
     }
 
-    /// Whether this epoch took the gateway from a process that had not given it up.
+    /// Whether this epoch began with a failover, that is, the previous process had not given up the
+    /// gateway.
     pub fn began_by_takeover(&self) -> bool {
         let ownership = self
             .parts
@@ -360,14 +362,14 @@ impl GatewayService {
             self.parts.admission.drops.count(IkeDrop::NoLease);
             return Err(PlaneError::Io {
                 what: format!("send IKE from {} to {}", ends.local, ends.remote),
-                source: io::Error::new(io::ErrorKind::PermissionDenied, "there is no lease"),
+                source: io::Error::new(io::ErrorKind::PermissionDenied, "the gateway has no lease"),
             });
         }
         self.parts.plane.send_ike(ends, message)
     }
 
-    /// Sends an IKE message and returns whether it left. If the kernel rejects it, retransmission
-    /// recovers the loss.
+    /// Sends an IKE message and returns whether it was sent. If the kernel rejects it,
+    /// retransmission recovers the loss.
     pub(crate) fn send_message(&self, ends: Endpoints, datagram: &[u8]) -> bool {
         let sent = self.send_ike(ends, datagram);
         if let Err(e) = &sent {
@@ -439,7 +441,7 @@ impl GatewayService {
     pub(crate) fn pass_on_message(&self, ends: Endpoints, bytes: Vec<u8>) {
         let left = self.parts.process.hold_back(self.gateway, ends, bytes);
         if left.is_some() {
-            let why = "its worker has ended";
+            let why = "the SA's worker has ended";
             let admission = &self.parts.admission;
             admission.dropped(IkeDrop::NotServed, ends.local, ends.remote, &why);
         }

@@ -11,7 +11,7 @@ use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
 
 evergate_catalog::limits! {
-    /// Name lookup timeout. Then the attempt continues without it.
+    /// Name lookup timeout. After the timeout, the attempt continues without that name.
     const RESOLVE: Duration = Duration::from_secs(5);
 
     /// Concurrent name lookups. Each occupies a thread.
@@ -63,8 +63,8 @@ pub(crate) async fn locate(
     )
 }
 
-/// Pairs each reachable address with our sources for it: all of them with the best, then with the
-/// next.
+/// Pairs each reachable remote address with our source addresses for it: first every remote address
+/// with its best source, then with its next source.
 pub(crate) fn with_sources(
     service: &GatewayService,
     connection: Option<&Connection>,

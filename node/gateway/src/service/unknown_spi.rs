@@ -1,10 +1,10 @@
-//! Tells peers that their SAs are gone: INVALID_IKE_SPI with QCD tokens for a request, INVALID_SPI
-//! for an ESP packet (RFC 7296 §1.5, RFC 6290).
+//! Notifies peers that their SAs are gone: INVALID_IKE_SPI with QCD tokens for a request,
+//! INVALID_SPI for an ESP packet (RFC 7296 §1.5, RFC 6290).
 //!
-//! A token lets anyone end its SA, so none may be sent for an SA that any member has (RFC
-//! 6290 §9.2). An SPI of ours is random, and is committed before it first leaves the cluster. If it
-//! is missing from a state that is newer than the packet, it is therefore gone for good. A barrier
-//! provides that state, and one barrier serves a whole batch.
+//! A token lets anyone end its SA, so no token may be sent for an SA that any member has (RFC 6290
+//! §9.2). An SPI of ours is random, and is committed before it first leaves the cluster. If the SPI
+//! is missing from a state that is newer than the packet, its SA is therefore gone permanently. A
+//! barrier provides that state, and one barrier serves a whole batch.
 
 use crate::{
     admission::counters::IkeDrop,
@@ -25,8 +25,8 @@ evergate_catalog::limits! {
     /// Time between a gateway's batches of answers to unknown SPIs. Each costs a log entry.
     const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-    /// Answers to unknown SPIs in one batch. Enough to tell 10,000 peers in about ten seconds; ESP
-    /// gets half.
+    /// Answers to unknown SPIs in one batch. Enough to notify 10,000 peers in about ten seconds;
+    /// ESP gets half.
     const MAX_BATCH: usize = 128;
 
     /// Answers to unknown SPIs in one batch to one address. The address may be spoofed for a
@@ -46,7 +46,7 @@ enum UnknownSpi {
 }
 
 impl UnknownSpi {
-    /// Whether it names an SA of any gateway, whichever way round.
+    /// Whether the packet names an SA of any gateway, with the SPIs in either order.
     fn is_known(self, state: &State) -> bool {
         match self {
             Self::Request(request) => request.spis().iter().any(|spi| state.ike_spi_in_use(*spi)),
@@ -176,8 +176,8 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     }
 }
 
-/// Waits until all that was committed so far is applied here, and returns whether the epoch is
-/// still current. A command without content does both, on followers too.
+/// Waits until everything committed so far is applied locally, and returns whether the epoch is
+/// still current. An empty command achieves both, also on a follower.
 async fn barrier(service: &GatewayService) -> bool {
     let outcome = service.parts.log.propose(Command::Counters {
         gateway: service.gateway,

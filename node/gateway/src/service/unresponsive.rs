@@ -1,4 +1,5 @@
-//! The established peers that do not answer. Only the workers know, and they are asked on demand.
+//! The established peers that do not answer. Only the workers have this information, and they are
+//! queried on demand.
 
 use crate::service::{
     GatewayService,
@@ -11,7 +12,8 @@ use tokio::{sync::oneshot, time::timeout};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl GatewayService {
-    /// Lists this gateway's unresponsive peers, without those of workers that are too busy to tell.
+    /// Lists this gateway's unresponsive peers, without those of workers that are too busy to
+    /// reply.
     pub async fn unresponsive_peers(&self) -> Vec<UnresponsivePeer> {
         let mut all = Vec::new();
         let ask = async {

@@ -24,7 +24,7 @@ const RECENT: Duration = Duration::from_secs(300);
 /// Pause after each IKE SA, which leaves the log to others (§7).
 const PACE: Duration = Duration::from_millis(1);
 
-/// Interval between looks at a window that was closed ahead of the peer's packets.
+/// Interval between checks of a window that was closed ahead of the peer's packets.
 const WATCH: Duration = Duration::from_secs(2);
 
 evergate_catalog::limits! {
@@ -60,8 +60,8 @@ async fn ask_all(service: &GatewayService) {
     });
     for record in records {
         let spis: Vec<u32> = record.children().iter().map(|c| c.spi_in).collect();
-        // This leaves out Child SAs that have received nothing. The peer may not have them yet, and
-        // would then start them at one.
+        // This leaves out Child SAs that have received nothing. The peer may not have installed
+        // them yet, and would then start their sequence numbers at one.
         let edges = service.parts.plane.replay_edges(&spis).into_iter();
         let edges: Vec<_> = edges
             .map(|(spi_in, number)| ReplayEdge { spi_in, number })
@@ -81,7 +81,7 @@ async fn ask_all(service: &GatewayService) {
     }
 }
 
-/// Refuses the sequence numbers that the peer says it has left behind.
+/// Rejects the sequence numbers that the peer reports to have skipped.
 pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge) {
     let close = async {
         sleep(SETTLE).await;
@@ -103,7 +103,8 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
             Err(PlaneError::NoSuchChild(_)) => {}
             Err(e) => {
                 log!(PlaneRefused, %spi_in, "the data plane refused a replay edge: {e}");
-                // It may have removed the inbound state, and failed to make the new one.
+                // The data plane may have removed the inbound state and failed to create the new
+                // one.
                 rekey(&service, edge.spi_in).await;
             }
         }
@@ -115,7 +116,7 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
     }
 }
 
-/// Waits for a packet above the edge. If only refused ones arrive, the peer may have answered
+/// Waits for a packet above the edge. If only rejected packets arrive, the peer may have answered
 /// without skipping, and a rekey restores its traffic (invariant 10).
 async fn watch(service: &GatewayService, edge: ReplayEdge, refused_before: u64) {
     let ReplayEdge { spi_in, number } = edge;
@@ -147,7 +148,8 @@ async fn rekey(service: &GatewayService, spi_in: u32) -> Option<SaId> {
     Some(sa)
 }
 
-/// Counts packets that may have been left of the window. With ESN, they fail the integrity check.
+/// Counts packets that may have been below the replay window. With ESN, they fail the integrity
+/// check.
 fn refused(stats: &ChildStats) -> u64 {
     stats.drops.get(DropReason::Replay) + stats.drops.get(DropReason::NotAuthentic)
 }

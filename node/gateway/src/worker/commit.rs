@@ -52,15 +52,16 @@ pub(super) enum WorkerCompletion {
     Answered { sa: SaId, answer: QueuedInput },
 }
 
-/// Whether a change gives a peer an address that the rules for pools do not know yet. Its tunnel
-/// must wait for them, or its first packets would be neither isolated nor masqueraded.
+/// Whether a change gives a peer an address that the rules for pools do not know yet. The peer's
+/// tunnel must wait for the rules, or its first packets would be neither isolated nor masqueraded.
 fn needs_rules(policy: &Policy, before: &Record, after: &Record) -> bool {
     let is_new = |a: &IpAddr| !before.peer_vips().contains(a) && policy.pool_of(*a).is_none();
     after.peer_vips().iter().any(is_new) && policy.has_pool_rules()
 }
 
-/// Has a new SA confirm its Child SA, unless the peer soon deletes the older one for the same
-/// traffic. That one may be dead, and would get all packets until the peer sends on the new one.
+/// Makes a new SA confirm its Child SA, unless the peer soon deletes the older Child SA for the
+/// same traffic. The older Child SA may be dead, and would get all packets until the peer sends on
+/// the new one.
 async fn confirm_child(service: Arc<GatewayService>, sa: SaId) {
     tokio::time::sleep(Duration::from_millis(500)).await;
     if (service.parts.log).read(|state| state.sa(sa).is_some_and(|new| state.has_older_twin(new))) {
@@ -125,7 +126,8 @@ impl Worker {
         );
     }
 
-    /// The command that writes these records. Of an SA that stays half-open it has only the change.
+    /// Builds the command that writes these records. For an SA that stays half-open, the command
+    /// contains only the change.
     fn put(&self, records: &[Arc<Record>]) -> Command {
         let (epoch, log) = (self.service.epoch, &self.service.parts.log);
         if let [after] = records
@@ -140,10 +142,10 @@ impl Worker {
         Command::PutSas { epoch, records }
     }
 
-    /// Returns whether an SA is closing before its peer has authenticated. If so, it leaves the
+    /// Returns whether an SA is closing before its peer has authenticated. If so, the SA leaves the
     /// replicated state: a successor that does not know it cannot carry out the refused request.
-    /// Locally it is kept and counted like a half-open SA, so that it can retransmit its response
-    /// and failures are not free.
+    /// Locally the SA is kept and counted like a half-open SA, so that it can retransmit its
+    /// response and failures count towards the limits.
     fn fails(&mut self, id: SaId, records: &mut [Record]) -> bool {
         let slot = self.slots.get_mut(&id);
         let Some(slot) = slot.filter(|slot| slot.is_half_open()) else {
@@ -308,7 +310,7 @@ impl Worker {
             slot.proposed = (own.inbound.next, own.outbound.accounted());
             transport::claim(&*self.service.parts.plane, &own);
             slot.ended = matches!(own.phase, Phase::Closed(_)).then(|| slot.sa.shared_record());
-            // Requests may have been answered while the commit waited for a majority.
+            // Requests may have been answered while the commit waited for a quorum.
             if before.is_some_and(|before| slot.sa.reconcile(&before, &mut own, &mut effects)) {
                 self.dirty.insert(id);
             }
@@ -335,13 +337,14 @@ impl Worker {
         {
             self.forget(oldest);
         }
-        // An eviction passes over an SA that is committing.
+        // Eviction skips an SA that is committing.
         let permit = self.slots.get(&id).and_then(|slot| slot.permit.as_ref());
         if permit.is_some_and(|permit| permit.is_evicted()) {
             self.evict(id);
         }
         self.resume_inputs(id);
-        // Commands that the old SA has passed on were given before any that name the new one.
+        // Commands that the old SA has passed on were issued before any command that names the new
+        // SA.
         for id in new {
             self.feed_early(id);
         }
@@ -361,7 +364,7 @@ impl Worker {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        // The change belongs to a record that the undoing of a rekey has overwritten.
+        // The change belongs to a record that was overwritten when a rekey was rolled back.
         if matches!(refusal, Refusal::StaleRevision { sa, given, .. }
             if *sa == id && *given <= slot.sa.record().revision)
         {

@@ -9,8 +9,8 @@ use evergate_model::SaId;
 use std::collections::VecDeque;
 
 evergate_catalog::limits! {
-    /// Queued messages per worker for IKE SAs being created. They wait for one commit; stale ones
-    /// are pushed out.
+    /// Queued messages per worker for IKE SAs being created. The messages wait for one commit;
+    /// stale messages are evicted.
     const MAX_EARLY: usize = 64;
 }
 
@@ -19,8 +19,9 @@ evergate_catalog::limits! {
 pub(super) struct EarlyMessages(VecDeque<(SaId, QueuedInput)>);
 
 impl EarlyMessages {
-    /// Lets a message wait for its SA. Returns whether one was dropped for lack of room: the oldest
-    /// datagram, which the peer retransmits, or the oldest message if no datagram waits.
+    /// Queues a message until its SA exists. Returns whether a message was dropped for lack of
+    /// room: the oldest datagram, which the peer retransmits, or the oldest message if no datagram
+    /// waits.
     pub(super) fn put(&mut self, sa: SaId, message: QueuedInput) -> bool {
         let full = self.0.len() == MAX_EARLY;
         if full {

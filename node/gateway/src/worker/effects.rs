@@ -25,8 +25,8 @@ use std::{
 };
 
 /// Delay of the response to a Delete if we have just sent on that Child SA. ESP and IKE take
-/// different paths inside the peer, and on our response it drops packets still queued for the SA:
-/// the last ones before its successor took over. The delay is far below a peer's retransmission
+/// different paths inside the peer, and on our response the peer drops packets still queued for the
+/// SA: the last ones before its successor took over. The delay is far below a peer's retransmission
 /// timeout (RFC 7296 §2.1).
 const DELETE_RESPONSE_DELAY: Duration = Duration::from_millis(200);
 
@@ -55,8 +55,8 @@ fn is_settling(service: &GatewayService, spi_in: u32) -> bool {
     ago.is_some_and(|ago| ago < DELETE_RESPONSE_DELAY)
 }
 
-/// Whether a response is still valid. It is not after Message ID synchronisation (RFC 6311 §5.1),
-/// which makes the peer restart its request.
+/// Whether a response is still valid. A response is invalid after Message ID synchronisation
+/// (RFC 6311 §5.1), which makes the peer restart its request.
 pub(super) fn still_answers(service: &GatewayService, id: SaId, response: &[u8]) -> bool {
     let Ok(header) = Header::parse(response) else {
         return false;
@@ -68,7 +68,7 @@ pub(super) fn still_answers(service: &GatewayService, id: SaId, response: &[u8])
     })
 }
 
-/// The reason to count, if the event says that a message was not acted on.
+/// The drop reason to count, if the event reports that a message was not processed.
 fn drop_reason(event: &IkeEvent) -> Option<IkeDrop> {
     match event {
         IkeEvent::Ignored { what }
@@ -122,8 +122,8 @@ impl Worker {
         }
     }
 
-    /// Sends a message. Behind a load balancer the kernel refuses it until the peer has sent
-    /// something, which the SA must not take for the peer's silence.
+    /// Sends a message. Behind a load balancer, the kernel refuses to send until the peer has sent
+    /// something. The SA must not mistake that for an unresponsive peer.
     fn send(&mut self, id: SaId, ends: Endpoints, datagram: &[u8]) {
         let service = &self.service;
         let is_sent = service.send_message(ends, datagram);
@@ -244,7 +244,7 @@ impl Worker {
         self.log_plane_error(id, "remove", spi_in, done);
     }
 
-    /// Drops an SA for good.
+    /// Drops an SA permanently.
     pub(super) fn forget(&mut self, id: SaId) {
         if self.service.parts.log.read(|state| state.sa(id).is_some()) {
             self.forgotten.push(id);
@@ -274,7 +274,7 @@ impl Worker {
             .publish(event, slot.is_unauthenticated());
     }
 
-    /// Tells the failure log of a failure, or of a success that ends a peer's failures.
+    /// Reports a failure to the failure log, or a success that clears a peer's failures.
     fn note_outcome(&self, slot: &SaSlot, what: &IkeEvent) {
         let (record, failures) = (slot.sa.record(), &self.service.parts.events.failures);
         match what {
@@ -294,7 +294,8 @@ impl Worker {
 
     /// Sends commands to other IKE SAs, in order.
     fn send_command(&mut self, commands: Vec<(SaId, SaCommand)>) {
-        // The SAs of this worker get theirs at once, so that no later command overtakes them.
+        // The SAs of this worker get their commands at once, so that no later command overtakes
+        // them.
         let (here, commands): (Vec<_>, Vec<_>) =
             (commands.into_iter()).partition(|(sa, _)| self.slots.contains_key(sa));
         for (sa, command) in here {
@@ -320,9 +321,9 @@ impl Worker {
         }
     }
 
-    /// Installs an SA in the data plane after a takeover: our virtual addresses, then its Child
-    /// SAs that are not `activated` already. Returns the number of those. A Child SA whose
-    /// deadline has passed meanwhile stays out.
+    /// Installs an SA in the data plane after a takeover: our virtual addresses, then its Child SAs
+    /// that are not `activated` already. Returns the number of those Child SAs. A Child SA whose
+    /// deadline has passed meanwhile is not installed.
     pub(super) fn install_all(&self, record: &Record, activated: &HashSet<u32>) -> usize {
         if let Phase::Established(e) = &record.phase {
             self.assign(record.id, &e.our_vips);

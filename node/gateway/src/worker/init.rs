@@ -23,9 +23,9 @@ use std::{net::IpAddr, sync::Arc, time::Instant};
 use tokio::sync::oneshot;
 
 impl Worker {
-    /// Adds a half-open SA. Like any other, its response waits for the commit: a peer that sends
-    /// IKE_AUTH at once must find the SA even if this process dies in between. This adds a short
-    /// delay but no writes, as concurrent proposals are batched.
+    /// Adds a half-open SA. Like any other response, the IKE_SA_INIT response waits for the commit:
+    /// a peer that sends IKE_AUTH at once must find the SA even if this process dies in between.
+    /// This adds a short delay but no writes, as concurrent proposals are batched.
     pub(super) fn add_half_open(&mut self, new_sa: NewSa) {
         let NewSa {
             record,
@@ -113,7 +113,7 @@ impl Worker {
         found.map(|slot| slot.sa.shared_record())
     }
 
-    /// Has an existing IKE SA bring up a child, and returns its ID.
+    /// Makes an existing IKE SA bring up a child, and returns the IKE SA's ID.
     fn join(
         &mut self,
         record: &Record,
@@ -123,7 +123,7 @@ impl Worker {
         // An operator need not wait for the next retransmission of an unanswered first message.
         let hurries = watcher.is_some() && matches!(record.phase, Phase::InitSent(_));
         if watcher.is_some_and(|watcher| !self.service.parts.events.watch(record.id, watcher)) {
-            return Err(Failure::Command("too many commands wait for this SA"));
+            return Err(Failure::Command("too many commands are queued for this SA"));
         }
         if hurries || record.phase.first_child() != Some(child) {
             let command = SaCommand::CreateChild(child.to_owned());
@@ -206,7 +206,7 @@ impl Worker {
         if let Some(watcher) = watcher {
             service.parts.events.watch(id, watcher);
         }
-        // Once it is committed the SA's own timer sends the message.
+        // Once the record is committed, the SA's own timer sends the message.
         self.propose_new(slot, record, Vec::new());
         let _ = reply.send(Ok(id));
     }
@@ -274,7 +274,7 @@ fn is_tried_by_others(state: &State, policy: &Policy, connection: &str, own: Opt
 }
 
 /// Whether no IKE SA exists with a connection's peer, as far as its identity is known before
-/// authentication. If so, the peer may discard any it still has (RFC 7296 §2.4).
+/// authentication. If so, the peer may discard any IKE SA that it still has (RFC 7296 §2.4).
 fn is_alone(state: &State, policy: &Policy, connection: &str, local: Option<IpAddr>) -> bool {
     let Some(connection) = policy.connection(connection) else {
         return false;

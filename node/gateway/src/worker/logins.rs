@@ -1,4 +1,4 @@
-//! Answers the questions of EAP, and slows down guessing.
+//! Answers the state machine's EAP questions, and throttles password guessing.
 
 use crate::service::GatewayService;
 use evergate_ike::{
@@ -14,8 +14,8 @@ use std::{
 
 const THROTTLED: EapAnswer = EapAnswer::Failed(LoginFailure::Throttled);
 
-/// Answers a question of the SA with the peer at this address. A password takes microseconds, and
-/// is checked by the worker itself.
+/// Answers a question of the SA with the peer at this address. A password check takes microseconds,
+/// so the worker does it inline.
 pub(crate) async fn answer(
     service: Arc<GatewayService>,
     peer: IpAddr,
@@ -51,8 +51,9 @@ pub(crate) async fn answer(
     }
 }
 
-/// Charges a guess before it leaves, and refunds it if it was right. Counting results would not do:
-/// servers delay a Reject, so the right one of many guesses would overtake the others.
+/// Counts a login attempt as failed before relaying it, and refunds the attempt if it succeeds.
+/// Counting only results would not work: servers delay an Access-Reject, so among many parallel
+/// guesses the correct one would be answered first.
 async fn relay(
     service: &GatewayService,
     attempt: LoginAttempt,
@@ -76,7 +77,7 @@ async fn relay(
     });
     if cost.refund > 0 && answer.is_success() {
         let count = cost.refund;
-        // A refund that is lost costs the user an attempt, and not the login.
+        // A lost refund costs the user one attempt, but the login still succeeds.
         let _ = (service
             .parts
             .log
@@ -89,7 +90,8 @@ async fn relay(
     EapAnswer::Relayed(answer)
 }
 
-/// The login that a request is part of, if the group that decides on it keeps its account too.
+/// The login that a request is part of, if the RADIUS group that authenticates the login also does
+/// its accounting.
 fn accounted(policy: &Policy, request: &RelayRequest) -> Option<AcceptedLogin> {
     let group = policy.radius_group(&request.group)?;
     let named = (policy.connection(&request.connection)).and_then(|c| c.accounting.as_ref());
@@ -132,7 +134,7 @@ fn is_throttled(service: &GatewayService, attempt: &LoginAttempt) -> bool {
         .read(|state| state.is_throttled(attempt, now))
 }
 
-/// Counts a failure as uncommitted while it lives.
+/// Counts a failure as uncommitted until this guard is dropped.
 struct Uncommitted<'a>(&'a GatewayService);
 
 impl<'a> Uncommitted<'a> {
@@ -156,10 +158,10 @@ impl Drop for Uncommitted<'_> {
     }
 }
 
-/// Returns the answer if the peer may learn how its guess at a local user's password went.
+/// Returns the answer if the peer may learn whether its password for a local user was correct.
 ///
-/// The log decides that, so guesses that are made at once gain nothing. A right one can do without
-/// while the state knows of all failures that this process has seen, which is the usual case.
+/// The log decides that, so parallel guesses gain nothing. A correct password needs no commit if no
+/// failure is pending in this process, which is the usual case.
 async fn disclose(
     service: &GatewayService,
     attempt: LoginAttempt,

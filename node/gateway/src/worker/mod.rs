@@ -82,9 +82,9 @@ pub(crate) struct Worker {
     early: EarlyMessages,
     rng: SystemEntropy,
     index: usize,
-    /// Remaining work for the SAs that it has taken over.
+    /// Remaining work for the SAs that this worker has taken over.
     inherited: Inherited,
-    /// Whether the log takes changes, as far as this worker has been told.
+    /// Whether the log accepts changes, according to the last notification to this worker.
     can_commit: bool,
 }
 
@@ -229,14 +229,14 @@ impl Worker {
     }
 
     /// The IKE SA that carries out an operator's command, and so reports its outcome: a rekey may
-    /// have replaced the one that was named.
+    /// have replaced the SA that the operator named.
     fn in_place_of(&self, sa: SaId) -> SaId {
         let record = self.slots.get(&sa).map(|slot| slot.sa.record());
         let by = record.and_then(Record::replaced_by);
         by.filter(|by| self.slots.contains_key(by)).unwrap_or(sa)
     }
 
-    /// Schedules a liveness check, unless the peer was heard over IKE.
+    /// Schedules a liveness check, unless an IKE message has arrived from the peer.
     fn check_liveness(&mut self, sa: SaId) {
         let now = self.service.parts.local.clock.now();
         if let Some(slot) = self.slots.get_mut(&sa) {
@@ -416,7 +416,7 @@ impl Worker {
         let id = record.id;
         let own = worker_of(id, self.service.workers.count()) == self.index;
         if !own {
-            // Its SPI was chosen with a different number of workers.
+            // The SA's SPI was chosen with a different number of workers.
             if let Some(worker) = self.service.workers.of(id) {
                 let worker = worker.clone();
                 tokio::spawn(
@@ -441,7 +441,7 @@ impl Worker {
         self.insert(id, slot);
     }
 
-    /// Gives a new SA the inputs that came before it.
+    /// Passes a new SA the inputs that arrived before the SA existed.
     fn feed_early(&mut self, id: SaId) {
         for message in self.early.take(id) {
             self.feed(id, message);

@@ -21,12 +21,12 @@ use std::{
 };
 use tokio::time::timeout;
 
-/// The address of each family that a peer requests, and whether it takes those of its other SAs
-/// over.
+/// The address of each family that a peer requests, and whether the peer takes over the addresses
+/// of its other SAs.
 type RequestedAddresses = ([Option<IpAddr>; 2], bool);
 
 impl Worker {
-    /// Starts on a question. The answer becomes an input of the SA.
+    /// Starts answering a question. The answer becomes an input of the SA.
     pub(super) fn ask(&mut self, id: SaId, question: Question) {
         let (service, policy) = (
             Arc::clone(&self.service),
@@ -47,7 +47,8 @@ impl Worker {
                 mut terms,
             } => {
                 let mut requested = ([v4, v6], takes_over);
-                // An address that another peer of the same identity has is not this one's to claim.
+                // This peer must not claim an address that another peer with the same identity
+                // holds.
                 terms.may_contest = !self.has_namesake(id, (&connection, &identity), [v4, v6]);
                 if !terms.may_contest {
                     requested = ([v4, v6].map(|address| address.map(unspecified)), false);
@@ -126,7 +127,7 @@ impl Worker {
         );
         let leased = async move {
             let mut outcome = first.await;
-            // The terms allow one contest and two questions to DHCP servers.
+            // The terms allow one contest and two queries to DHCP servers.
             loop {
                 match &outcome {
                     Ok(Outcome::Contested(rivals)) if terms.may_contest => {
@@ -134,7 +135,8 @@ impl Worker {
                         terms.may_contest = false;
                     }
                     Ok(Outcome::NeedsDhcp { pool, slot }) if !terms.has_tried_dhcp => {
-                        // Two devices of one identity may have asked for one slot at once.
+                        // Two devices of one identity may have asked for the same slot at the same
+                        // time.
                         let is_second = terms.dhcp.is_some();
                         terms.dhcp = dhcp::acquire(&service, pool, &peer, *slot).await;
                         terms.has_tried_dhcp = is_second || terms.dhcp.is_none();
@@ -148,8 +150,8 @@ impl Worker {
         self.pending.push(leased.boxed());
     }
 
-    /// Whether another peer, which only has the same identity, holds an address that this one could
-    /// take over.
+    /// Whether another peer, which merely shares the identity, holds an address that this peer
+    /// could take over.
     fn has_namesake(
         &self,
         id: SaId,
@@ -166,7 +168,7 @@ impl Worker {
         QueuedInput::Exists(other, exists)
     }
 
-    /// The gateway that an SA's peer belongs at, if that is another.
+    /// The gateway that an SA's peer belongs at, if that is another gateway.
     fn place(&self, id: SaId, connection: &str) -> QueuedInput {
         let policy = self.service.parts.policy.load();
         let known = self.slots.get(&id).zip(policy.connection(connection));
@@ -200,7 +202,7 @@ fn is_open(state: &State, sa: SaId) -> bool {
     (state.sa(sa)).is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
 }
 
-/// Waits until these SAs have ended, or the log has.
+/// Waits until these SAs have ended, or the log has stopped.
 async fn ended(service: &GatewayService, sas: &[SaId]) {
     let mut applied = service.applied();
     let any_is_open = |state: &State| sas.iter().any(|sa| is_open(state, *sa));

@@ -16,16 +16,18 @@ use std::{
     time::Duration,
 };
 
-/// The time that the first NAT keepalives are spread over. They are all due at once.
+/// The time that the first NAT keepalives are spread over. Otherwise all keepalives would be due at
+/// once.
 const KEEPALIVE_SPREAD: Duration = Duration::from_secs(1);
 
-/// Established SAs whose Child SAs are installed, but which have no session yet.
+/// Established SAs whose Child SAs are installed, but which have no runtime state in the worker
+/// yet.
 #[derive(Default)]
 pub(super) struct Inherited {
     records: Vec<Arc<Record>>,
     /// The records with Child SAs that were preinstalled, and are yet to be completed.
     incomplete: Vec<Arc<Record>>,
-    /// Whether nothing was heard of their peers for a long time.
+    /// Whether nothing was received from the SAs' peers for a long time.
     was_away: bool,
 }
 
@@ -66,7 +68,8 @@ impl Worker {
             for coming in record.pending_replacements() {
                 worker.spis.take(coming.0);
             }
-            // The others claim a first message or a TCP connection, before any can arrive.
+            // Other SAs must claim their IKE_SA_INIT request or TCP connection before a message can
+            // arrive.
             if record.phase.established().is_some() && record.path.transport == Transport::Udp {
                 worker.inherited.records.push(record);
             } else {
@@ -76,7 +79,8 @@ impl Worker {
         worker
     }
 
-    /// Completes the Child SAs that were preinstalled, and creates the remaining sessions.
+    /// Completes the Child SAs that were preinstalled, and creates the runtime state of the
+    /// remaining SAs.
     pub(super) fn finish_resuming(&mut self) {
         let incomplete = std::mem::take(&mut self.inherited.incomplete);
         for child in incomplete.iter().flat_map(|record| record.children()) {

@@ -25,7 +25,8 @@ impl Worker {
         }
     }
 
-    /// Tells a new SA which of several sources the routes prefer, so that it notices a change.
+    /// Records in a new SA which of several sources the routes prefer, so that the SA notices a
+    /// change.
     pub(super) fn learn_paths(&mut self, id: SaId) {
         let policy = self.service.parts.policy.load_full();
         let chooses = |record: &Record| {

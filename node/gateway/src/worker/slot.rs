@@ -23,13 +23,14 @@ evergate_catalog::limits! {
     /// Datagrams that wait for one SA's commit. A peer has no reason to send this many.
     const MAX_QUEUED: usize = 32;
 
-    /// Queued inputs of one SA up to which commands and route changes are accepted. Nobody
-    /// retransmits them, so they have room that datagrams cannot fill; answers to the SA's own
-    /// questions are never dropped.
+    /// Queued inputs of one SA up to which commands and route changes are accepted. These inputs
+    /// are never retransmitted, so they have room that datagrams cannot fill; answers to the SA's
+    /// own questions are never dropped.
     const MAX_QUEUED_LOCAL: usize = 256;
 
-    /// Queued inputs of one SA up to which the end of an SA is accepted. There is room for the end
-    /// of each Child SA that a peer may have, however many other inputs wait (invariant 11).
+    /// Queued inputs of one SA up to which a command that ends an SA is accepted. There is room for
+    /// one such command for each Child SA that a peer may have, however many other inputs wait
+    /// (invariant 11).
     const MAX_QUEUED_ENDS: usize = 2048;
 }
 
@@ -68,7 +69,7 @@ impl QueuedInput {
                 waiting < MAX_QUEUED_ENDS
             }
             Self::Command(_) | Self::Roam(_) => waiting < MAX_QUEUED_LOCAL,
-            // Answers are bounded by the SA's questions, and it asks none during a commit.
+            // Answers are bounded by the SA's questions, and the SA asks none during a commit.
             Self::Addresses(_)
             | Self::Verified(_)
             | Self::Revalidated(_)
@@ -132,14 +133,14 @@ pub(super) struct Committing {
 #[derive(Debug)]
 pub(super) struct SaSlot {
     pub(super) sa: IkeSa,
-    /// The pending commit. Inputs are queued while it is set.
+    /// The pending commit. Inputs are queued while a commit is pending.
     pub(super) committing: Option<Box<Committing>>,
     /// The former record, while the effects of the change that closed the SA are performed.
     pub(super) ended: Option<Arc<Record>>,
     queue: VecDeque<QueuedInput>,
     /// The half-open permit. A failed SA keeps it until it is removed.
     pub(super) permit: Option<Permit>,
-    /// Keeps its IKE_SA_INIT request from creating a second SA.
+    /// Keeps the SA's IKE_SA_INIT request from creating a second SA.
     pub(super) claim: Option<InitClaim>,
     /// Timers are suspended until this time after a refused change.
     pub(super) not_before: UnixMillis,
@@ -147,7 +148,7 @@ pub(super) struct SaSlot {
     pub(super) enforced_until: UnixMillis,
     /// The inbound and outbound Message IDs last proposed.
     pub(super) proposed: (u32, u32),
-    /// The trace of its handshake, while that lasts.
+    /// The trace of the SA's handshake, while the handshake lasts.
     pub(super) trace: HandshakeTrace,
 }
 
@@ -170,7 +171,7 @@ impl SaSlot {
 
     /// Queues an input until the commit completes. Returns false if the queue is full.
     pub(super) fn enqueue(&mut self, input: QueuedInput) -> bool {
-        // An end is announced again and again until it is committed.
+        // A command that ends an SA is repeated until the end is committed.
         if let QueuedInput::Command(end @ (sa::SaCommand::End(_) | sa::SaCommand::EndChild(..))) =
             &input
             && self.commands().any(|queued| queued == end)
@@ -224,7 +225,7 @@ impl SaSlot {
     pub(super) fn dequeue(&mut self) -> Option<QueuedInput> {
         let next = self.queue.pop_front();
         if self.queue.is_empty() {
-            // Few SAs ever use it again.
+            // Few SAs ever use the queue again.
             self.queue.shrink_to_fit();
         }
         next

@@ -1,5 +1,5 @@
-//! Bounds the closed SAs of one identity. Each stays for minutes to answer retransmissions, so a
-//! peer that logs in and out in a loop would otherwise fill the table of SAs for everybody.
+//! Bounds the closed SAs of one identity. A closed SA stays for minutes to answer retransmissions,
+//! so a peer that logs in and out in a loop would otherwise fill the table of SAs for all peers.
 
 use evergate_ike::identity::Identity;
 use evergate_model::SaId;
@@ -10,11 +10,12 @@ use std::{
 
 evergate_catalog::limits! {
     /// Closed IKE SAs of one identity that each worker remembers. Thousands of peers may share an
-    /// identity; one whose SA is forgotten early only gets no answer if it repeats its Delete.
+    /// identity; if an SA is forgotten early, its peer merely gets no answer to a retransmitted
+    /// Delete.
     pub(super) const MAX_TOMBSTONES: usize = 128;
 }
 
-/// The tombstones that a worker has made of authenticated SAs.
+/// The tombstones of a worker's closed, authenticated SAs.
 #[derive(Default)]
 pub(super) struct Tombstones {
     digests: RandomState,
@@ -24,7 +25,7 @@ pub(super) struct Tombstones {
 }
 
 impl Tombstones {
-    /// Notes a new one, and returns the one that has to make room for it.
+    /// Records a new tombstone, and returns the tombstone that is evicted to make room.
     pub(super) fn add(&mut self, peer: &Identity, sa: SaId) -> Option<SaId> {
         let peer = self.digests.hash_one(peer);
         self.peers.insert(sa, peer);

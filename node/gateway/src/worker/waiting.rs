@@ -1,6 +1,6 @@
 //! Established IKE SAs that wait for the log: for their own commit, or because nothing can be
-//! committed at all. Their inputs are queued, but their deadlines hold (invariant 11), and in the
-//! second case their peers get the responses that keep the SAs alive (invariant 12).
+//! committed at all. Their inputs are queued, but their deadlines are enforced (invariant 11), and
+//! in the second case their peers get the responses that keep the SAs alive (invariant 12).
 
 use super::{
     Worker,

@@ -1,5 +1,5 @@
-//! Volume limits of a Child SA, counted in its busier direction. On reaching them it is rekeyed or
-//! deleted.
+//! Volume limits of a Child SA, counted in its busier direction. A Child SA that reaches a limit is
+//! rekeyed or deleted.
 
 use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, margin};
 use crate::{children::counters::ChildCounters, service::GatewayService};
@@ -22,7 +22,7 @@ pub(crate) struct ChildLimiter {
     counts: ChildUsageMap,
     /// The limited Child SAs that this round has visited.
     visited: HashSet<u32>,
-    /// Those among them that have recent traffic.
+    /// The visited Child SAs that have recent traffic.
     active: Vec<LimitedChild>,
 }
 
@@ -125,7 +125,7 @@ struct LimitedChild {
 }
 
 impl LimitedChild {
-    /// Returns the action that is due. `late` means it has been due for a while.
+    /// Returns the action that is due. `late` means that the action has been due for a while.
     fn due(&self, late: bool) -> Option<VolumeAction> {
         let by_bytes = of_volume(self.bytes, self.spi_in, self.carried.bytes);
         let by_packets = of_volume(self.packets, self.spi_in, self.carried.packets);

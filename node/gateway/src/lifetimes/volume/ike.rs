@@ -1,5 +1,5 @@
-//! Volume limits of an IKE SA, counted over all its Child SAs in both directions. On reaching them
-//! it is rekeyed, reauthenticated or deleted.
+//! Volume limits of an IKE SA, counted over all its Child SAs in both directions. An IKE SA that
+//! reaches a limit is rekeyed, reauthenticated or deleted.
 
 use super::{AT_ONCE, REPORTS, RequestedActions, VolumeAction, margin};
 use crate::{children::counters::ChildCounters, service::GatewayService};
@@ -22,7 +22,7 @@ pub(crate) struct IkeLimiter {
     counts: IkeTallies,
     /// The limited IKE SAs that this round has visited.
     visited: Vec<LimitedIke>,
-    /// The usage in this process of those of their Child SAs that have recent traffic.
+    /// The usage in this process of each Child SA of those IKE SAs that has recent traffic.
     carried: HashMap<u32, Usage>,
 }
 
@@ -30,11 +30,11 @@ pub(crate) struct IkeLimiter {
 #[derive(Clone, Debug)]
 struct LimitedIke {
     sa: SaId,
-    /// Whether we initiated it.
+    /// Whether we initiated the IKE SA.
     initiated: bool,
     bytes: IkeVolume,
     packets: IkeVolume,
-    /// Its Child SAs, by our inbound SPIs.
+    /// The IKE SA's Child SAs, by our inbound SPIs.
     children: Vec<u32>,
     /// The usage reported so far.
     reported: IkeSaUsage,
@@ -119,7 +119,7 @@ pub(crate) fn is_limited(c: &Connection) -> bool {
 }
 
 impl LimitedIke {
-    /// Returns the action that is due. `late` means one has been due for a while.
+    /// Returns the action that is due. `late` means that an action has been due for a while.
     fn due(&self, carried: IkeSaUsage, late: bool) -> Option<VolumeAction> {
         // The upper half of an SPI for IKE is random.
         let random = u32::try_from(self.sa.0 >> 32).unwrap_or(u32::MAX);
@@ -220,7 +220,7 @@ impl IkeTallies {
         due
     }
 
-    /// Returns the tally of an IKE SA. A new one inherits the tally of its Child SAs' previous
+    /// Returns the tally of an IKE SA. A new tally inherits the tally of its Child SAs' previous
     /// owner, or else starts from the reported usage.
     fn tally(&mut self, ike: &LimitedIke) -> (IkeSaUsage, Usage) {
         if let Some(tally) = self.tallies.get(&ike.sa) {

@@ -46,7 +46,7 @@ impl<Id> Default for RequestedActions<Id> {
 }
 
 impl<Id: Eq + Hash> RequestedActions<Id> {
-    /// Forgets all but these.
+    /// Forgets the requests of all SAs except these.
     fn retain(&mut self, is_there: impl Fn(&Id) -> bool) {
         self.0.retain(|id, _| is_there(id));
     }

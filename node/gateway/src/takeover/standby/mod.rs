@@ -1,8 +1,9 @@
 //! Warm standby: keeps the Child SAs of other members' gateways in the data plane, ready to send.
 //!
 //! Installing Child SAs is most of the work of a takeover, and only their sequence numbers depend
-//! on it. [`WarmStandby`] follows the replicated state and does the rest ahead of time. It is a
-//! cache: whatever it lacks, or has in an outdated form, is installed in the takeover.
+//! on the takeover. [`WarmStandby`] follows the replicated state and does the rest ahead of time.
+//! The standby is a cache: whatever it lacks, or has in an outdated form, is installed in the
+//! takeover.
 
 mod preinstalled;
 mod sa;
@@ -30,20 +31,22 @@ pub struct WarmStandby {
     /// Maximum number of preinstalled Child SAs.
     limit: usize,
     gateways: BTreeMap<GatewayId, Preinstalled>,
-    /// The gateway of each IKE SA in `gateways`, which a deleted record no longer tells.
+    /// The gateway of each IKE SA in `gateways`, which cannot be looked up once the record is
+    /// deleted.
     owners: BTreeMap<SaId, GatewayId>,
     /// IKE SAs whose preinstalled Child SAs may be outdated.
     suspect: BTreeSet<SaId>,
     /// IKE SAs that may have Child SAs to preinstall.
     waiting: BTreeSet<SaId>,
-    /// The count of [changes](State::changes) that all of this corresponds to.
+    /// The count of [changes](State::changes) that the standby is up to date with.
     seen: u64,
-    /// Likewise, the policy in force.
+    /// The policy that the standby is up to date with.
     policy: Arc<Policy>,
 }
 
 impl WarmStandby {
-    /// Creates a standby for at most `limit` Child SAs. It does nothing if the plane has none.
+    /// Creates a standby for at most `limit` Child SAs. The standby does nothing if the data plane
+    /// does not support preinstallation.
     pub fn new(parts: &Arc<ServiceParts>, limit: usize) -> Self {
         Self {
             limit,
@@ -57,8 +60,8 @@ impl WarmStandby {
         }
     }
 
-    /// Stands by for exactly these gateways. Discards some of what is outdated, or preinstalls some
-    /// of what is missing, so it must be called again and again.
+    /// Acts as standby for exactly these gateways. Each call discards some outdated Child SAs or
+    /// preinstalls some missing ones, so the method must be called repeatedly.
     pub fn follow(&mut self, gateways: &BTreeSet<GatewayId>) {
         let plane = Arc::clone(&self.parts.plane);
         let Some(plane) = plane.standby().filter(|_| self.limit > 0) else {
@@ -75,7 +78,7 @@ impl WarmStandby {
         self.catch_up();
         let mut count = self.count();
         for _ in 0..AT_ONCE {
-            // These come first: a Child SA may have gone to the record of a rekeyed IKE SA.
+            // Check suspect SAs first: a Child SA may have moved to the record of a rekeyed IKE SA.
             if let Some(id) = self.suspect.pop_first() {
                 self.check(plane, id);
                 count = self.count();
@@ -171,7 +174,7 @@ impl WarmStandby {
         done == Some(true)
     }
 
-    /// Reads an IKE SA from the state, if it is of one of the gateways.
+    /// Reads an IKE SA from the state, if it belongs to one of the gateways.
     fn read(&self, id: SaId) -> Option<(GatewayId, StandbySa)> {
         self.parts.log.read(|state| {
             let record = state

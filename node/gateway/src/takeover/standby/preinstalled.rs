@@ -20,7 +20,7 @@ pub struct Preinstalled {
     sas: BTreeMap<SaId, StandbySa>,
     /// The number of preinstalled Child SAs.
     count: usize,
-    /// The count of changes of the state at which they were given up by the standby.
+    /// The state's change count at the time when the standby handed these Child SAs over.
     pub(super) seen: u64,
 }
 
@@ -60,8 +60,9 @@ impl Preinstalled {
         self.sas.remove(&id).inspect(|sa| self.count -= sa.count())
     }
 
-    /// Tries the next waiting Child SA of an IKE SA, and returns whether the plane took it. `None`
-    /// if none waits. A refusal is not reported: the takeover tries again, and does.
+    /// Tries to preinstall the next waiting Child SA of an IKE SA, and returns whether the data
+    /// plane accepted it. `None` if no Child SA waits. A refusal is not reported here: the takeover
+    /// tries again, and reports it then.
     pub(super) fn preinstall_one(
         &self,
         plane: &dyn StandbyPlane,
@@ -78,7 +79,7 @@ impl Preinstalled {
     }
 
     /// Activates the Child SAs whose records have not changed since, and discards all others.
-    /// Returns the inbound SPIs of the former.
+    /// Returns the inbound SPIs of the activated SAs.
     pub(crate) fn activate(&mut self, service: &GatewayService) -> HashSet<u32> {
         let Some(plane) = service.parts.plane.standby() else {
             return HashSet::new();

@@ -13,18 +13,20 @@ use std::collections::BTreeMap;
 enum Progress {
     Waiting,
     Preinstalled,
-    /// It is left to the takeover.
+    /// The Child SA is not preinstalled; the takeover installs it.
     Skipped,
 }
 
 struct StandbyChild {
-    /// A copy: to share the IKE SA's record would make apply copy all of it for a liveness check.
+    /// A copy. If the IKE SA's record were shared instead, applying a liveness check would have to
+    /// copy the whole record.
     record: ChildRecord,
     settings: ChildSettings,
     progress: Progress,
 }
 
-/// Those Child SAs of an IKE SA that send. The other states last for one exchange of a rekey.
+/// The sending Child SAs of an IKE SA. Child SAs in other states are left out, because those states
+/// last for only one exchange of a rekey.
 pub(super) struct StandbySa(Vec<StandbyChild>);
 
 impl StandbySa {
@@ -41,7 +43,7 @@ impl StandbySa {
         Self(children)
     }
 
-    /// Takes over those Child SAs of an earlier version that are unchanged.
+    /// Keeps the Child SAs that are unchanged from an earlier version of the IKE SA.
     pub(super) fn keep_of(&mut self, before: &mut Self) {
         let earlier = before.0.iter_mut().map(|was| (was.record.spi_in, was));
         let mut earlier: BTreeMap<u32, _> = earlier.collect();
@@ -69,18 +71,18 @@ impl StandbySa {
         Some(is_done)
     }
 
-    /// Its preinstalled Child SAs.
+    /// The IKE SA's preinstalled Child SAs.
     pub(super) fn preinstalled(&self) -> impl Iterator<Item = &ChildRecord> {
         let all = self.0.iter();
         all.filter_map(|child| (child.progress == Progress::Preinstalled).then_some(&child.record))
     }
 
-    /// The number of its preinstalled Child SAs.
+    /// The number of the IKE SA's preinstalled Child SAs.
     pub(super) fn count(&self) -> usize {
         self.preinstalled().count()
     }
 
-    /// Takes its preinstalled Child SAs out of the plane.
+    /// Removes the IKE SA's preinstalled Child SAs from the data plane.
     pub(super) fn discard(self, plane: &dyn StandbyPlane) {
         (self.preinstalled()).for_each(|child| plane.discard(child.spi_in));
     }
