@@ -1,4 +1,4 @@
-//! Tracks which Child SAs have received packets, so that nobody has to poll the idle ones.
+//! Tracks which Child SAs have received packets, so that idle SAs need not be polled.
 
 use evergate_sync::{Mutex, MutexGuard};
 use std::sync::{
@@ -8,10 +8,10 @@ use std::sync::{
 
 /// The inbound SPIs on which authentic packets arrived since the last [`take`](Self::take).
 ///
-/// All Child SAs of a virtual gateway share one. It holds at most one entry for each of them.
+/// All Child SAs of a virtual gateway share one list, which holds at most one entry per Child SA.
 #[derive(Debug, Default)]
 pub struct InboundActivity {
-    /// Number of calls of `take`. It changes only while `spis` is locked.
+    /// Number of calls of `take`. The number changes only while `spis` is locked.
     round: AtomicU64,
     spis: Mutex<Vec<u32>>,
 }
@@ -20,7 +20,7 @@ impl InboundActivity {
     /// Returns the SPIs and starts a new round.
     ///
     /// A packet that arrives during the call may count for the old round before its other effects
-    /// are visible, so callers look at these Child SAs once more after the next call.
+    /// are visible, so callers check these Child SAs once more after the next call.
     pub fn take(&self) -> Vec<u32> {
         let mut spis = self.spis();
         self.round.fetch_add(1, Ordering::Relaxed);

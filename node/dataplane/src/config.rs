@@ -20,7 +20,7 @@ pub struct PlaneConfig {
     pub tcp_connections: usize,
     /// Maximum number of TCP connections per peer address.
     pub tcp_connections_per_address: usize,
-    /// Addresses that stand for many peers, and are exempt from that limit.
+    /// Addresses that many peers share. They are exempt from the per-address limit.
     pub shared_addresses: Vec<IpNet>,
     /// Interfaces on which the user-space plane uses packet sockets for plain ESP. This is faster,
     /// and bypasses IP firewall rules.
@@ -33,7 +33,7 @@ pub struct PlaneConfig {
 }
 
 evergate_catalog::limits! {
-    /// Workers of the data plane. More than one device and one port can use.
+    /// Workers of the data plane. This is more than one device and one port can keep busy.
     pub const MAX_WORKERS: usize = 64;
     /// Maximum default number of workers. Each has buffers of some megabytes.
     const MAX_DEFAULT_WORKERS: usize = 16;

@@ -201,7 +201,7 @@ impl PlaneEventSender {
     }
 }
 
-/// Limits events that anybody can cause: each subject once a second, all together 100 a second.
+/// Limits events that anyone can cause: each subject once a second, all together 100 a second.
 /// Memory is fixed; two subjects that share a slot delay each other.
 pub(crate) struct EventRateLimit {
     hasher: RandomState,
@@ -256,9 +256,9 @@ impl EventRateLimit {
         true
     }
 
-    /// Whether a packet without a Child SA may be reported now. Other traffic between its hosts
-    /// must not hide it from the trap for its protocol or port, and a port scan must not use up the
-    /// rate, so destination ports fall into a few classes.
+    /// Whether a packet without a Child SA may be reported now. Other traffic between the same
+    /// hosts must not hide the packet from the trap for its protocol or port, and a port scan must
+    /// not use up the rate, so destination ports fall into a few classes.
     pub(crate) fn admit_packet(&mut self, packet: &PacketSelectors, now: Instant) -> bool {
         let class = packet.ports.map(|(_, port)| port % Self::PORT_CLASSES);
         self.admit(

@@ -6,10 +6,10 @@ use std::{
 };
 
 /// A gate that is open until a deadline, which each lease renewal extends. All Child SAs of a
-/// virtual gateway share one.
+/// virtual gateway share one gate.
 ///
-/// The gate is not a fence: the process may be suspended between the check and the send. The
-/// dead-man switch blocks such late packets.
+/// The gate does not provide fencing: the process may be suspended between the check and the send.
+/// The dead-man switch blocks such late packets.
 #[derive(Debug)]
 pub struct Gate(AtomicU64);
 
@@ -37,7 +37,7 @@ impl Gate {
         self.set(until);
     }
 
-    /// Closes it now.
+    /// Closes the gate now.
     pub fn close(&self) {
         self.set(CLOSED);
     }
@@ -47,7 +47,7 @@ impl Gate {
         self.0.store(SHUT, Ordering::Release);
     }
 
-    /// Whether it was closed for good.
+    /// Whether the gate was closed permanently.
     pub(crate) fn is_shut(&self) -> bool {
         self.0.load(Ordering::Acquire) == SHUT
     }
@@ -60,7 +60,7 @@ impl Gate {
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, unless_shut);
     }
 
-    /// Whether it is open at a time on the boot-time clock.
+    /// Whether the gate is open at a time on the boot-time clock.
     pub fn is_open(&self, now: Duration) -> bool {
         let until = self.0.load(Ordering::Acquire);
         until > SHUT && micros(now) < until

@@ -34,7 +34,7 @@ evergate_catalog::limits! {
 pub enum HeldPacket {
     /// A cleartext inner packet that policy protects, which the kernel routed into the device.
     Clear(Vec<u8>),
-    /// The same for a packet that came by a tunnel interface or with a mark.
+    /// A cleartext inner packet that came by a tunnel interface or with a mark.
     InLane(Lane, Vec<u8>),
     /// A datagram received on an outer socket.
     Outer(OuterDatagram),
@@ -73,7 +73,7 @@ pub enum DatagramKind {
 }
 
 impl DatagramKind {
-    /// Returns its transport, unless it is directly over IP.
+    /// Returns the datagram's transport, or `None` if it is carried directly over IP.
     pub(crate) fn transport(self) -> Option<Transport> {
         match self {
             Self::Ike | Self::EspInUdp => Some(Transport::Udp),
@@ -256,7 +256,8 @@ impl Hold {
         }
     }
 
-    /// Holds a packet back. It is dropped and counted if there is no room, or the hold is closed.
+    /// Holds a packet back. The packet is dropped and counted if there is no room, or the hold is
+    /// closed.
     pub fn push(&self, packet: HeldPacket) {
         self.queue.push(packet);
         self.notify.notify_one();
@@ -318,7 +319,7 @@ impl Inbox {
         }
         packets.for_each(|packet| self.queue.push(packet));
         self.pending.store(true, Ordering::Release);
-        // Fails only if the counter is saturated, in which case it is readable anyway.
+        // Fails only if the counter is saturated, in which case the descriptor is readable anyway.
         let _ = self.event.write(1);
     }
 
@@ -345,7 +346,7 @@ impl Inbox {
     /// Clears the descriptor's readiness until the next packet arrives. Call before
     /// [`Inbox::drain`].
     pub(crate) fn clear_wakeup(&self) {
-        // There is nothing to read if it was not woken.
+        // There is nothing to read if no wake-up was signalled.
         let _ = self.event.read();
     }
 }

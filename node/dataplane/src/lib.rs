@@ -1,8 +1,8 @@
 //! The data plane's contract, and its implementations.
 //!
 //! [`DataPlane`] is the contract. [`Userspace`] carries packets between a TUN device and sockets,
-//! and [`Xfrm`] has the kernel carry them. Leak protection and the dead-man switch, which both rely
-//! on, are in [`evergate_host`].
+//! and [`Xfrm`] configures the kernel to carry them. Leak protection and the dead-man switch, which
+//! both rely on, are in [`evergate_host`].
 
 mod activity;
 mod config;

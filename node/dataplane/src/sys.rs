@@ -77,8 +77,8 @@ pub(crate) fn attach_tun(fd: BorrowedFd<'_>, name: &str, queue: TunQueueRole) ->
     check(unsafe { libc::ioctl(fd.as_raw_fd(), libc::TUNSETIFF, &mut request) }).map(|_| ())
 }
 
-/// Lets a TUN device outlive its descriptors. It gets this user as its owner, since anybody may
-/// attach to one that has none.
+/// Lets a TUN device outlive its descriptors. This user becomes the device's owner, since anyone
+/// may attach to a device without an owner.
 pub(crate) fn persist_tun(fd: BorrowedFd<'_>) -> io::Result<()> {
     let owner = libc::c_ulong::from(nix::unistd::geteuid().as_raw());
     for (request, value) in [(libc::TUNSETOWNER, owner), (libc::TUNSETPERSIST, 1)] {
@@ -122,7 +122,7 @@ pub(crate) struct Received {
     pub(crate) len: usize,
     /// Source address; unspecified if a packet socket received it.
     pub(crate) remote: SocketAddr,
-    /// The address that it was sent to.
+    /// The datagram's destination address.
     pub(crate) local: Option<IpAddr>,
     /// Traffic class of its IP header.
     pub(crate) traffic_class: u8,
@@ -211,7 +211,7 @@ impl RecvBatch {
         Ok(count)
     }
 
-    /// The datagrams of the last call; without those whose source is no IP address.
+    /// The datagrams of the last call, except those whose source is not an IP address.
     pub(crate) fn arrived(&mut self) -> impl Iterator<Item = Arrived<'_>> {
         let buffers = self.data.chunks_exact_mut(MAX_DATAGRAM);
         let both = self.received.iter().zip(buffers);
@@ -322,7 +322,7 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) from: IpAddr,
     /// Traffic class of its IP header; `None` for the socket's.
     pub(crate) traffic_class: Option<u8>,
-    /// Its firewall mark; `None` for the socket's.
+    /// The datagram's firewall mark; `None` for the socket's mark.
     pub(crate) mark: Option<u32>,
     /// Segment size if this is several datagrams (GSO). The last may be shorter.
     pub(crate) segment: Option<usize>,

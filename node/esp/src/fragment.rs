@@ -5,10 +5,10 @@ use crate::{checksum::checksum, packet};
 /// The reason why a packet was not fragmented.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FragmentError {
-    /// It is not IPv4, or its header is malformed.
+    /// The packet is not IPv4, or its header is malformed.
     #[error("the packet is not a valid IPv4 packet")]
     NotIpv4,
-    /// It has DF set: an ICMP message is due.
+    /// The packet has DF set, so an ICMP error must be sent.
     #[error("the packet must not be fragmented")]
     DontFragment,
     /// `mtu` is less than the 68 bytes of RFC 791.

@@ -89,7 +89,8 @@ pub fn reply_selectors(packet: &[u8], inner: &InnerPacket) -> Option<PacketSelec
     })
 }
 
-/// Whether the packet is an ICMP error or redirect, or an ICMP message of which we cannot tell.
+/// Whether the packet is an ICMP error or redirect, or an ICMP message whose type we cannot
+/// determine.
 fn is_icmp_error(inner: &InnerPacket) -> bool {
     let kind = inner
         .selectors

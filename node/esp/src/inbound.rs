@@ -42,7 +42,7 @@ impl OpenedPacket {
     }
 }
 
-/// An SA that we receive with. Cheap to make: no key schedule before the first packet.
+/// An inbound SA. Cheap to create: the key schedule is computed only at the first packet.
 #[derive(Debug)]
 #[repr(C)] // what each packet needs lies together
 pub struct InboundSa {
@@ -57,7 +57,7 @@ pub struct InboundSa {
 }
 
 impl InboundSa {
-    /// An SA with the given replay window; to continue another member's, use
+    /// An SA with the given replay window; to continue another member's window, use
     /// [`ReplayWindow::resume_from`] first.
     pub fn new(
         spi: u32,
@@ -102,12 +102,12 @@ impl InboundSa {
         self.window.right_edge()
     }
 
-    /// Whether a packet that it opens is known not to be a replay.
+    /// Whether a packet that this SA accepts is known not to be a replay.
     pub fn refuses_replays(&self) -> bool {
         !self.window.is_off()
     }
 
-    /// Refuses everything at or below `edge` from now on.
+    /// Rejects all sequence numbers at or below `edge` from now on.
     pub fn resume_from(&self, edge: u64) {
         self.window.resume_from(edge);
     }
@@ -220,7 +220,7 @@ impl<S> Default for Sad<S> {
     }
 }
 
-/// Hashes all bits of an SPI. We choose the SPIs, so nobody can force collisions.
+/// Hashes all bits of an SPI. We choose the SPIs, so an attacker cannot force collisions.
 fn hash(spi: u32) -> u32 {
     spi.wrapping_mul(0x9e37_79b1).rotate_left(16)
 }

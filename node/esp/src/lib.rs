@@ -2,12 +2,12 @@
 //!
 //! Outbound: [`packet::parse`] → [`Policies::lookup`] → [`OutboundSa::next_seq`] →
 //! [`OutboundSa::seal`]. Inbound: [`spi_of`] → [`Sad::get`] → [`InboundSa::open`] →
-//! [`tunnel::decapsulate`] → [`InboundSa::admits`]. In transport mode [`transport::covered`] says
-//! what to seal, and [`transport::restore`] takes the place of decapsulation.
+//! [`tunnel::decapsulate`] → [`InboundSa::admits`]. In transport mode [`transport::covered`]
+//! returns what to seal, and [`transport::restore`] takes the place of decapsulation.
 //!
 //! The initialisation vector is a function of key and sequence number and nothing else, and
 //! sequence numbers come only out of reserved ranges, so that two members that hold disjoint ranges
-//! can never use one twice.
+//! can never use the same IV.
 
 pub mod aggfrag;
 mod checksum;

@@ -17,7 +17,7 @@ pub enum EspSealError {
     NoRoom,
 }
 
-/// An SA that we send with. Cheap to make: no key schedule before the first packet.
+/// An outbound SA. Cheap to create: the key schedule is computed only at the first packet.
 #[derive(Debug)]
 #[repr(C)] // what each packet needs lies together
 pub struct OutboundSa {

@@ -43,9 +43,9 @@ pub struct InnerPacket {
     pub traffic_class: u8,
     /// Time to live or hop limit.
     pub hop_limit: u8,
-    /// Whether routers must not fragment it: DF, and always in IPv6.
+    /// Whether routers must not fragment the packet: DF, and always in IPv6.
     pub dont_fragment: bool,
-    /// Whether it is a fragment.
+    /// Whether the packet is a fragment.
     pub fragment: Fragment,
 }
 
@@ -271,7 +271,7 @@ fn ports(protocol: u8, fragment: Fragment, upper: &[u8]) -> Option<(u16, u16)> {
     }
 }
 
-/// The 16-bit number at `at`; callers know that it is inside.
+/// The 16-bit number at `at`; callers ensure that the offset is within the packet.
 fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_be_bytes([bytes[at], bytes[at + 1]])
 }

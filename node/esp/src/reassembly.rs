@@ -1,8 +1,8 @@
 //! Collects the fragments of inner packets. Transport mode protects whole packets (RFC 4303
 //! §3.1.1), and only a packet's first fragment has the ports that selectors ask for (RFC 4301 §7).
 //!
-//! Fragments may come in any order. Overlapping ones end their packet (RFC 5722), so none can
-//! rewrite the ports that were checked.
+//! Fragments may come in any order. Overlapping fragments cause their packet to be dropped
+//! (RFC 5722), so no fragment can rewrite the ports that were checked.
 
 use crate::{
     checksum,
@@ -32,7 +32,7 @@ const FRAGMENT: u8 = 44;
 /// The extension headers that may precede a fragment header (RFC 8200 §4.5).
 const PER_FRAGMENT: [u8; 3] = [0, 43, 60];
 
-/// The origin of fragments. Those of different origins are never put together.
+/// The origin of fragments. Fragments of different origins are never reassembled together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// From this host or its networks.
@@ -55,7 +55,7 @@ struct ReassemblyKey {
 #[derive(Debug, PartialEq, Eq)]
 struct Piece {
     bytes: Vec<u8>,
-    /// Its part of the whole payload, which is the end of `bytes`.
+    /// The fragment's range in the whole payload. The data is at the end of `bytes`.
     part: Range<usize>,
     more: bool,
     /// In IPv6, the offset of the Next Header field that announces the fragment header.
@@ -175,7 +175,7 @@ impl Fragments {
         self.0.into_iter().map(|piece| piece.bytes)
     }
 
-    /// The packet that they were cut from. In IPv4 it may be fragmented again.
+    /// Returns the reassembled packet. In IPv4, the packet may be fragmented again.
     pub fn join(&self) -> Vec<u8> {
         let first = &self.0[0];
         let header_len = first.payload_at();

@@ -69,7 +69,7 @@ const INLINE_WORDS: usize = ReplayWindow::DEFAULT_SIZE / 32 + 1;
 enum ReplayRing {
     Usual([AtomicU64; INLINE_WORDS]),
     Other(Box<[AtomicU64]>),
-    /// The service is off.
+    /// Anti-replay protection is disabled.
     Off(AtomicU64),
 }
 
@@ -136,8 +136,8 @@ impl ReplayWindow {
         }
     }
 
-    /// A window that accepts every number, however often (RFC 4303 §3.4.3). It keeps only the right
-    /// edge, from which the high half of a number is inferred.
+    /// A window that accepts every number, including replays (RFC 4303 §3.4.3). It keeps only the
+    /// right edge, from which the high half of a number is inferred.
     pub fn off() -> Self {
         Self {
             right_edge: AtomicU64::new(0),
@@ -165,7 +165,8 @@ impl ReplayWindow {
         prefetch(self.word(self.right_edge()));
     }
 
-    /// After a takeover: refuses everything at or below `edge`, seen or not. Never moves backwards.
+    /// After a takeover: rejects all sequence numbers at or below `edge`, seen or not. Never moves
+    /// backwards.
     pub fn resume_from(&self, edge: u64) {
         self.floor.fetch_max(edge, Ordering::AcqRel);
         self.right_edge.fetch_max(edge, Ordering::AcqRel);
@@ -225,7 +226,7 @@ impl ReplayWindow {
     /// The 64-bit number that the low half `low` stands for with ESN (RFC 4303 Appendix A2.2).
     ///
     /// # Errors
-    /// If it would lie before the beginning.
+    /// If the number would be below zero.
     pub fn infer(&self, low: u32) -> Result<u64, Replayed> {
         let [high, edge_low] = halves(self.right_edge());
         let span = match self.size().checked_sub(1) {
@@ -236,11 +237,11 @@ impl ReplayWindow {
         };
         let bottom = edge_low.wrapping_sub(span);
         let high = match (edge_low >= span, low >= bottom) {
-            // The window lies in one subspace: below its bottom only the next subspace can be
-            // meant.
+            // The window lies in one subspace, so a number below the window must belong to the next
+            // subspace.
             (true, true) => Some(high),
             (true, false) => high.checked_add(1),
-            // The window spans two: its older part lies in the one before.
+            // The window spans two subspaces, and its older part lies in the previous subspace.
             (false, true) => high.checked_sub(1),
             (false, false) => Some(high),
         };

@@ -1,8 +1,8 @@
 //! GSO packets: several segments of one flow under one header, as exchanged with the kernel (TSO,
 //! USO and GRO).
 //!
-//! They never leave this host. [`Segments`] splits one into ordinary packets, and [`Coalescer`]
-//! coalesces packets into one.
+//! GSO packets never leave this host. [`Segments`] splits a GSO packet into ordinary packets, and
+//! [`Coalescer`] coalesces packets into one.
 
 use crate::{
     checksum::{checksum, fold, sum},
@@ -198,7 +198,7 @@ pub struct Coalescer {
     push: bool,
     /// No more packets may be appended.
     complete: bool,
-    /// Whether the checksum of the first was verified.
+    /// Whether the checksum of the first packet was verified.
     verified: bool,
 }
 

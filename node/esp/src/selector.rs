@@ -13,7 +13,7 @@ pub struct Selectors {
 }
 
 impl Selectors {
-    /// Whether any of them is limited to certain ports or ICMP types.
+    /// Whether any selector is limited to certain ports or ICMP types.
     pub fn have_ports(&self) -> bool {
         let mut all = self.local.iter().chain(&self.remote);
         all.any(TrafficSelector::has_ports)

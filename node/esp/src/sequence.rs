@@ -17,7 +17,8 @@ evergate_catalog::limits! {
 /// One past the last sequence number of an SA without ESN: it must not wrap (RFC 4303 §3.3.3).
 const END_32: u64 = 1 << 32;
 
-/// A sequence number that was taken out of a reservation. It can be used for one packet only.
+/// A sequence number that was taken out of a reservation. The number can be used for one packet
+/// only.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SequenceNumber(u64);
 
@@ -130,7 +131,7 @@ impl Allocator {
             .map(|numbers| SequenceNumber(numbers.0.start))
     }
 
-    /// Takes up to `most` numbers, and at least one. They are fewer where a range ends.
+    /// Takes up to `most` numbers, and at least one. Fewer are returned at the end of a range.
     pub(crate) fn take_some(&self, most: u64) -> Result<SequenceNumbers, Exhausted> {
         loop {
             if let Some(numbers) = self.take_from_current(most.max(1)) {

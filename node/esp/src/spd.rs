@@ -99,7 +99,8 @@ impl<S> SpdEntry<S> {
         self.sas.insert(0, Installed { sa, active: true });
     }
 
-    /// Makes an SA eligible for sending, or no longer so; `false` if it is not here.
+    /// Makes an SA eligible for sending, or no longer so; `false` if the policy does not have the
+    /// SA.
     pub fn set_active(&mut self, sa: &Arc<S>, active: bool) -> bool {
         let found = self
             .sas
@@ -108,14 +109,14 @@ impl<S> SpdEntry<S> {
         found.map(|installed| installed.active = active).is_some()
     }
 
-    /// Removes an SA; `false` if it is not here.
+    /// Removes an SA; `false` if the policy does not have the SA.
     pub fn remove(&mut self, sa: &Arc<S>) -> bool {
         let before = self.sas.len();
         self.sas.retain(|installed| !Arc::ptr_eq(&installed.sa, sa));
         self.sas.len() != before
     }
 
-    /// All its SAs, oldest first, and whether they are active.
+    /// All SAs of the policy, oldest first, and whether each is active.
     pub fn sas(&self) -> impl Iterator<Item = (&Arc<S>, bool)> {
         self.sas
             .iter()
@@ -242,7 +243,8 @@ impl<S> SpdRule<S> {
         packet.goes(&self.local, &self.remote)
     }
 
-    /// Whether it counts. One without an SA always does, so that its packets are dropped.
+    /// Whether a lookup considers this rule. A rule without an SA is always considered, so that its
+    /// packets are dropped.
     fn is_among(&self, counts: impl Fn(&S) -> bool) -> bool {
         self.sa.as_deref().is_none_or(counts)
     }
@@ -261,7 +263,7 @@ impl<S> Default for Policies<S> {
 impl<S> Policies<S> {
     /// The policy for a packet that we would send.
     ///
-    /// Policies whose SA does not satisfy `counts` are passed over, as if they were not there.
+    /// Policies whose SA does not satisfy `counts` are skipped.
     pub fn lookup(
         &self,
         packet: &PacketSelectors,
@@ -391,9 +393,9 @@ impl<S> Spd<S> {
         &self.rules
     }
 
-    /// Adds a policy and returns the previous one with this id. That one is removed first, so
-    /// lookups may briefly find neither. The cost is proportional to the product of the local and
-    /// remote selector counts.
+    /// Adds a policy and returns the previous one with this id. The previous policy is removed
+    /// first, so lookups may briefly find neither. The cost is proportional to the product of the
+    /// local and remote selector counts.
     pub fn insert(&mut self, entry: SpdEntry<S>) -> Option<SpdEntry<S>> {
         let before = self.remove(entry.id);
         let mut added = Vec::new();
@@ -547,12 +549,13 @@ impl<S> Spd<S> {
         })
     }
 
-    /// Makes an SA of a policy eligible for sending, or no longer so; `false` if it is not there.
+    /// Makes an SA of a policy eligible for sending, or no longer so; `false` if the SA is not
+    /// found.
     pub fn set_active(&mut self, id: PolicyId, sa: &Arc<S>, active: bool) -> bool {
         self.change(id, |entry| entry.set_active(sa, active))
     }
 
-    /// Removes an SA of a policy; `false` if it is not there. The policy stays: its packets are
+    /// Removes an SA of a policy; `false` if the SA is not found. The policy stays: its packets are
     /// dropped, not sent in the clear.
     pub fn remove_sa(&mut self, id: PolicyId, sa: &Arc<S>) -> bool {
         self.change(id, |entry| entry.remove(sa))

@@ -12,7 +12,8 @@ use std::sync::Arc;
 /// Buckets of an empty table.
 const FIRST: usize = 64;
 
-/// Items by a hash, which the owner computes. One thread at a time changes it; the others read.
+/// Items indexed by a hash that the caller computes. One thread at a time changes the table; the
+/// others read.
 pub(crate) struct RcuTable<T> {
     buckets: ArcSwap<Buckets<T>>,
     /// The number of items. Also serves as the writer lock.
@@ -177,7 +178,7 @@ impl<T: Clone> RcuTable<T> {
     /// started.
     fn grow(&self) {
         let old = self.buckets.load();
-        // Plain chains, because each change of a shared bucket looks at every reading thread.
+        // Plain chains, because each change of a shared bucket has to check every reading thread.
         let mut new: Vec<Chain<T>> = vec![None; old.len() * 2];
         for bucket in old.iter() {
             let mut nodes = Vec::new();

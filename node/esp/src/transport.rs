@@ -1,9 +1,9 @@
 //! Transport mode (RFC 4303 §3.1.1): ESP sits between a packet's IP header and its payload, and
 //! protects only the payload.
 //!
-//! It runs host to host. A NAT rewrites the addresses in the unprotected header, while the
-//! protected checksums were computed with the sender's addresses. [`TransportAddresses`] holds both
-//! sets (RFC 3948 §3.1.2, RFC 7296 §2.23.1).
+//! Transport mode runs host to host. A NAT rewrites the addresses in the unprotected header, while
+//! the protected checksums were computed with the sender's addresses. [`TransportAddresses`] holds
+//! both sets (RFC 3948 §3.1.2, RFC 7296 §2.23.1).
 
 use crate::{
     checksum,
@@ -27,17 +27,17 @@ pub struct TransportAddresses {
     pub remote_at_peer: IpAddr,
 }
 
-/// The reason why a packet cannot go in transport mode.
+/// The reason why a packet cannot be sent in transport mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
     /// The packet is a fragment; only whole packets can be protected (RFC 4303 §3.1.1).
     #[error("transport mode cannot protect a fragment")]
     Fragment,
     /// The packet has IPv4 options or IPv6 headers for routers, which would have to precede ESP.
-    #[error("it has options or extension headers for routers")]
+    #[error("the packet has options or extension headers for routers")]
     Options,
     /// The packet would exceed the maximum length.
-    #[error("it is too long")]
+    #[error("the packet is too long")]
     TooLong,
     /// The ESP payload does not form a valid IP packet.
     #[error(transparent)]
@@ -66,7 +66,7 @@ const DESTINATION_OPTIONS: u8 = 60;
 /// IPv6 destination options, as RFC 4303 §3.1.1 prefers.
 ///
 /// # Errors
-/// If it cannot go in transport mode.
+/// If the packet cannot be sent in transport mode.
 pub fn covered(packet: &[u8], inner: &InnerPacket) -> Result<(Range<usize>, u8), TransportError> {
     if inner.fragment != Fragment::No {
         return Err(TransportError::Fragment);

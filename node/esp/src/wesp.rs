@@ -1,15 +1,15 @@
 //! Wrapped ESP (RFC 5840): a header before an ESP packet that tells devices on the path whether the
 //! payload is encrypted, and where it lies if it is not.
 //!
-//! The integrity check does not cover the wrapper. It is a function of the SA and of bytes that are
-//! covered, so [`is_right`] refuses a changed one before the packet is opened.
+//! The integrity check does not cover the wrapper. The wrapper is a function of the SA and of bytes
+//! that are covered, so [`is_right`] rejects a modified wrapper before the packet is opened.
 
 use crate::{Cipher, ESP_HEADER_LEN, mtu::OuterFamily};
 
 /// The length of the longest wrapper that [`wrap`] writes, in bytes.
 pub const MAX_LEN: usize = 8;
 
-/// Stands in the place of the SPI in UDP (RFC 5840 §2.1).
+/// Takes the place of the SPI in UDP (RFC 5840 §2.1).
 const PROTOCOL_IDENTIFIER: [u8; 4] = [0, 0, 0, 2];
 /// Next Header, HdrLen, TrailerLen and Flags.
 const HEADER_LEN: usize = 4;
@@ -65,7 +65,8 @@ pub fn wrapper_len(carrier: Carrier, packet: &[u8]) -> Option<usize> {
     Some(before + header_len(flags & PADDED != 0))
 }
 
-/// Writes the wrapper before a sealed ESP packet. `packet` is room for it, and that packet.
+/// Writes the wrapper before a sealed ESP packet. `packet` consists of room for the wrapper,
+/// followed by the ESP packet.
 ///
 /// # Panics
 /// If `packet` is shorter than [`Carrier::wrapper_len`].
@@ -79,8 +80,8 @@ pub fn wrap(carrier: Carrier, cipher: Cipher, packet: &mut [u8]) {
     padding.fill(0);
 }
 
-/// Whether the wrapper of a received packet says what is true of its SA and of the ESP packet in it
-/// (RFC 5840 §2). Reserved bits and the bytes of the padding are ignored.
+/// Whether the wrapper of a received packet matches its SA and the ESP packet inside (RFC 5840 §2).
+/// Reserved bits and the bytes of the padding are ignored.
 pub fn is_right(carrier: Carrier, cipher: Cipher, packet: &[u8]) -> bool {
     let check = || {
         let rest = packet.strip_prefix(carrier.identifier())?;

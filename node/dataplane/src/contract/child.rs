@@ -1,4 +1,4 @@
-//! A Child SA as a data plane is given it.
+//! A Child SA in the form that is passed to a data plane.
 
 use crate::{Cipher, Gate, InboundActivity};
 use evergate_model::{
@@ -30,11 +30,12 @@ pub struct ChildSa {
     pub esn: bool,
     /// Whether the packets of both directions are wrapped (RFC 5840).
     pub wesp: bool,
-    /// Size of the anti-replay window, in packets; 0 accepts every packet, however often. At most
+    /// Size of the anti-replay window, in packets; 0 accepts every packet, including replays. At
+    /// most
     /// [`crate::Capabilities::max_replay_window`]: clamped.
     pub replay_window: u32,
-    /// After a takeover or restart: the highest sequence number known to be received. It and all
-    /// below are refused.
+    /// After a takeover or restart: the highest sequence number known to be received. That number
+    /// and all lower numbers are rejected.
     pub replay_edge: Option<u64>,
     /// Tunnel or transport mode. In transport mode the selectors hold the endpoint addresses.
     pub mode: Mode,
@@ -44,8 +45,8 @@ pub struct ChildSa {
     pub local_ts: Vec<TrafficSelector>,
     /// Remote traffic selectors.
     pub remote_ts: Vec<TrafficSelector>,
-    /// Whether the peer is a client with an address from us. No router is behind it, so even its
-    /// ICMP errors must come from an address within `remote_ts`.
+    /// Whether the peer is a client with an address from us. No router is behind such a peer, so
+    /// even its ICMP errors must come from an address within `remote_ts`.
     pub peer_is_client: bool,
     /// Whether the SA starts sending immediately.
     pub outbound_active: bool,
@@ -53,8 +54,8 @@ pub struct ChildSa {
     /// same selectors the newest sends, regardless of installation order.
     pub created_at: u64,
     /// Time for which this SA defers to another sending Child SA with the same selectors, if any.
-    /// It ends early when the peer sends on this SA, which proves the peer has it. Unless this is
-    /// zero, such a packet also activates an SA that is not sending yet.
+    /// The time ends early when the peer sends on this SA, which proves that the peer has installed
+    /// the SA. Unless this is zero, such a packet also activates an SA that is not sending yet.
     pub defer_for: Duration,
     /// The sequence numbers that may be sent. May be empty. Number 0 is never used (RFC 4303
     /// §3.3.3).
@@ -62,16 +63,17 @@ pub struct ChildSa {
     /// The fields copied between inner and outer headers. Ignored in transport mode, which has a
     /// single header.
     pub headers: HeaderPolicy,
-    /// Firewall marks of its packets. Marks decide which packets may pass, so an unsupported one is
-    /// rejected ([`crate::PlaneError::Unsupported`]).
+    /// Firewall marks of the SA's packets. Marks decide which packets may pass, so an unsupported
+    /// one is rejected ([`crate::PlaneError::Unsupported`]).
     pub marks: Marks,
-    /// The tunnel interface whose packets it carries, instead of those of the plane's own device.
-    /// It carries none while there is no such interface.
+    /// The tunnel interface whose packets the SA carries, instead of the packets of the plane's own
+    /// device. The SA carries no packets while the interface does not exist.
     pub interface: Option<InterfaceId>,
     /// Among Child SAs with the same selectors, the one with the lowest value sends.
     pub priority: u32,
-    /// Its place among Child SAs that share their traffic (RFC 9611). A packet for any of them goes
-    /// on the one of the CPU that handles it, or else on the fallback SA, or else on any.
+    /// The SA's place in a group of per-CPU Child SAs (RFC 9611). A packet for the group is sent on
+    /// the SA of the CPU that handles the packet, or else on the fallback SA, or else on any SA of
+    /// the group.
     pub per_cpu: Option<PerCpu>,
     /// Whether the network card encrypts and decrypts.
     pub offload: HwOffload,
@@ -79,14 +81,14 @@ pub struct ChildSa {
     /// [`evergate_host::local_address_within`]: becomes the preferred source of routes to protected
     /// prefixes that `remote_ts` overlaps and that name none.
     pub source_hint: Option<IpAddr>,
-    /// Nothing is sent while it is closed.
+    /// Nothing is sent while the gate is closed.
     pub gate: Arc<Gate>,
     /// The list in which the plane notes that this Child SA has received packets.
     pub activity: Arc<InboundActivity>,
 }
 
 impl fmt::Debug for ChildSa {
-    /// Without keys (invariant 7).
+    /// Omits the keys (invariant 7).
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ChildSa")
             .field("spi_in", &format_args!("{:08x}", self.spi_in))

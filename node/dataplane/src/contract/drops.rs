@@ -54,8 +54,8 @@ drop_reasons! {
     NotConnected = "not_connected",
     /// Outbound: the TCP send queue is full, because the path or the peer is too slow.
     TcpFull = "tcp_full",
-    /// Outbound: more is offered than the [constant rate](iptfs.md#a-constant-size-and-rate) of the
-    /// Child SA carries.
+    /// Outbound: more traffic is offered than the
+    /// [constant rate](iptfs.md#a-constant-size-and-rate) of the Child SA carries.
     IptfsQueueFull = "iptfs_queue_full",
     /// Inbound: the kernel's receive buffer overflowed because a worker is overloaded. The kernel
     /// also counts datagrams with a bad checksum here.
@@ -138,7 +138,7 @@ impl Drops {
         self
     }
 
-    /// Adds what the guard has dropped.
+    /// Adds the packets that the guard has dropped.
     pub(crate) fn and_guarded(&self, guarded: GuardDrops) -> Self {
         self.and(&Self::of(&[
             (DropReason::MemberPort, guarded.member_port),

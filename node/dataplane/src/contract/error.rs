@@ -24,7 +24,7 @@ pub enum PlaneError {
     /// This plane does not support the operation.
     #[error("{0}")]
     Unsupported(&'static str),
-    /// A bound is reached.
+    /// A limit is reached.
     #[error("limit reached: {0}")]
     Limit(&'static str),
     /// The kernel refused a change: of addresses, routes or rules, or of its IPsec.

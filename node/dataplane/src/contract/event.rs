@@ -13,7 +13,7 @@ pub enum PlaneEvent {
         /// The message.
         bytes: Vec<u8>,
     },
-    /// A Child SA will soon be out of sequence numbers. Comes once until
+    /// A Child SA will soon be out of sequence numbers. Reported once until
     /// [`extend`](crate::DataPlane::extend).
     LowReservation {
         /// Inbound SPI of the Child SA.
@@ -59,7 +59,7 @@ pub enum PlaneEvent {
         protocol: u8,
         /// Source and destination port, where they are known.
         ports: Option<(u16, u16)>,
-        /// The tunnel interface that it was routed into.
+        /// The tunnel interface that the packet was routed into.
         interface: Option<InterfaceId>,
     },
 }

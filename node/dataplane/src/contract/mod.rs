@@ -36,15 +36,15 @@ use std::{
 
 /// A data plane, which carries packets between the protected networks and the peers.
 ///
-/// Fail closed (invariant 8): a packet to a protected prefix for which there is no sending
-/// Child SA, or no sequence number left, is dropped and counted. What [`DataPlane::protect`] set up
-/// outlives the process, so that a killed one lets nothing out either.
+/// Fail closed (invariant 8): a packet to a protected prefix for which there is no sending Child
+/// SA, or no sequence number left, is dropped and counted. What [`DataPlane::protect`] set up
+/// outlives the process, so that no cleartext leaks after the process is killed either.
 pub trait DataPlane: Send + Sync {
     /// Returns the supported features. Proposals use only those that every member's plane supports.
     fn capabilities(&self) -> Capabilities;
 
     /// Returns the number of CPUs or workers that can each send on a Child SA of their own, see
-    /// [`ChildSa::per_cpu`]. Every plane receives on any number of them.
+    /// [`ChildSa::per_cpu`]. Every plane receives on any number of per-CPU Child SAs.
     fn cpus(&self) -> u16 {
         0
     }
@@ -72,7 +72,7 @@ pub trait DataPlane: Send + Sync {
         let _ = spi_in;
     }
 
-    /// Lets a Child SA send, or stops it from sending. It receives either way.
+    /// Lets a Child SA send, or stops it from sending. The SA receives in either case.
     ///
     /// # Errors
     /// [`PlaneError::NoSuchChild`].
@@ -95,7 +95,7 @@ pub trait DataPlane: Send + Sync {
     ///
     /// # Errors
     /// [`PlaneError::NoSuchChild`]; [`PlaneError::Reservation`] if the range is empty, does not lie
-    /// above all that it had before, or ends above 2^32 without ESN. Nothing changes then.
+    /// above all earlier ranges of the SA, or ends above 2^32 without ESN. Nothing changes then.
     fn extend(&self, spi_in: u32, range: Range<u64>) -> Result<(), PlaneError>;
 
     /// Advances a Child SA's next outbound sequence number by at least `count`, or to the end of
@@ -105,8 +105,8 @@ pub trait DataPlane: Send + Sync {
     /// [`PlaneError::NoSuchChild`], [`PlaneError::Host`].
     fn skip(&self, spi_in: u32, count: u64) -> Result<(), PlaneError>;
 
-    /// Moves a Child SA's replay window up to `edge`, and refuses that number and all below. A
-    /// window that is beyond it already may be left as it is.
+    /// Moves a Child SA's replay window up to `edge`, and rejects that number and all lower
+    /// numbers. A window that is already beyond `edge` may be left as it is.
     ///
     /// # Errors
     /// [`PlaneError::NoSuchChild`], [`PlaneError::Host`].
@@ -125,7 +125,7 @@ pub trait DataPlane: Send + Sync {
         })
     }
 
-    /// Returns the right edges of the replay windows of these Child SAs, by inbound SPI. Those that
+    /// Returns the right edges of the replay windows of these Child SAs, by inbound SPI. SAs that
     /// are unknown or whose edge is still zero are left out.
     fn replay_edges(&self, spis: &[u32]) -> Vec<(u32, u64)>;
 
@@ -135,8 +135,8 @@ pub trait DataPlane: Send + Sync {
     /// Sets the destinations protected by policy. Replaces the previous set, including one left by
     /// an earlier process.
     ///
-    /// The plane routes them into itself, and blackholes them with a worse metric, so that they
-    /// stay closed without it.
+    /// The plane routes these prefixes into its device, and adds blackhole routes with a worse
+    /// metric, so that the prefixes stay blocked when the plane is gone.
     ///
     /// # Errors
     /// [`PlaneError::Host`] when the kernel refuses a route. Protection that could be set up stays.
@@ -162,11 +162,11 @@ pub trait DataPlane: Send + Sync {
     /// prefixes are ignored. Costs the same as [`DataPlane::protect_more`].
     ///
     /// # Errors
-    /// As [`DataPlane::protect`]; they stay protected then.
+    /// As [`DataPlane::protect`]; the prefixes then stay protected.
     fn unprotect(&self, prefixes: &[IpNet]) -> Result<(), PlaneError>;
 
-    /// Sets what packets out of tunnels may not reach. Does nothing if that is unchanged. A failure
-    /// shows in [`DataPlane::leak_filter_failure`].
+    /// Sets the destinations that decrypted packets must not reach. Does nothing if the rules are
+    /// unchanged. A failure shows in [`DataPlane::leak_filter_failure`].
     fn guard(&self, rules: &GuardRules) {
         let _ = rules;
     }
@@ -182,7 +182,7 @@ pub trait DataPlane: Send + Sync {
     }
 
     /// Compares the kernel's rules, routes and inner addresses with those the plane installed, and
-    /// restores any that others removed. The cost grows with their number.
+    /// restores any that other programs removed. The cost grows with their number.
     fn restore(&self) -> Restored {
         Restored::default()
     }
@@ -193,8 +193,8 @@ pub trait DataPlane: Send + Sync {
         false
     }
 
-    /// Returns the reason if protection relies only on routes, which others may remove, or if
-    /// [`DataPlane::guard`] has no effect.
+    /// Returns the reason if protection relies only on routes, which other programs may remove, or
+    /// if [`DataPlane::guard`] has no effect.
     fn leak_filter_failure(&self) -> Option<String> {
         None
     }
@@ -317,7 +317,7 @@ pub struct Capabilities {
     /// [`HwOffload::Crypto`](evergate_model::HwOffload::Crypto). Every plane accepts optional
     /// offload.
     pub offload: bool,
-    /// [`DataPlane::hold`] queues ESP and inner packets too, even of Child SAs that are installed
-    /// afterwards.
+    /// [`DataPlane::hold`] queues ESP and inner packets too, even those of Child SAs that are
+    /// installed afterwards.
     pub holds_esp: bool,
 }

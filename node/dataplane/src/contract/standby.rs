@@ -3,28 +3,28 @@
 use super::{ChildSa, PlaneError};
 use std::{net::IpAddr, ops::Range, time::Duration};
 
-/// A data plane that takes Child SAs ahead of time, while another member still serves them.
+/// A data plane that accepts Child SAs ahead of time, while another member still serves them.
 ///
-/// A *preinstalled* Child SA has its keys expanded and its place in all tables, but it does not
-/// exist for packets, nor for the methods of [`DataPlane`](super::DataPlane). Installing another
-/// with the same SPI discards it.
+/// A *preinstalled* Child SA has its keys expanded and its place in all tables, but it is invisible
+/// to packets and to the methods of [`DataPlane`](super::DataPlane). Installing another Child SA
+/// with the same SPI discards the preinstalled one.
 pub trait StandbyPlane: Send + Sync {
-    /// Preinstalls a Child SA that will send. What [`Activation`] has, and the source hint, are
-    /// ignored.
+    /// Preinstalls a Child SA that will send. The fields of [`Activation`], and the source hint,
+    /// are ignored.
     ///
     /// # Errors
     /// As [`DataPlane::install`](super::DataPlane::install); [`PlaneError::Unsupported`] for an SA
-    /// that cannot be there without any effect.
+    /// that cannot be preinstalled without side effects.
     fn preinstall(&self, child: ChildSa) -> Result<(), PlaneError>;
 
     /// Makes a preinstalled Child SA an installed one.
     ///
     /// # Errors
     /// [`PlaneError::NoSuchChild`] if none is preinstalled with this SPI,
-    /// [`PlaneError::Reservation`] for an impossible range. It stays preinstalled then.
+    /// [`PlaneError::Reservation`] for an impossible range. The SA then stays preinstalled.
     fn activate(&self, spi_in: u32, activation: Activation) -> Result<(), PlaneError>;
 
-    /// Sets [`ChildSa::source_hint`] of an installed Child SA, unless it has one.
+    /// Sets [`ChildSa::source_hint`] of an installed Child SA, unless the SA already has a hint.
     fn set_source_hint(&self, spi_in: u32, source: IpAddr);
 
     /// Removes a preinstalled Child SA. Installed ones are not affected.

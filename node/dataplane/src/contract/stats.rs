@@ -29,11 +29,11 @@ pub struct ChildStats {
     pub replay_edge: u64,
     /// Path MTU for outer packets, if learnt.
     pub path_mtu: Option<u32>,
-    /// Whether it sends.
+    /// Whether the SA is sending.
     pub outbound_active: bool,
     /// Source of the last authentic packet, if it arrived over UDP or TCP.
     pub seen_remote: Option<SocketAddr>,
-    /// Dropped packets that could be attributed to it.
+    /// Dropped packets that could be attributed to the SA.
     pub drops: Drops,
 }
 

@@ -69,14 +69,14 @@ pub(crate) enum SocketRole {
     Nat,
     /// ESP directly over IP.
     Esp,
-    /// The same by a packet socket of this interface.
+    /// ESP directly over IP, through a packet socket on this interface.
     Link(u32),
     /// WESP directly over IP (RFC 5840).
     Wesp,
 }
 
 impl SocketRole {
-    /// Whether it is a raw IP socket, which has no port.
+    /// Whether this is a raw IP socket, which has no port.
     pub(crate) fn is_raw(self) -> bool {
         matches!(self, Self::Esp | Self::Wesp)
     }
@@ -226,7 +226,7 @@ impl OuterSocket {
         socket.set_mark(config.protection.mark)?;
         enlarge(&socket);
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
-        // Before it is bound: it receives nothing yet.
+        // Attach the filter before binding, while the socket receives nothing.
         socket.attach_filter(&packet::filter(ipv4))?;
         let ring = RxRing::new(socket.as_fd(), device.mtu as usize)?;
         sys::bind_link(socket.as_fd(), ethertype(ipv4), device.index)?;
@@ -244,8 +244,8 @@ impl OuterSocket {
         })
     }
 
-    /// Has the kernel's states process ESP in UDP (RFC 3948) instead of delivering it to this
-    /// socket.
+    /// Makes the kernel's XFRM states process ESP in UDP (RFC 3948) instead of delivering it to
+    /// this socket.
     fn leave_esp_to_kernel(&self) -> io::Result<()> {
         sys::set_option(self.as_fd(), libc::SOL_UDP, UDP_ENCAP, UDP_ENCAP_ESPINUDP)
     }

@@ -44,7 +44,7 @@ pub struct CaptureFilter {
 pub struct Frame {
     /// Capture time.
     pub at: SystemTime,
-    /// Whether it was captured in the clear or encrypted.
+    /// Whether the packet was captured in the clear or encrypted.
     pub side: TapSide,
     /// True if sent to the peer, false if received from it.
     pub outbound: bool,
@@ -76,7 +76,7 @@ pub enum FrameNote {
     InTcp,
 }
 
-/// A running capture. It ends on drop.
+/// A running capture. The capture ends on drop.
 pub struct Capture {
     tap: Arc<Tap>,
     frames: mpsc::Receiver<Frame>,

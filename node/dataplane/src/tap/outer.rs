@@ -74,7 +74,7 @@ pub(super) fn wrap(
     packet.extend(payload);
     if ports.is_some() && from.is_ipv6() {
         // A pseudo-header of addresses, length and protocol comes first (RFC 8200 §8.1). Over IPv4
-        // none is needed (RFC 3948 §2.1).
+        // no checksum is needed (RFC 3948 §2.1).
         let pseudo = sum(
             &packet[8..40],
             u32::try_from(len).ok()? + u32::from(protocol),

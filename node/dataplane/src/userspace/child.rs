@@ -35,23 +35,23 @@ pub(crate) struct UserspaceChild {
     pub(crate) spi_in: u32,
     /// Whether this SA defers to another sending Child SA, as long as one exists.
     pub(crate) deferring: AtomicBool,
-    /// Whether it is in the SPD. Statistics read this, so that they need no lock.
+    /// Whether the SA is in the SPD. Statistics read this, so that they need no lock.
     pub(crate) sending: AtomicBool,
-    /// Whether it is only preinstalled; see [`crate::StandbyPlane`].
+    /// Whether the SA is only preinstalled; see [`crate::StandbyPlane`].
     pub(crate) preinstalled: AtomicBool,
     pub(crate) sender: SenderLock,
     pub(crate) headers: HeaderPolicy,
-    /// Whether its selectors name ports, which only the first fragment of a packet has.
+    /// Whether the SA's selectors name ports, which only the first fragment of a packet has.
     pub(crate) has_ports: bool,
     /// See [`ChildSa::peer_is_client`].
     pub(crate) peer_is_client: bool,
-    /// Whether its packets are wrapped.
+    /// Whether the SA's packets are wrapped (WESP).
     pub(crate) wesp: bool,
     /// Boxed, because few SAs have any.
     steering: Option<Box<Steering>>,
     /// The endpoint addresses in transport mode. Boxed, because few SAs use it.
     pub(crate) transport: Option<Box<TransportAddresses>>,
-    /// Its part in a group of per-CPU SAs. Boxed, because few SAs have one.
+    /// The SA's place in a group of per-CPU SAs. Boxed, because few SAs are in a group.
     pub(crate) per_cpu: Option<Box<GroupSlot>>,
     /// The state of IP-TFS mode. Boxed likewise.
     pub(crate) iptfs: Option<Box<Iptfs>>,
@@ -86,8 +86,8 @@ fn ends(sa: &ChildSa) -> Option<TransportAddresses> {
     })
 }
 
-/// The fields that are copied between headers. An outer packet of IP-TFS has no one inner packet,
-/// and is to tell nothing about them (RFC 9347 §2.2.5, §3.1).
+/// The fields that are copied between headers. An outer packet of IP-TFS corresponds to no single
+/// inner packet, and must reveal nothing about the inner packets (RFC 9347 §2.2.5, §3.1).
 fn headers(sa: &ChildSa) -> HeaderPolicy {
     match sa.mode.is_iptfs() {
         true => HeaderPolicy {
@@ -154,13 +154,13 @@ impl UserspaceChild {
         Ok(child)
     }
 
-    /// Whether it exists for packets, which it does unless it is only preinstalled.
+    /// Whether packets can use the SA, which is the case unless it is only preinstalled.
     #[inline]
     pub(crate) fn is_installed(&self) -> bool {
         !self.preinstalled.load(Ordering::Acquire)
     }
 
-    /// Its interface, marks and priority.
+    /// The SA's interface, marks and priority.
     pub(crate) fn steering(&self) -> Steering {
         self.steering.as_deref().copied().unwrap_or_default()
     }

@@ -1,4 +1,5 @@
-//! State shared by all threads of the user-space plane. It knows neither `rx` nor `tx`.
+//! State shared by all threads of the user-space plane. This module depends on neither `rx` nor
+//! `tx`.
 
 use crate::{
     PlaneConfig,
@@ -37,7 +38,8 @@ pub(crate) struct PlaneContext {
     pub(super) config: PlaneConfig,
     pub(super) tun: Tun,
     pub(super) devices: Devices,
-    /// Incomplete inner packets, outbound and inbound. Peers cannot crowd out the former.
+    /// Incomplete inner packets, outbound and inbound. The two are separate, so that peers cannot
+    /// crowd out outbound packets.
     pub(super) fragments_out: Mutex<Reassembler>,
     pub(super) fragments_in: Mutex<Reassembler>,
     pub(super) sockets: Sockets,

@@ -1,8 +1,8 @@
-//! The TUN devices besides the plane's own: tunnel interfaces, and those that stand for marks
-//! ([`mark_rules`]).
+//! The TUN devices besides the plane's own: tunnel interfaces, and devices that represent firewall
+//! marks ([`mark_rules`]).
 //!
-//! Each has one queue, which one worker reads. That is no bottleneck, since only one worker at a
-//! time sends on a Child SA.
+//! Each device has one queue, which one worker reads. That is not a bottleneck, since only one
+//! worker at a time sends on a Child SA.
 
 mod mark_rules;
 
@@ -109,12 +109,12 @@ impl Devices {
         known.unwrap_or(self.own.1)
     }
 
-    /// A descriptor that is readable while one of a worker's devices is.
+    /// A descriptor that is readable while any of a worker's devices is readable.
     pub(crate) fn poll_of(&self, worker: usize) -> &dyn AsFd {
         &self.polls[worker].0
     }
 
-    /// Some of a worker's devices that have packets. They take turns.
+    /// Some of a worker's devices that have packets. The devices take turns.
     pub(crate) fn ready(&self, worker: usize) -> SmallVec<[Arc<Device>; AT_ONCE]> {
         let mut events = [EpollEvent::empty(); AT_ONCE];
         let count = self.polls[worker].wait(&mut events, PollTimeout::ZERO);
@@ -150,7 +150,7 @@ impl Devices {
         set.and(self.set_up_marks(&mut setup).map(drop))
     }
 
-    /// Makes the devices and rules that a Child SA's marks need.
+    /// Creates the devices and rules that a Child SA's marks need.
     pub(crate) fn prepare(&self, steering: &Steering) -> Result<(), PlaneError> {
         for role in steering.mark_devices() {
             let mut setup = self.setup.lock();
@@ -184,7 +184,7 @@ impl Devices {
         restored
     }
 
-    /// Makes the missing devices for marks, returns their names, and updates the rules.
+    /// Creates the missing devices for marks, returns their names, and updates the rules.
     fn set_up_marks(&self, setup: &mut DeviceSetup) -> Result<Vec<String>, HostError> {
         let done = self.try_marks(setup);
         self.is_broken.fetch_or(done.is_err(), Ordering::AcqRel);
@@ -222,7 +222,7 @@ impl Devices {
         Ok(made)
     }
 
-    /// Attaches to a tunnel interface, unless that is done.
+    /// Attaches to a tunnel interface, unless already attached.
     fn adopt(&self, name: &str) -> Result<(), HostError> {
         let role = DeviceRole::Interface(InterfaceId::of(name));
         if self.present(role, name).is_none() {
@@ -274,7 +274,7 @@ impl Devices {
     }
 
     fn unwatch(&self, device: &Device) {
-        // It fails only if it was done before.
+        // This fails only if the device was already removed from the poll set.
         let _ = self.poll(device).delete(device.tun.queue(0));
     }
 }

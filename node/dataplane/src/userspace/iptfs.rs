@@ -5,8 +5,8 @@ use evergate_model::{IptfsSettings, Lane};
 use evergate_sync::Mutex;
 use std::collections::VecDeque;
 
-/// The IP-TFS state of a Child SA. Nothing of it is replicated: a takeover loses the packets that
-/// are here, like those in a socket's buffer.
+/// The IP-TFS state of a Child SA. The state is not replicated: a takeover loses the packets that
+/// are queued here, like those in a socket's buffer.
 pub(crate) struct Iptfs {
     pub(crate) settings: IptfsSettings,
     /// All packets of a peer reach one worker, so this lock is rarely contended.
@@ -66,7 +66,8 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// Queues a packet, unless more than `most` bytes would wait. Returns whether it did.
+    /// Queues a packet, unless more than `most` bytes would wait. Returns whether the packet was
+    /// queued.
     pub(crate) fn push(&mut self, lane: Lane, packet: &[u8], most: usize) -> bool {
         let fits = self.bytes + packet.len() <= most;
         if fits {
@@ -92,7 +93,7 @@ impl Backlog {
         carried
     }
 
-    /// All packets, whole: one that was begun starts over (RFC 9347 §2.2.3).
+    /// Returns all packets, whole: a partly sent packet starts over (RFC 9347 §2.2.3).
     pub(crate) fn into_packets(self) -> impl ExactSizeIterator<Item = (Lane, Vec<u8>)> {
         self.packets.into_iter()
     }

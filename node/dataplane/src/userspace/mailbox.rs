@@ -47,7 +47,7 @@ impl Packets {
     }
 }
 
-/// A worker's mailbox. Its descriptor is readable once it was woken.
+/// A worker's mailbox. The descriptor is readable after a wake-up.
 pub(crate) struct Mailbox {
     packets: Mutex<Packets>,
     wakeup: EventFd,
@@ -73,16 +73,16 @@ impl Mailbox {
         has_room
     }
 
-    /// Tells the worker that there are packets.
+    /// Notifies the worker that there are packets.
     pub(crate) fn wake(&self) {
-        // Fails only if the counter is saturated, in which case it is readable anyway.
+        // Fails only if the counter is saturated, in which case the descriptor is readable anyway.
         let _ = self.wakeup.write(1);
     }
 
     /// Replaces the contents of `into` by all packets. The two buffers take turns, so nothing is
     /// allocated once they have grown.
     pub(crate) fn take(&self, into: &mut Packets) {
-        // There is nothing to read if it was not woken.
+        // There is nothing to read if no wake-up was signalled.
         let _ = self.wakeup.read();
         into.bytes.clear();
         into.each.clear();

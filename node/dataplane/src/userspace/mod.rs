@@ -224,8 +224,8 @@ impl Userspace {
         marks::check_offload(child.offload)
     }
 
-    /// Logs a failure to apply a Child SA's source hint to the routes. It affects only the host's
-    /// own packets, so it is not fatal.
+    /// Logs a failure to apply a Child SA's source hint to the routes. The hint affects only the
+    /// host's own packets, so the failure is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
         if let Err(error) = followed {
             log!(ChildRoutesFailed, %error, "cannot update the routes of Child SAs");
@@ -262,7 +262,7 @@ impl DataPlane for Userspace {
         self.shared.tables.install(&child, Instant::now())?;
         if matches!(child.mode, Mode::Iptfs(settings) if settings.is_paced()) {
             let paced = Arc::downgrade(&self.shared.tables.live(child.spi_in)?);
-            // It fails only after the plane has stopped.
+            // Sending fails only after the plane has stopped.
             let _ = self.pacer.send(PacerCommand::Pace(paced));
         }
         // New packets now find the SA. Inject those that arrived early.
@@ -486,7 +486,7 @@ impl DataPlane for Userspace {
 
     fn shutdown(&self) {
         self.protection.lock().remove_leak_filter();
-        // It fails if the pacer has stopped already.
+        // Sending fails if the pacer has stopped already.
         let _ = self.pacer.send(PacerCommand::Stop);
         if let Err(error) = self.shared.stop.stop() {
             log!(PlaneStopFailed, %error, "cannot stop the threads of the data plane");

@@ -1,8 +1,8 @@
 //! Paths to the peers and their MTUs (RFC 1191, RFC 8201).
 //!
-//! The kernel knows a path's MTU: the route's, or less if a router reported so. It is queried once
-//! per pair of local and peer address, for all Child SAs on that path. Each SA caches the result
-//! for lock-free access.
+//! The kernel knows a path's MTU: the route's, or less if a router reported so. The kernel is
+//! queried once per pair of local and peer address, for all Child SAs on that path. Each SA caches
+//! the result for lock-free access.
 
 use crate::{OuterEndpoints, userspace::link::NextHopCache};
 use arc_swap::ArcSwapOption;
@@ -85,7 +85,7 @@ impl PeerPath {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct MtuEntry {
     mtu: u32,
-    /// The [round](PathMtuCache::round) in which it was learnt.
+    /// The [round](PathMtuCache::round) in which the MTU was learnt.
     round: u64,
     /// Expiry time, in seconds since the plane started.
     until: u64,

@@ -1,7 +1,7 @@
 //! The choice among per-CPU Child SAs (RFC 9611).
 //!
-//! Each of them is in the SPD like any other. Whichever a lookup finds leads to its group, which
-//! names the SA for each worker. Workers with SAs of their own never wait for one another.
+//! Each per-CPU SA is in the SPD like any other SA. The SA that a lookup finds leads to its group,
+//! which names the SA for each worker. Workers with SAs of their own never wait for one another.
 
 use crate::userspace::child::UserspaceChild;
 use arc_swap::ArcSwapOption;
@@ -12,10 +12,10 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-/// The SA that each worker sends on, where it is one in particular.
+/// The SA that each worker sends on, if one is assigned to the worker.
 type Senders = [ArcSwapOption<UserspaceChild>];
 
-/// A Child SA's part in a group.
+/// A Child SA's place in a group.
 pub(crate) struct GroupSlot {
     place: PerCpu,
     senders: Arc<Senders>,
@@ -27,15 +27,15 @@ impl GroupSlot {
         self.senders.get(worker)?.load_full()
     }
 
-    /// The worker that opens this SA's packets. A rekey does not change it, so no packet overtakes
-    /// one of the old SA.
+    /// The worker that opens this SA's packets. A rekey does not change the worker, so no packet
+    /// overtakes one of the old SA.
     pub(crate) fn receiver(&self) -> usize {
         // Groups start at different workers, since many may have fewer SAs than there are workers.
         let first = usize::from(self.place.group.to_le_bytes()[0]);
         (first + usize::from(self.place.cpu.unwrap_or(0))) % self.senders.len()
     }
 
-    /// Whether it is the SA of one CPU rather than the fallback.
+    /// Whether this is the SA of one CPU rather than the fallback SA.
     pub(crate) fn has_cpu(&self) -> bool {
         self.place.cpu.is_some()
     }

@@ -32,7 +32,7 @@ impl ReservationMeter {
         self.reported.store(false, Ordering::Release);
     }
 
-    /// Records that `count` numbers were skipped, which says nothing about the rate.
+    /// Records that `count` numbers were skipped, which does not count towards the rate.
     pub(crate) fn discarded(&self, count: u64) {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         self.left.fetch_sub(count, Ordering::Relaxed);

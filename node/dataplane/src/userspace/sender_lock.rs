@@ -79,7 +79,7 @@ impl HeldSenderLocks {
         }
     }
 
-    /// Makes this worker the one that sends on a Child SA, if no other is.
+    /// Makes this worker the sender on a Child SA, unless another worker is.
     pub(crate) fn claim(&mut self, child: &Arc<UserspaceChild>) -> bool {
         // Only this worker sets and clears its own number.
         if child.sender.is(self.me) {
@@ -98,7 +98,7 @@ impl HeldSenderLocks {
         waiters.count.fetch_add(1, Ordering::AcqRel);
         let mut lock = waiters.lock.lock();
         loop {
-            // Others may have waited for longer: they have the first chance.
+            // Other workers may have waited longer, so they go first.
             lock = waiters.released.wait_timeout(lock, LOOK_AGAIN).0;
             if child.sender.claim(self.me, true) {
                 break;

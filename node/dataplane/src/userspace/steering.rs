@@ -16,7 +16,7 @@ pub(crate) struct Steering {
 pub(crate) enum DeviceRole {
     /// A tunnel interface.
     Interface(InterfaceId),
-    /// Gets the packets with a `mark_out`.
+    /// Receives the packets with a `mark_out`.
     Marked(Lane),
     /// Delivers packets that get a `set_mark_in`, or need a `mark_in`.
     Marking {
@@ -35,7 +35,7 @@ impl Steering {
         }
     }
 
-    /// The lane of the packets that it sends.
+    /// The lane of the packets that the Child SA sends.
     pub(crate) fn lane(&self) -> Lane {
         Lane {
             interface: self.interface,
@@ -43,7 +43,8 @@ impl Steering {
         }
     }
 
-    /// The device that delivers the packets that it receives; `None` for the plane's own.
+    /// The device that delivers the packets that the Child SA receives; `None` for the plane's own
+    /// device.
     pub(crate) fn outlet(&self) -> Option<DeviceRole> {
         let (interface, set, required) =
             (self.interface, self.marks.set_mark_in, self.marks.mark_in);
@@ -57,7 +58,7 @@ impl Steering {
         })
     }
 
-    /// The devices that its marks need.
+    /// The devices that the Child SA's marks need.
     pub(crate) fn mark_devices(&self) -> impl Iterator<Item = DeviceRole> + use<> {
         let lane = self.lane();
         let marked = (!lane.mark.is_none()).then_some(DeviceRole::Marked(lane));
@@ -67,7 +68,7 @@ impl Steering {
 }
 
 impl DeviceRole {
-    /// The lane of the packets that are read from the device, if any are meant to be.
+    /// The lane of the packets that are read from the device, if the device is meant to be read.
     pub(crate) fn lane(self) -> Option<Lane> {
         match self {
             Self::Interface(id) => Some(Lane::unmarked(Some(id))),
@@ -76,7 +77,7 @@ impl DeviceRole {
         }
     }
 
-    /// The tunnel interface that it is or belongs to.
+    /// The tunnel interface that the device is, or belongs to.
     pub(crate) fn interface(self) -> Option<InterfaceId> {
         match self {
             Self::Interface(id) => Some(id),

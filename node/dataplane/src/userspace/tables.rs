@@ -186,7 +186,7 @@ impl SaTables {
         found.is_some()
     }
 
-    /// Searches a lane's policies. Those without a mark match marked packets too, but last.
+    /// Searches a lane's policies. Policies without a mark match marked packets too, but last.
     fn search<T>(
         &self,
         lane: Lane,
@@ -380,7 +380,7 @@ impl SaTablesWriter {
         let mut entry = SpdEntry::new(id, SpdAction::Protect, child.steering().priority, selectors);
         entry.add(Arc::clone(child), true);
         child.sending.store(true, Ordering::Relaxed);
-        // The group comes first, or a worker might take this SA for want of its own.
+        // Update the group first, or a worker might use this SA because it finds none of its own.
         self.groups.refresh(child);
         self.spd_of(child).insert(entry);
         self.sending.insert(child.spi_in, id);

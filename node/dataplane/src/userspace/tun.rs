@@ -14,9 +14,9 @@ use std::{
 /// A TUN device, removed on drop. Each packet has an offload header ([`virtio`]), so that TCP
 /// segments and UDP datagrams of one flow can pass as a single packet.
 ///
-/// The device may have several queues, and the kernel picks one per flow. It would move a flow to
-/// the queue on which the reverse direction was last written, which reorders packets. All writes
-/// therefore use a separate queue that is never read.
+/// The device may have several queues, and the kernel picks one per flow. The kernel would move a
+/// flow to the queue on which the reverse direction was last written, which reorders packets. All
+/// writes therefore use a separate queue that is never read.
 pub(crate) struct Tun {
     queues: Vec<File>,
     /// The write-only queue, if there are several queues.
@@ -56,11 +56,11 @@ impl Tun {
         })
     }
 
-    /// Opens a device with one queue. A `persistent` one may exist already, and is not removed on
-    /// drop.
+    /// Opens a device with one queue. A `persistent` device may exist already, and is not removed
+    /// on drop.
     pub(crate) fn single(name: &str, persistent: bool) -> io::Result<Self> {
         let queue = match persistent {
-            // One that was made with `multi_queue` takes only such queues.
+            // A device that was created with `multi_queue` accepts only such queues.
             true => attach(name, TunQueueRole::Adopting).or_else(|e| match e.kind() {
                 io::ErrorKind::InvalidInput => attach(name, TunQueueRole::Another),
                 _ => Err(e),

@@ -3,7 +3,7 @@
 
 use evergate_esp::segment::{Coalescer, GsoKind};
 
-/// Its length in bytes.
+/// The header's length in bytes.
 pub(crate) const LEN: usize = 10;
 
 const NEEDS_CSUM: u8 = 1;

@@ -24,7 +24,8 @@ pub(crate) fn outbound(child: &UserspaceChild, outer: &OuterEndpoints) -> Option
 #[derive(Clone, Copy)]
 pub(crate) struct Wrapper {
     carrier: Carrier,
-    /// Its length in bytes. A packet that is too short for one is all wrapper.
+    /// The wrapper's length in bytes. If the packet is too short for a wrapper, this is the whole
+    /// packet.
     pub(crate) len: usize,
 }
 
@@ -43,8 +44,8 @@ impl Wrapper {
     }
 }
 
-/// Returns the ESP packet within a received one. An SA that is wrapped takes no bare ESP, which
-/// would get past the devices that inspect WESP.
+/// Returns the ESP packet within a received packet. An SA that uses WESP rejects bare ESP, which
+/// would bypass the devices that inspect WESP.
 pub(crate) fn unwrapped<'p>(
     child: &UserspaceChild,
     wrapper: Option<Wrapper>,

@@ -19,7 +19,7 @@ pub(super) static ENCRYPTION: &[Encryption] = &[
 ];
 
 /// The algorithms of a state with this key material: key, salt and integrity key, in this order.
-/// They hold keys: see [`wipe`].
+/// The attributes hold keys: see [`wipe`].
 pub(super) fn attributes(cipher: Cipher, material: &[u8]) -> Result<Vec<XfrmAttrs>, PlaneError> {
     if !cipher.is_valid() || material.len() != cipher.material_len() {
         return Err(PlaneError::Key);

@@ -19,7 +19,7 @@ pub(super) struct XfrmChild {
     pub(super) sa: ChildSa,
     pub(super) flows: ChildFlows,
     pub(super) reqid: u32,
-    /// Its part in a group of per-CPU SAs.
+    /// The SA's place in a group of per-CPU SAs.
     pub(super) group: Option<GroupSlot>,
     pub(super) numbers: SequenceRange,
     pub(super) inbound: SaHalf,
@@ -37,15 +37,15 @@ pub(super) struct XfrmChild {
     pub(super) sent_then: u64,
     /// The peer's observed address, if it differs.
     pub(super) seen: Option<SocketAddr>,
-    /// May send.
+    /// Whether the SA may send.
     pub(super) active: bool,
-    /// Until this time, sends only if no other SA does.
+    /// Until this time, the SA sends only if no other SA does.
     pub(super) defer_until: Option<Instant>,
-    /// Removed, and only receives until this time.
+    /// The SA was removed, and only receives until this time.
     pub(super) leaving: Option<Instant>,
-    /// Has no states while its addresses are held.
+    /// The SA has no kernel states while its addresses are held.
     pub(super) held: bool,
-    /// Sends nothing, because its states are being replaced.
+    /// The SA sends nothing, because its kernel states are being replaced.
     pub(super) closed: bool,
     /// More sequence numbers have been or are about to be requested.
     pub(super) extension_requested: bool,
@@ -90,12 +90,12 @@ impl XfrmChild {
         }
     }
 
-    /// Whether it is a per-CPU SA that no CPU sends on.
+    /// Whether this is a per-CPU SA that no CPU sends on.
     pub(super) fn only_receives(&self) -> bool {
         self.group.is_some_and(|group| group.binding.is_none())
     }
 
-    /// Builds its outbound state with these limits.
+    /// Builds the SA's outbound state with these limits.
     pub(super) fn outbound_state(
         &self,
         params: &StateParams<'_>,

@@ -1,7 +1,7 @@
 //! The statistics of a Child SA, from its kernel states.
 //!
-//! A listing asks for thousands in a row. The kernel is therefore asked on a socket of its own,
-//! without the lock that installs and rekeys need.
+//! A listing queries thousands of SAs in a row. The kernel is therefore queried on a separate
+//! socket, without the lock that installs and rekeys need.
 
 use super::{
     XfrmContext,
@@ -19,8 +19,8 @@ use std::time::SystemTime;
 #[derive(PartialEq, Eq)]
 struct Installed {
     states: [Option<StateId>; 2],
-    /// These change when a state is replaced under the same ID: the packets of earlier states, and
-    /// the first sequence number of the present one.
+    /// Values that change when a state is replaced under the same ID: the packet counts of earlier
+    /// states, and the first sequence number of the current state.
     earlier_packets: [u64; 2],
     first_number: Option<u64>,
 }

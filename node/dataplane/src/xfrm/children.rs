@@ -180,7 +180,7 @@ impl Children {
                 self.due.insert((until, spi_in));
             }
         } else if !gives_way.is_zero() {
-            // It sends as soon as its peer does.
+            // The SA starts sending as soon as the peer sends on it.
             self.child(spi_in)?.defer_until = Some(now);
         }
         self.bind_group(spi_in)

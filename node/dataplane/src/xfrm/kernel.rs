@@ -22,8 +22,8 @@ pub(super) struct XfrmSocket {
     tag: Tag,
 }
 
-/// Listens for state deletions. It receives all of them, including keys, so it should be
-/// short-lived and drained after each deletion.
+/// Listens for state deletions. The listener receives every deletion, including the keys, so it
+/// should be short-lived and drained after each deletion.
 pub(super) struct DeletionListener(Option<Socket>);
 
 impl DeletionListener {
@@ -43,7 +43,7 @@ impl DeletionListener {
 }
 
 impl XfrmSocket {
-    /// Opens it in the network namespace of the calling thread.
+    /// Opens the socket in the network namespace of the calling thread.
     pub(super) fn open(tag: Tag) -> io::Result<Self> {
         Ok(Self {
             requests: NetlinkClient::open_for(NETLINK_XFRM)?,
@@ -98,7 +98,7 @@ impl XfrmSocket {
             })
     }
 
-    /// Removes a state; one that is not there is no error.
+    /// Removes a state; a missing state is not an error.
     pub(super) fn remove_state(&mut self, id: StateId) -> io::Result<()> {
         let request = XfrmMessage::DeleteSa(id.request());
         match self.requests.request(request, 0) {
@@ -169,7 +169,7 @@ impl XfrmSocket {
         answer.is_err_and(|e| e.raw_os_error() == Some(libc::EINVAL))
     }
 
-    /// All states that are ours, also embryonic ones.
+    /// All states that are ours, including embryonic states.
     pub(super) fn states(&mut self) -> io::Result<Vec<(StateId, StateReport)>> {
         let all = XfrmMessage::GetDumpSa(state::GetDumpMessage { nlas: Vec::new() });
         let answers = self.requests.dump(all)?;

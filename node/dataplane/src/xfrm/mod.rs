@@ -7,7 +7,7 @@
 //!
 //! - [`children`], [`child`]: the Child SAs and their states; [`half`]: their counters;
 //!   [`offload`]: hardware offload; [`per_cpu`]: states for each CPU
-//! - [`numbers`]: why a state uses no sequence number twice
+//! - [`sequence`]: why a state uses no sequence number twice
 //! - [`spd`], [`flows`], [`policies`], [`rules`], [`reqids`]: policies; [`gates`]: lease
 //!   enforcement
 //! - [`interface`]: the XFRM device; [`monitor`]: kernel events
@@ -84,8 +84,8 @@ struct Tag {
 }
 
 impl Tag {
-    /// The `if_id` of a tunnel interface, or of the plane's own device. The top byte of the former
-    /// says whose it is.
+    /// The `if_id` of a tunnel interface, or of the plane's own device. The top byte of a tunnel
+    /// interface's `if_id` identifies its owner.
     fn if_id_of(self, interface: Option<InterfaceId>) -> u32 {
         interface.map_or(self.if_id, |id| (self.if_id | 0x80) << 24 | id.bits())
     }
@@ -218,8 +218,8 @@ impl Xfrm {
         interface::make(name, self.shared.tag.if_id_of(Some(InterfaceId::of(name))))
     }
 
-    /// Logs a failure to apply a Child SA's source hint to the routes. It affects only the host's
-    /// own packets, so it is not fatal.
+    /// Logs a failure to apply a Child SA's source hint to the routes. The hint affects only the
+    /// host's own packets, so the failure is not fatal.
     fn follow_hint(followed: Result<(), HostError>) {
         if let Err(error) = followed {
             log!(ChildRoutesFailed, %error, "cannot update the routes of Child SAs");

@@ -196,7 +196,7 @@ impl Monitor {
         let mut children = self.shared.children();
         let child = children.get_mut(spi_in);
         let is_it = |c: &&mut XfrmChild| StateId::inbound(&c.sa) == StateId::of(&mapping.id);
-        // Without a window, anybody could have replayed the packet (RFC 7296 §2.23).
+        // Without a window, anyone could have replayed the packet (RFC 7296 §2.23).
         let Some(child) = child.filter(is_it).filter(|c| c.sa.replay_window > 0) else {
             return;
         };

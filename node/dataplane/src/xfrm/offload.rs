@@ -1,8 +1,8 @@
-//! Hardware offload: has a network card encrypt or decrypt a state's packets.
+//! Hardware offload: lets a network card encrypt or decrypt a state's packets.
 //!
 //! Only cryptography is offloaded; the kernel keeps the sequence numbers and limits
-//! ([`super::sequence`]). It silently falls back to software if the card lacks support, so the
-//! state is read back to check.
+//! ([`super::sequence`]). The kernel silently falls back to software if the card lacks support, so
+//! the state is read back to check.
 
 use super::{algorithms, kernel::XfrmSocket, states::StateId};
 use crate::{ChildSa, PlaneError, contract::refused};
@@ -30,7 +30,7 @@ impl OffloadRequest {
         }
     }
 
-    /// The request for its outbound state.
+    /// The request for a Child SA's outbound state.
     pub(super) fn outbound(sa: &ChildSa) -> Self {
         Self {
             inbound: false,
@@ -38,7 +38,7 @@ impl OffloadRequest {
         }
     }
 
-    /// Makes the state.
+    /// Creates the state.
     pub(super) fn add(
         &self,
         kernel: &mut XfrmSocket,

@@ -2,8 +2,8 @@
 //!
 //! The policy of a group names a `reqid` that only the group's outbound states have, and no SPI.
 //! The kernel then takes the newest such state that is bound to the sending CPU, or else one that
-//! is bound to none. As it would take any state that exists, an SA that must not send has none.
-//! Inbound states are ordinary ones.
+//! is bound to none. Since the kernel would use any state that exists, an SA that must not send has
+//! no outbound state. Inbound states are ordinary ones.
 
 use super::{child::XfrmChild, kernel::XfrmSocket, states::StateId};
 use netlink_packet_core::DefaultNla;
@@ -18,18 +18,18 @@ const XFRM_SA_DIR_OUT: u8 = 2;
 /// The CPUs that send on an outbound state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Binding {
-    /// Those without a state of their own.
+    /// All CPUs without a state of their own.
     Any,
-    /// This one.
+    /// Only this CPU.
     Cpu(u16),
 }
 
-/// A Child SA's part in a group.
+/// A Child SA's place in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct GroupSlot {
     /// The `reqid` of the group's outbound states.
     pub(super) reqid: u32,
-    /// `None` while it is to have no outbound state.
+    /// `None` while the SA should have no outbound state.
     pub(super) binding: Option<Binding>,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn cpus(kernel: &mut XfrmSocket) -> u16 {
     if !kernel.finds_invalid(question) {
         return 0;
     }
-    // Packets pass through the kernel on all CPUs, whichever this process may use.
+    // Packets pass through the kernel on all CPUs, regardless of which CPUs this process may use.
     let online = fs::read_to_string("/sys/devices/system/cpu/online");
     online.ok().and_then(|list| leading(&list)).unwrap_or(0)
 }
@@ -102,7 +102,7 @@ pub(super) fn bindings(members: &[&XfrmChild], cpus: u16) -> Vec<Option<Binding>
     };
     let mut all: Vec<Option<Binding>> = members.iter().map(wanted).collect();
     if !all.contains(&Some(Binding::Any)) {
-        // The fallback SA is gone, and no CPU may be left without a state.
+        // The fallback SA is gone, and every CPU still needs a state.
         let active = (0..members.len()).filter(|at| members[*at].active);
         if let Some(at) = active.max_by_key(|at| members[*at].sa.per_cpu.map(|p| p.cpu)) {
             all[at] = Some(Binding::Any);

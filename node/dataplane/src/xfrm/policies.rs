@@ -70,7 +70,7 @@ impl XfrmPolicyId {
         }
     }
 
-    /// The request that removes it.
+    /// The request that removes the policy.
     pub(super) fn remove(self, tag: Tag) -> policy::DelGetMessage {
         policy::DelGetMessage {
             user_policy_id: xfrm::UserPolicyId {

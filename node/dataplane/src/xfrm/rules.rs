@@ -55,7 +55,7 @@ impl Children {
                 // could send.
                 let senders = self.spd.senders(&id.flow);
                 let senders = senders.filter_map(|spi| self.all.get(&spi));
-                // The state of one CPU does not decide: the fallback SA stands in for it.
+                // The state of one CPU is not required: the fallback SA can carry its traffic.
                 let able = senders
                     .filter(|c| c.group.is_none_or(|g| g.binding == Some(Binding::Any)))
                     .filter(|c| c.outbound.installed || c.held || c.closed);

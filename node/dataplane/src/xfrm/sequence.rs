@@ -34,7 +34,7 @@ pub(super) struct SequenceRange {
 /// The start and packet limits to configure on a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PacketLimits {
-    /// The number before its first.
+    /// The sequence number before the state's first number.
     pub(super) before: u64,
     /// Packet count at which the kernel notifies us.
     pub(super) soft: u64,
@@ -71,14 +71,14 @@ impl SequenceRange {
         Self {
             first: range.start,
             end: range.end,
-            // Nothing is known of its rate yet.
+            // The SA's rate is not known yet.
             low: (count / 2).max(count.saturating_sub(FIRST_REPORT)),
             peak: 0,
             measured: (now, 0),
         }
     }
 
-    /// `None` if there are no numbers, and so no state.
+    /// `None` if no sequence numbers are reserved, in which case there is no state.
     pub(super) fn limits(&self) -> Option<PacketLimits> {
         let hard = self.end - self.first;
         (hard > 0).then(|| PacketLimits {
@@ -153,15 +153,16 @@ impl SequenceRange {
     /// Gives up `count` numbers: each packet count now stands for a number that much higher.
     pub(super) fn shift(&mut self, count: u64) {
         self.first = self.first.saturating_add(count).min(self.end);
-        // The extension that made room for this is no measure of the rate.
+        // The extension that made room for this skip does not indicate the rate.
         self.low = self
             .low
             .min((self.end - self.first) / 2)
             .max(headroom(self.peak));
     }
 
-    /// Shifts by at least `count` under a state that has sent `counted` packets, and so far that
-    /// the new limit keeps its old numbering below the new one.
+    /// Shifts the numbers of a live state that has sent `counted` packets. The shift is at least
+    /// `count`, and large enough that the new limit keeps the state's old numbering below the new
+    /// numbering.
     pub(super) fn shift_clear(&mut self, count: u64, counted: u64) {
         self.shift(count.max(self.left(counted).div_ceil(2)));
     }

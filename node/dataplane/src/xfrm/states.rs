@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 pub(super) const MAX_WINDOW: u32 = 4096;
 /// Number of received packets after which the kernel reports a state's replay edge.
 const REPLAY_THRESHOLD: u32 = 32_768;
-/// Time after which it reports the edge anyway, in kernel ticks: 100 ms at the usual 250 Hz.
+/// Time after which the kernel reports the edge anyway, in kernel ticks: 100 ms at the usual 250
+/// Hz.
 const REPLAY_TICKS: u32 = 25;
 evergate_catalog::limits! {
     /// Interval between kernel reports that a Child SA is sending, in ticks. That is 5 s on most
@@ -45,7 +46,7 @@ impl StateId {
         }
     }
 
-    /// The key of its outbound state.
+    /// The key of a Child SA's outbound state.
     pub(super) fn outbound(sa: &ChildSa) -> Self {
         Self {
             destination: sa.outer.remote.ip(),
@@ -251,7 +252,7 @@ fn last_sent(number: u64) -> XfrmAttrs {
     XfrmAttrs::ReplayStateEsn(xfrm::ReplayEsn {
         oseq: low(number),
         oseq_hi: high(number),
-        // It receives nothing, but with extended numbers there has to be a window.
+        // An outbound state receives nothing, but extended sequence numbers require a window.
         bmp: vec![0; words(1)],
         ..replay(1)
     })

@@ -51,7 +51,7 @@ impl Thresholds {
 pub(super) fn choose(kernel: &mut XfrmSocket) -> io::Result<()> {
     match kernel.thresholds()? {
         Some(INITIAL) => kernel.set_thresholds(MANY_PEERS),
-        // The kernel has none, or a former process has set them.
+        // The kernel has no thresholds, or an earlier process has already set them.
         None | Some(MANY_PEERS) => Ok(()),
         Some(_) => {
             log!(

@@ -1,4 +1,4 @@
-//! Takes AGGFRAG payloads apart.
+//! Decodes AGGFRAG payloads.
 //!
 //! Whole packets are passed on at once, and only fragments wait: the first method of RFC 9347 §2.5.
 //! A packet is complete as soon as its own fragments are there. So neither a lost payload nor the
@@ -54,7 +54,7 @@ pub struct Decoder {
 
 /// The beginning of a packet.
 struct Begun {
-    /// The sequence number of the payload that continues it.
+    /// The sequence number of the payload that continues the packet.
     next: u64,
     bytes: Vec<u8>,
 }
@@ -72,7 +72,7 @@ struct Continuation<B> {
 enum Progress {
     Waits,
     Complete,
-    /// Its length and the BlockOffset disagree.
+    /// The packet's length and the BlockOffset disagree.
     Inconsistent,
 }
 
@@ -197,7 +197,7 @@ impl Decoder {
 }
 
 impl Begun {
-    /// Appends the start of the next payload, which says that `left` bytes were missing.
+    /// Appends the start of the next payload, whose BlockOffset gives `left` bytes as missing.
     fn append(&mut self, left: usize, bytes: &[u8]) -> Progress {
         self.next = self.next.saturating_add(1);
         if left == 0 {
@@ -226,7 +226,8 @@ fn split_header(payload: &mut [u8]) -> Result<(usize, &mut [u8]), AggfragError> 
     Ok((offset, blocks.ok_or(AggfragError::Truncated)?))
 }
 
-/// The length of the packet that begins with these bytes; `None` if they end before it is told.
+/// The length of the packet that begins with these bytes; `None` if the bytes end before the length
+/// field.
 fn packet_len(start: &[u8]) -> Result<Option<usize>, AggfragError> {
     let field = |at: usize| {
         let bytes = start.get(at..)?.first_chunk()?;

@@ -23,9 +23,9 @@ impl Encoder {
     }
 
     /// Appends what fits of an IP packet of up to 65,535 bytes, and returns how many bytes that
-    /// was. The payload before this one ended with its first `sent` bytes.
+    /// was. The previous payload ended with the packet's first `sent` bytes.
     ///
-    /// If anything is left, this payload is full, and the rest must begin the one with the next
+    /// If anything is left, this payload is full, and the rest must begin the payload with the next
     /// sequence number (RFC 9347 §2.2.3). An empty payload always takes something: where it may not
     /// fragment, it exceeds its capacity.
     pub fn push(&mut self, packet: &[u8], sent: usize) -> usize {

@@ -2,7 +2,7 @@
 //!
 //! A TUN device passes no mark in either direction, so each mark gets a device of its own, and
 //! nf_tables translates. A packet with a `mark_out` is diverted to that device as it leaves by the
-//! one that it was routed to, so routes and their protection stay as they are. A packet that we
+//! device that it was routed to, so routes and their protection stay as they are. A packet that we
 //! write to the device of a `set_mark_in` is marked before any other rule sees it.
 
 use crate::userspace::steering::DeviceRole;
@@ -26,11 +26,12 @@ pub(super) struct Diversion {
     pub(super) name: String,
     pub(super) index: u32,
     pub(super) parent: String,
-    /// Changes when the parent is made anew, and has lost its chain.
+    /// Changes when the parent device is recreated, and so has lost its chain.
     pub(super) parent_index: u32,
 }
 
-/// The tables. They go with the process, as do the devices, and nobody else can change them.
+/// The nf_tables tables. They are removed when the process ends, like the devices, and no other
+/// program can change them.
 pub(super) struct MarkRules {
     table: String,
     /// Opened with the first mark, so that nothing else needs nf_tables.

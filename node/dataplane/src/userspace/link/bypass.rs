@@ -26,13 +26,14 @@ const SEEN: u32 = 0xe5b0_0032;
 /// left to the IP stack.
 const FIRST: i32 = -450;
 
-/// The drop rules. They are removed when this is dropped or the process ends, even by a crash.
+/// The drop rules. The rules are removed when this value is dropped or the process ends, even by a
+/// crash.
 pub(super) struct Bypass {
     _nftables: Nftables,
 }
 
 impl Bypass {
-    /// Makes the rules, in the network namespace of the calling thread.
+    /// Creates the rules, in the network namespace of the calling thread.
     pub(super) fn make(table: &str, devices: &[EthernetDevice]) -> io::Result<Self> {
         let mut nftables = Nftables::open()?;
         let mut transaction = Transaction::default();
@@ -64,7 +65,7 @@ impl Bypass {
     }
 }
 
-/// Matches the same packets as [`super::filter`].
+/// Matches the same packets as the filter of the packet sockets.
 const V4: [Expression<'static>; 4] = [
     Expression::NfProto(2),
     Expression::Byte(Base::Network, 0, 0x45),

@@ -1,4 +1,4 @@
-//! The IP headers of ESP packets that a packet socket carries: the kernel neither makes nor checks
+//! The IP headers of ESP packets that a packet socket carries: the kernel neither builds nor checks
 //! them.
 
 use evergate_esp::protocol;
@@ -123,7 +123,7 @@ pub(crate) fn parse(packet: &[u8]) -> Option<ParsedIpHeader> {
     })
 }
 
-/// Whether it can be the address of another host.
+/// Whether the address can belong to another host.
 fn is_host(address: IpAddr) -> bool {
     let broadcast = matches!(address, IpAddr::V4(a) if a.is_broadcast());
     !(broadcast || address.is_unspecified() || address.is_multicast() || address.is_loopback())

@@ -27,7 +27,7 @@ impl Delivery<'_> {
                 Block::Joined(packet) => match tun_writer.keep(packet) {
                     Some(copy) => self.inner(copy, seq, tun_writer),
                     None => {
-                        // The packet must not overtake those that wait, and cannot wait itself.
+                        // The packet must not overtake queued packets, and cannot be queued itself.
                         tun_writer.flush(shared);
                         let mut alone = TunWriter::default();
                         self.inner(packet, seq, &mut alone);
@@ -43,7 +43,7 @@ impl Delivery<'_> {
 
     /// Checks one inner packet as if it had come in an ESP packet of its own, and delivers it.
     fn inner<'p>(&self, packet: &'p mut [u8], seq: u64, tun_writer: &mut TunWriter<'p>) {
-        // The outer traffic class says nothing about a single inner packet.
+        // The outer traffic class does not apply to a single inner packet.
         match tunnelled(self.shared, self.child, self.clock, packet, seq, 0) {
             Ok(content) => self.deliver(content, tun_writer),
             Err(reason) => self.child.dropped(reason, &self.shared.traffic),

@@ -1,7 +1,7 @@
 //! Inbound fragments on Child SAs whose selectors name ports (RFC 4301 §7.3).
 //!
-//! A first fragment is checked and delivered like any packet. The later ones have no ports, and are
-//! delivered once they have completed a packet whose first fragment came on the same SA.
+//! A first fragment is checked and delivered like any packet. Later fragments have no ports, and
+//! are delivered once they have completed a packet whose first fragment came on the same SA.
 
 use crate::{
     DropReason,
@@ -21,7 +21,7 @@ use evergate_esp::{
 const USUAL_MTU: usize = 1500;
 const MIN_MTU_V6: usize = 1280;
 
-/// Whether a packet that the selectors do not admit may belong to one that they do.
+/// Whether a fragment that the selectors do not admit may belong to a packet that they do admit.
 pub(super) fn may_follow(child: &UserspaceChild, inner: &InnerPacket) -> bool {
     child.has_ports
         && inner.fragment == Fragment::Later
@@ -62,8 +62,8 @@ pub(super) fn due(
     Some(due)
 }
 
-/// Cuts an IPv6 datagram that the peer has put together for the sake of its ports. No router on the
-/// way to its destination would, and its source has done so already.
+/// Fragments again an IPv6 datagram that the peer has reassembled in order to match its ports. No
+/// router on the way to the destination would fragment it, and its source had already done so.
 fn cut_again(
     shared: &PlaneContext,
     child: &UserspaceChild,

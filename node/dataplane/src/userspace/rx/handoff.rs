@@ -1,10 +1,10 @@
 //! Passes the packets of per-CPU Child SAs (RFC 9611) to the workers that open them.
 //!
-//! All packets of a peer reach one worker. The kernel cannot be told to spread them by SPI: it
-//! coalesces a peer's datagrams whatever their SPIs are (`UDP_GRO`), and steers the whole by the
-//! first, which would reorder the others. So that worker copies each packet into the mailbox of its
-//! SA's worker, which decrypts and delivers it. An SA has one mailbox, and its packets stay in
-//! order.
+//! All packets of a peer reach one worker. The kernel cannot be configured to spread them by SPI:
+//! it coalesces a peer's datagrams whatever their SPIs are (`UDP_GRO`), and steers the coalesced
+//! datagrams by the first one, which would reorder the others. So that worker copies each packet
+//! into the mailbox of its SA's worker, which decrypts and delivers it. An SA has one mailbox, and
+//! its packets stay in order.
 
 use super::{RecvMeta, RxContext, RxWorker};
 use crate::{
@@ -23,7 +23,7 @@ pub(super) struct Reader {
 }
 
 impl RxContext<'_> {
-    /// Makes this worker hand off the packets that others are to open, until
+    /// Makes this worker hand off the packets that other workers must decrypt, until
     /// [`Self::wake_others`].
     pub(super) fn read_by(mut self, worker: usize) -> Self {
         let spreads = self.shared.tables.spreads_inbound();
@@ -31,7 +31,8 @@ impl RxContext<'_> {
         self
     }
 
-    /// Whether a datagram is another worker's, which has it now.
+    /// Passes a datagram to another worker if it belongs to that worker, and returns whether it
+    /// did.
     pub(super) fn hands_off(&mut self, kind: DatagramKind, meta: &RecvMeta, bytes: &[u8]) -> bool {
         let wrapper = Wrapper::of(kind, meta.remote.ip(), bytes);
         let spi = spi_of(&bytes[wrapper.map_or(0, |w| w.len)..]);

@@ -159,8 +159,8 @@ pub(super) fn tunnelled<'p>(
 }
 
 /// Whether a packet matches its Child SA's selectors, or is an ICMP error about a packet sent on
-/// that SA (RFC 4301 §6.2). A router behind a site may have any address. A client has only its own,
-/// by which the rules for its pool recognise it.
+/// that SA (RFC 4301 §6.2). A router behind a site may have any address. A client has only its own
+/// address, by which the rules for its pool recognise it.
 fn admits(child: &UserspaceChild, packet: &[u8], inner: &InnerPacket) -> bool {
     let is_from_peer = || (child.inbound.selectors()).match_inbound_hosts(&inner.selectors);
     child.inbound.admits(&inner.selectors)
@@ -186,8 +186,8 @@ fn clamp(
     }
 }
 
-/// Reports a changed peer address. Only the newest packet counts, so a reordered one from an old
-/// address is ignored, and none if anybody could have replayed it (RFC 7296 §2.23).
+/// Reports a changed peer address. Only the newest packet counts, so a reordered packet from an old
+/// address is ignored. No packet counts if it could be a replay (RFC 7296 §2.23).
 fn note_remote(
     shared: &PlaneContext,
     child: &UserspaceChild,

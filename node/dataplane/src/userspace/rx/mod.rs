@@ -167,7 +167,8 @@ impl RxWorker {
         if socket.queues_errors() && self.batch.discard_errors(socket.as_fd()) {
             self.shared.invalidate_path_mtus(&self.clock);
         }
-        // Nothing there, or an error that belongs to a datagram that we sent: nothing is lost.
+        // Either the queue is empty, or the error belongs to a datagram that we sent. Nothing is
+        // lost.
         let messages = match self.batch.recv(socket.as_fd()) {
             Ok(messages) => messages,
             Err(error) => {

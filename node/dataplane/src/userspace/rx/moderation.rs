@@ -14,8 +14,8 @@ const BURST: usize = 4;
 /// The pause. The kernel may add up to the same again.
 const PAUSE: Duration = Duration::from_micros(50);
 
-/// The rate at which packets arrive, judged by one batch. Among a worker's sockets, the highest
-/// counts.
+/// The rate at which packets arrive, estimated from one batch. Among a worker's sockets, the
+/// highest counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Inflow {
     /// A pause would delay the next packet and collect no others.
@@ -27,7 +27,7 @@ pub(super) enum Inflow {
 }
 
 impl Inflow {
-    /// Judges a batch of packets from a ring.
+    /// Estimates the rate from a batch of packets from a ring.
     pub(super) fn of_ring(packets: usize) -> Self {
         match packets {
             ..BURST => Self::Sparse,
@@ -36,8 +36,8 @@ impl Inflow {
         }
     }
 
-    /// Judges a batch of messages from a socket's queue. UDP needs no pause, because the kernel
-    /// joins the datagrams of a burst into one message (GRO).
+    /// Estimates the rate from a batch of messages from a socket's queue. UDP needs no pause,
+    /// because the kernel joins the datagrams of a burst into one message (GRO).
     pub(super) fn of_queue(role: SocketRole, messages: usize) -> Self {
         match messages {
             ..BURST => Self::Sparse,

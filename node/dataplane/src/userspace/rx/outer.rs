@@ -1,4 +1,4 @@
-//! Sends each received datagram on its way: to a hold, to IKE, or to its Child SA.
+//! Dispatches each received datagram to a hold, to IKE, or to its Child SA.
 
 use super::{
     handoff::Reader,
@@ -218,7 +218,7 @@ impl<'a> RxContext<'a> {
             if kept {
                 return RxVerdict::Inconclusive;
             }
-            // It may just have been installed.
+            // The Child SA may just have been installed.
             self.last = self.find(spi);
         }
         let Some(last) = &mut self.last else {

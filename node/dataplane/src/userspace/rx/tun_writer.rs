@@ -22,7 +22,8 @@ evergate_catalog::limits! {
 /// Maximum number of segments that [`Coalescer`] coalesces into one packet.
 const PARTS: usize = 64;
 
-/// Packets on their way to the TUN device. They stay in the buffers that they were opened in.
+/// Packets on their way to the TUN device. The packets stay in the buffers in which they were
+/// decrypted.
 ///
 /// A packet that can be coalesced waits for more of its flow, at most until [`Self::finish`]. Order
 /// within a flow is preserved.
@@ -144,7 +145,8 @@ impl<'p> TunWriter<'p> {
         self.spare.push(behind);
     }
 
-    /// Copies a packet to where it can wait like the others. `None` if there is no room left.
+    /// Copies a packet into a buffer, so that it can be queued like the others. `None` if the
+    /// buffer is full.
     pub(crate) fn keep(&mut self, packet: &[u8]) -> Option<&'p mut [u8]> {
         let copy = self.room.split_off_mut(..packet.len())?;
         copy.copy_from_slice(packet);

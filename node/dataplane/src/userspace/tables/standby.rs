@@ -1,4 +1,4 @@
-//! Preinstalled Child SAs: they are in the SAD and the SPD, but all lookups pass them over.
+//! Preinstalled Child SAs: they are in the SAD and the SPD, but all lookups skip them.
 
 use super::{SaTables, SaTablesWriter};
 use crate::{Activation, ChildSa, PlaneError, userspace::child::UserspaceChild};

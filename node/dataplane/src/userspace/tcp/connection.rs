@@ -47,7 +47,7 @@ const FINISHED: u8 = 2;
 /// One connection.
 #[derive(Debug)]
 pub(super) struct TcpConnection {
-    /// The endpoints that identify it; see [`TcpEndpoints`].
+    /// The endpoints that identify the connection; see [`TcpEndpoints`].
     pub(super) ends: TcpEndpoints,
     /// Our role in the connection.
     pub(super) end: TcpEnd,

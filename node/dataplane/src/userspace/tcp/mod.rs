@@ -87,7 +87,7 @@ struct Dial {
 }
 
 impl TcpConnections {
-    /// Opens the listeners, if there is to be any, in the network namespace of the calling thread.
+    /// Opens the listeners, if any are configured, in the network namespace of the calling thread.
     pub(crate) fn open(config: &PlaneConfig) -> Result<Self, PlaneError> {
         let failed = |what: &str, source: io::Error| PlaneError::Io {
             what: what.to_owned(),
@@ -124,7 +124,7 @@ impl TcpConnections {
     }
 
     fn wake(&self) {
-        // Fails only if the counter is saturated, in which case it is readable anyway.
+        // Fails only if the counter is saturated, in which case the descriptor is readable anyway.
         let _ = self.wake.write(1);
     }
 

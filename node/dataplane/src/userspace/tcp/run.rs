@@ -28,7 +28,8 @@ use std::{
 evergate_catalog::limits! {
     /// Timeout for the prefix of a TCP stream. The prefix has only six bytes.
     const PREFIX_TIME: Duration = Duration::from_secs(5);
-    /// How long a TCP connection is kept without an IKE SA. Setting one up takes no longer.
+    /// How long a TCP connection is kept without an IKE SA. Setting up an IKE SA takes no longer
+    /// than this.
     const UNCLAIMED: Duration = Duration::from_secs(30);
     /// How long a TCP connection is kept after its last IKE SA. RFC 9329 §6.1 asks for a few
     /// seconds.
@@ -76,7 +77,7 @@ struct TcpReader {
     connection: Arc<TcpConnection>,
     stream: Deframer,
     opened: Instant,
-    /// The time since which it has been unclaimed.
+    /// The time since which the connection has been unclaimed.
     unclaimed: Option<Instant>,
     was_claimed: bool,
     /// Number of consecutive invalid messages.
@@ -87,15 +88,15 @@ struct TcpReader {
 /// The reason why a connection is closed.
 #[derive(Debug, thiserror::Error)]
 enum TcpCloseReason {
-    #[error("the other end has closed it")]
+    #[error("the other end has closed the connection")]
     ByPeer,
     #[error("{0}")]
     Broken(#[from] io::Error),
-    #[error("its stream is corrupt: {0}")]
+    #[error("the stream is corrupt: {0}")]
     Corrupt(#[from] Corrupt),
-    #[error("it carried no valid messages")]
+    #[error("the connection carried no valid messages")]
     Meaningless,
-    #[error("no IKE SA uses it")]
+    #[error("no IKE SA uses the connection")]
     Unclaimed,
     #[error("the IKETCP prefix did not arrive in time")]
     NoPrefix,
@@ -156,7 +157,7 @@ impl TcpWorker {
                 match event.data() {
                     STOP => return,
                     WAKE => {
-                        // There is nothing to read if it was read already.
+                        // There is nothing to read if the wake-up was already consumed.
                         let _ = self.tcp().wake.read();
                     }
                     token if token < FIRST_CONNECTION => self.accept(token - LISTENERS),

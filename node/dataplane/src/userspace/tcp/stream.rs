@@ -11,7 +11,7 @@ pub(super) const MAX_MESSAGE: usize = u16::MAX as usize - LENGTH;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Corrupt {
     /// The prefix is wrong.
-    #[error("it does not begin with \"IKETCP\"")]
+    #[error("the stream does not begin with \"IKETCP\"")]
     Prefix,
     /// A message is shorter than its own length field.
     #[error("invalid message length {0}")]

@@ -1,9 +1,9 @@
 //! Outbound aggregation (RFC 9347 §2.2).
 //!
-//! A worker fills payloads with the packets of one batch, and sends the last of each Child SA as
-//! full as it has become. Nothing waits for a timer, and the fragments of a packet get consecutive
-//! numbers because the worker holds the sender lock. Payloads fill up under load because a busy
-//! worker [pauses](Aggregator::pause) between batches.
+//! A worker fills payloads with the packets of one batch, and sends the last payload of each Child
+//! SA even if it is not full. Nothing waits for a timer, and the fragments of a packet get
+//! consecutive numbers because the worker holds the sender lock. Payloads fill up under load
+//! because a busy worker [pauses](Aggregator::pause) between batches.
 
 use super::{Attempt, TxRoute, TxWorker, egress};
 use crate::{
@@ -28,8 +28,8 @@ evergate_catalog::limits! {
     /// Child SAs for which a worker aggregates at a time. Each packet is compared with all of them.
     const MAX_OPEN: usize = 32;
 }
-/// Time for which a busy worker lets small packets gather in the device. Waking up for each costs
-/// more than all else that is done to it. The kernel may add 50 µs.
+/// Time for which a busy worker lets small packets gather in the device. Waking up for each packet
+/// costs more than all other processing of the packet. The kernel may add 50 µs.
 const PAUSE: Duration = Duration::from_micros(100);
 /// Packets that are longer than this on average gain too little from a pause.
 const SMALL: usize = 512;
@@ -129,12 +129,12 @@ impl TxWorker {
         }
     }
 
-    /// Leaves a packet to the pacer.
+    /// Queues a packet for the pacer.
     fn enqueue(&self, child: &UserspaceChild, iptfs: &Iptfs, packet: &[u8]) {
         let most = iptfs.settings.max_queue_size as usize;
         let path = child.path.load();
         if packet.len() > child.max_inner(&path.outer, self.path_mtu(child)) {
-            // An outer packet of another size would show.
+            // An outer packet of another size would be visible to an observer.
             self.refused(child, DropReason::TooBig, 1, packet);
         } else if iptfs.backlog.lock().push(self.lane, packet, most) {
             self.tapped.clear(child.spi_in, true, packet, None);

@@ -127,8 +127,8 @@ impl TxDestination {
     }
 }
 
-/// Whether a packet is one of this path's own. A route to the peer that leads into its tunnel would
-/// make it go round, larger each time.
+/// Whether a packet is one of this path's own outer packets. If the route to the peer leads into
+/// the peer's tunnel, such a packet would loop and grow with each pass.
 pub(crate) fn is_own(shared: &PlaneContext, path: &PeerPath, packet: &InnerPacket) -> bool {
     let (outer, packet) = (&path.outer, &packet.selectors);
     let is_ours = |(port, _)| port == outer.local.port() || port == shared.config.nat_port;

@@ -1,7 +1,8 @@
 //! Outbound fragments that cannot be sent one by one.
 //!
-//! Only the first fragment has ports, and a peer may refuse the others on an SA whose selectors
-//! name some (RFC 4301 §7). Such SAs carry the whole packet, as do those in transport mode.
+//! Only the first fragment has ports, and a peer may reject later fragments on an SA whose
+//! selectors name ports (RFC 4301 §7). Such SAs carry the whole packet, as do those in transport
+//! mode.
 
 use super::TxWorker;
 use crate::{DropReason, hold::Holds, userspace::child::UserspaceChild};
@@ -10,7 +11,7 @@ use evergate_esp::{
     reassembly::{Fragments, Origin, ReassemblyOutcome},
 };
 
-/// Whether a Child SA carries no fragments.
+/// Whether a Child SA carries only whole packets.
 pub(super) fn carries_whole(child: &UserspaceChild) -> bool {
     child.has_ports || child.transport.is_some()
 }
@@ -23,7 +24,7 @@ impl TxWorker {
         tables.depends_on_ports(self.lane, packet) || child().is_some_and(|c| c.transport.is_some())
     }
 
-    /// Keeps a fragment, and sends its packet if it was the last.
+    /// Keeps a fragment, and sends the whole packet once all fragments have arrived.
     pub(super) fn collect(&mut self, bytes: &[u8], inner: &InnerPacket, holds: &Holds) {
         let (origin, now) = (Origin::Lane(self.lane), self.clock.ms);
         let (outcome, given_up) = self

@@ -65,7 +65,7 @@ pub(crate) struct TxWorker {
     sender_locks: HeldSenderLocks,
     /// A full batch was sent under the current claims: waiting workers are due a turn.
     should_yield: bool,
-    /// The lane of the packets in hand.
+    /// The lane of the packets being processed.
     lane: Lane,
     limit: EventRateLimit,
     clock: BatchTime,
@@ -79,7 +79,7 @@ pub(crate) struct TxWorker {
 enum Attempt {
     /// The packet was sent, held back, or dropped and counted.
     Done,
-    /// Its Child SA was replaced in the meantime; retry with the new one.
+    /// The packet's Child SA was replaced in the meantime; retry with the new SA.
     Superseded,
 }
 
@@ -444,7 +444,7 @@ impl TxWorker {
             if let Some(message) = icmp::too_big(bytes, limit, source)
                 && let Err(error) = self.shared.write_to(device, |tun| tun.write(&message))
             {
-                tracing::debug!(%error, "cannot tell the sender that its packet is too big");
+                tracing::debug!(%error, "cannot send an ICMP error for a packet that is too big");
             }
             return Attempt::Done;
         }
@@ -530,7 +530,7 @@ impl TxWorker {
         Attempt::Done
     }
 
-    /// Appends `len` bytes to the batch and encrypts them in place. They stand for the inner
+    /// Appends `len` bytes to the batch and encrypts them in place. The bytes contain the inner
     /// packets that are `carried`.
     fn seal(
         &mut self,

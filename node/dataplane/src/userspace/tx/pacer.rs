@@ -1,7 +1,7 @@
 //! Sends outer packets of one size at a constant rate (RFC 9347 §2.4.1).
 //!
-//! Workers only queue the inner packets of a paced Child SA. One thread of its own sends them, or
-//! padding, so that a burst of inner packets does not shift the times of outer ones.
+//! Workers only queue the inner packets of a paced Child SA. A dedicated thread sends these
+//! packets, or padding, so that a burst of inner packets does not shift the times of outer ones.
 
 use super::{TxWorker, egress::destination, may_fragment};
 use crate::{
@@ -28,7 +28,7 @@ evergate_catalog::limits! {
     /// skipped.
     const MAX_BURST: u32 = 256;
 }
-/// Interval at which a Child SA that may not send is looked at again.
+/// Interval at which a Child SA that may not send is checked again.
 const RECHECK: Duration = Duration::from_millis(5);
 
 /// A command to the pacer.
@@ -50,14 +50,14 @@ pub(crate) struct Pacer {
 impl Pacer {
     pub(crate) fn new(shared: Arc<PlaneContext>) -> Self {
         Self {
-            // It shares the sockets of the first worker.
+            // The pacer shares the sockets of the first worker.
             sender: TxWorker::new(shared, 0),
             encoder: Encoder::default(),
             turns: BTreeMap::new(),
         }
     }
 
-    /// Runs until it is told to stop.
+    /// Runs until it receives the stop command.
     pub(crate) fn run(mut self, commands: &Receiver<PacerCommand>) {
         loop {
             let next = self.turns.first_key_value();
@@ -100,7 +100,7 @@ impl Pacer {
         self.sender.transmit();
     }
 
-    /// Whether a Child SA may send now. If not, its packets go to where they belong instead.
+    /// Whether a Child SA may send now. If not, its queued packets are handed on.
     fn may_send(&self, child: &UserspaceChild, iptfs: &Iptfs, holds: &Holds) -> bool {
         let TxWorker { shared, clock, .. } = &self.sender;
         let waiting = || {
@@ -110,7 +110,7 @@ impl Pacer {
         if let Some(hold) = holds.of(child.path.load().outer.local.ip()) {
             waiting().for_each(|packet| hold.push(packet));
         } else if !child.sending.load(Ordering::Relaxed) {
-            // They take the Child SA that has replaced this one.
+            // The queued packets use the Child SA that has replaced this one.
             shared.clear.extend(waiting());
         } else if !child.gate.is_open(clock.boot) {
             child.dropped_many(DropReason::NoLease, waiting().len(), &shared.traffic);

@@ -7,8 +7,8 @@ use std::io;
 
 /// Maximum number of packets read before processing starts.
 const SLOTS: usize = 16;
-/// Reading stops after a packet longer than this. It is a GSO packet and should still be in the
-/// cache when it is segmented.
+/// Reading stops after a packet longer than this. Such a packet is a GSO packet and should still be
+/// in the cache when it is segmented.
 const SMALL: usize = 2048;
 
 /// Buffers for packets read from the TUN device.

@@ -24,9 +24,9 @@ const MAX_BYTES: usize = 65_507;
 /// may belong to several Child SAs that share a gate.
 pub(crate) struct GsoRun {
     pub(crate) to: TxDestination,
-    /// Their range in the batch buffer.
+    /// The packets' range in the batch buffer.
     bytes: Range<usize>,
-    /// The length of each but the last.
+    /// The length of each packet except the last.
     pub(crate) segment: usize,
     pub(crate) count: usize,
     /// Index of the run's first packet in the batch.
@@ -45,7 +45,7 @@ struct ChildSpan {
 pub(crate) struct TxBatch {
     bytes: Vec<u8>,
     used: usize,
-    /// The inner packets of each.
+    /// The inner packets that each sealed packet carries.
     carried: Vec<Carried>,
     groups: Vec<ChildSpan>,
     runs: Vec<GsoRun>,

@@ -35,8 +35,8 @@ impl Children {
         }
     }
 
-    /// Gives outbound states to those SAs in this one's group that send now, and takes them from
-    /// the others. Then it brings the policies in line, also for an SA without a group.
+    /// Gives outbound states to those SAs in this SA's group that send now, and removes the
+    /// outbound states of the others. Then updates the policies, also for an SA without a group.
     pub(super) fn bind_group(&mut self, spi_in: u32) -> Result<(), PlaneError> {
         let group = self.all.get(&spi_in).and_then(|child| child.group);
         let spis = group.and_then(|group| self.groups.get(&group.reqid));

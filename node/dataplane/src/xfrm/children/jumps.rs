@@ -39,7 +39,7 @@ impl Children {
     /// however long this process stalls. Number and packet count are then set in one step.
     fn skip_in_place(&mut self, spi_in: u32, count: u64) -> Result<bool, PlaneError> {
         let child = self.child(spi_in)?;
-        // The state of one CPU is simply replaced: the fallback SA stands in for it meanwhile.
+        // The state of one CPU is simply replaced: the fallback SA carries its traffic meanwhile.
         if child.sa.per_cpu.is_some_and(|place| place.cpu.is_some()) {
             return Ok(false);
         }
@@ -65,8 +65,8 @@ impl Children {
         Ok(true)
     }
 
-    /// Refuses inbound numbers up to `edge`. The state is replaced, because writing its window
-    /// could move it backwards; but only if the peer has sent nothing above the edge.
+    /// Rejects inbound numbers up to `edge`. If the peer has sent nothing above the edge, the state
+    /// is replaced, because writing its window could move the window backwards.
     pub(in crate::xfrm) fn raise_replay_edge(
         &mut self,
         spi_in: u32,
