@@ -1,7 +1,7 @@
 //! Filters of system calls (seccomp).
 //!
-//! They list what is denied, so that another version of the C library cannot stop a member. A
-//! denied call fails; it kills nobody.
+//! The filters are deny lists, so that another version of the C library cannot break a member. A
+//! denied call returns an error and does not kill the process.
 
 use libc::{c_int, c_long};
 use seccompiler::{
@@ -10,7 +10,7 @@ use seccompiler::{
 };
 use std::{collections::BTreeMap, env, io};
 
-/// Calls that neither a member nor a hook has use for.
+/// Calls that neither a member nor a hook needs.
 const UNNEEDED: &[c_long] = &[
     // Other processes.
     libc::SYS_ptrace,
@@ -76,7 +76,7 @@ const FAMILIES: [c_int; 5] = [
     libc::AF_PACKET,
 ];
 
-/// The bits of a socket's type that are no flags.
+/// The bits of a socket's type that are not flags.
 const TYPE_MASK: u64 = 0xf;
 
 /// Denied calls. Each is denied if one of its rules matches, or if it has none.
@@ -124,7 +124,8 @@ fn always(calls: &[c_long]) -> Denied {
     calls.iter().map(|call| (*call, Vec::new())).collect()
 }
 
-/// A rule that matches if all arguments, each given by its position, compare so with a value.
+/// A rule that matches if all arguments, each given by its position, satisfy their comparison with
+/// a value.
 fn rule<const N: usize>(all: [(u8, SeccompCmpOp, c_int); N]) -> io::Result<SeccompRule> {
     let conditions = all.into_iter().map(|(position, comparison, value)| {
         let value = value.unsigned_abs().into();

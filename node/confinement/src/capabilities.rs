@@ -6,10 +6,11 @@ use std::io;
 
 pub use caps::Capability;
 
-/// Drops all capabilities but `wanted` from every set, and sets `no_new_privs`. Returns those that
-/// are left, in the kernel's order.
+/// Drops all capabilities but `wanted` from every set, and sets `no_new_privs`. Returns the
+/// remaining capabilities, in the kernel's order.
 ///
-/// The bounding set shrinks only with `CAP_SETPCAP`. Under `no_new_privs` it grants nothing.
+/// The bounding set shrinks only with `CAP_SETPCAP`. Under `no_new_privs` the bounding set grants
+/// nothing.
 ///
 /// # Errors
 /// If the kernel refuses.

@@ -61,7 +61,7 @@ pub(crate) fn locate(path: &Path, flags: libc::c_int) -> io::Result<File> {
     options.open(path)
 }
 
-/// Denies all changes to files, except in `writable`, and making and removing sockets in the
+/// Denies all changes to files, except in `writable`, and creating and removing sockets in the
 /// directories of `sockets`. Paths that do not exist are left out.
 ///
 /// # Errors
@@ -72,15 +72,15 @@ pub fn write_only(writable: &[PathBuf], sockets: &[PathBuf]) -> io::Result<()> {
     for (paths, rights) in [(writable, changes()), (sockets, for_sockets)] {
         for file in paths.iter().filter_map(|path| locate(path, 0).ok()) {
             rules.grant(&file, rights)?;
-            // A rule is tied to an inode. `/proc`, 9p and FUSE make a new one for a name that has
-            // left the kernel's cache, where an open descriptor keeps it.
+            // A rule is tied to an inode. `/proc`, 9p and FUSE create a new inode for a name that
+            // has left the kernel's cache. An open descriptor keeps the name in the cache.
             mem::forget(file);
         }
     }
     rules.enforce()
 }
 
-/// Denies all access to files but writing to one that exists, such as a sysctl.
+/// Denies all file access except writing to an existing file, such as a sysctl.
 ///
 /// # Errors
 /// If the kernel has no Landlock.

@@ -1,8 +1,9 @@
 //! The files that a hook may read and write.
 //!
-//! Landlock only grants, and what it grants to a directory holds for all below. So the directories
-//! on the way to a secret get no right to read; each of their other entries does. The rules are
-//! made anew for every run, which keeps them true when files are added or replaced.
+//! Landlock only grants, and what it grants to a directory applies to everything below it. So the
+//! directories on the way to a secret get no right to read; each of their other entries gets that
+//! right instead. The rules are rebuilt for every run, which keeps them correct when files are
+//! added or replaced.
 
 use crate::{
     calls,
@@ -38,7 +39,8 @@ const DEVICES: &str = "/dev";
 /// The directory in which the older `iptables` creates its lock, an empty file.
 const LOCKS: &str = "/run";
 
-/// The permissions by which a file is known to be no secret: anybody reads it, or it is a program.
+/// The permission bits that show that a file is not a secret: the file is world-readable or
+/// executable.
 const PUBLIC: u32 = 0o115;
 
 /// The levels of directories, and the entries in them, that are searched for private files.
@@ -49,7 +51,7 @@ const MAX_ENTRIES: usize = 10_000;
 #[derive(Clone, Debug)]
 pub struct HookRules {
     secrets: Vec<PathBuf>,
-    /// The directory in and below which every private file is taken for a secret.
+    /// The directory in and below which every private file is treated as a secret.
     configuration: Option<PathBuf>,
     writable: Vec<PathBuf>,
 }
@@ -67,8 +69,9 @@ impl HookRules {
         }
     }
 
-    /// Hides the private files in and below this directory too. They may be keys that the member's
-    /// configuration does not name: that of a CA, or those that `ctl config apply` sends.
+    /// Hides the private files in and below this directory too. These files may be keys that the
+    /// member's configuration does not name: the key of a CA, or keys that `ctl config apply`
+    /// sends.
     #[must_use]
     pub fn with_configuration(self, directory: Option<PathBuf>) -> Self {
         Self {
@@ -135,9 +138,9 @@ struct Hidden {
     secrets: BTreeSet<PathBuf>,
     /// The directories that have a secret as an entry.
     holders: BTreeSet<PathBuf>,
-    /// Those and all above them.
+    /// The directories in `holders`, and all their ancestors.
     ways: BTreeSet<PathBuf>,
-    /// The devices and inodes of all these, which other names may lead to.
+    /// The devices and inodes of all these paths, which may also be reachable under other names.
     inodes: BTreeSet<(u64, u64)>,
 }
 
@@ -184,8 +187,8 @@ impl Hidden {
         Ok(())
     }
 
-    /// Whether an entry is no secret by another name, nor a private file beside a secret, as a copy
-    /// or the next version would be.
+    /// Whether an entry is safe to expose: it is neither a secret under another name, nor a private
+    /// file beside a secret, such as a copy or the next version.
     fn is_harmless(&self, path: &Path, found: &Metadata) -> bool {
         let is_beside = path.parent().is_some_and(|p| self.holders.contains(p));
         let is_private = !found.is_dir() && found.mode() & PUBLIC == 0;

@@ -1,8 +1,8 @@
 //! The thread that starts a member's programs.
 //!
-//! A program inherits the limits of the thread that starts it, and those of a member would leave it
-//! nothing to do. So one thread is set apart before the last limits are imposed. It does no other
-//! work.
+//! A program inherits the limits of the thread that starts it, and a member's limits are too strict
+//! for any program. So one thread is set apart before the last limits are imposed. That thread does
+//! no other work.
 
 use crate::HookRules;
 use std::{
@@ -18,12 +18,14 @@ use tokio::{
 
 type Order = Box<dyn FnOnce() + Send>;
 
-/// Starts programs on a thread that has the limits of the one that made it, at that time.
+/// Starts programs on a thread that keeps the limits which its creator had when the launcher was
+/// created.
 #[derive(Clone, Debug)]
 pub struct Launcher(mpsc::Sender<Order>);
 
 impl Launcher {
-    /// Starts the thread, which first runs `prepare`. It ends with the last clone.
+    /// Starts the thread, which first runs `prepare`. The thread ends when the last clone is
+    /// dropped.
     ///
     /// # Errors
     /// If no thread can be started.
@@ -40,7 +42,7 @@ impl Launcher {
     /// Starts a program.
     ///
     /// # Errors
-    /// If it cannot be run.
+    /// If the program cannot be run.
     pub async fn spawn(&self, command: Command) -> io::Result<Child> {
         self.spawn_under(None, command).await
     }
@@ -60,7 +62,7 @@ impl Launcher {
         let order = move || drop(thread::Builder::new().spawn(spawn));
         // Whatever fails on the way drops `answer`.
         let _ = self.0.send(Box::new(order));
-        let lost = |_| io::Error::other("there is no thread to start it");
+        let lost = |_| io::Error::other("there is no thread to start the program");
         answered.await.map_err(lost)?
     }
 }
@@ -68,11 +70,11 @@ impl Launcher {
 /// The way in which hooks are started.
 #[derive(Clone, Debug)]
 pub enum HookLauncher {
-    /// Not at all, for this reason.
+    /// Hooks are not run, for this reason.
     Refused(String),
-    /// Under these rules.
+    /// Hooks run under these rules.
     Confined(Launcher, Arc<HookRules>),
-    /// With all that the launcher may do.
+    /// Hooks run with all the rights of the launcher.
     Trusted(Launcher),
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 /// Time since the machine started, also while it was suspended (`CLOCK_BOOTTIME`). Means nothing on
 /// another machine.
 pub fn boot_time() -> Duration {
-    // The clock is there on every kernel that this runs on; without it nothing would ever be sent.
+    // Every supported kernel has this clock. Without it, nothing would ever be sent.
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)
 }
 

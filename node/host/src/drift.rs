@@ -1,6 +1,7 @@
-//! Tracks other programs' interference with this member's kernel state: rules, routes, addresses
-//! and the dead-man switch's tables. The component that owns the state restores it and reports the
-//! outcome here. It is logged once, and `ctl doctor` shows it for as long as the problem lasts.
+//! Tracks drift: changes that other programs make to this member's kernel state: rules, routes,
+//! addresses and the dead-man switch's tables. The component that owns the state restores it and
+//! reports the outcome here. Each problem is logged once, and `ctl doctor` shows it for as long as
+//! it lasts.
 
 use evergate_catalog::log;
 use evergate_sync::Mutex;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// The kernel refused something.
+/// The kernel refused an operation.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {source}")]
 pub struct HostError {

@@ -15,7 +15,7 @@ use std::{fs, io};
 const SETTING: &str = "/proc/sys/net/ipv4/ip_forward";
 
 /// Enables IPv4 forwarding on the present interfaces if it is off and cannot be set by `sysctl`.
-/// Where it can, that is the operator's decision.
+/// Where `sysctl` works, the setting is left to the operator.
 ///
 /// # Errors
 /// If the kernel refuses.

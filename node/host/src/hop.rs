@@ -20,7 +20,7 @@ pub struct EthernetDevice {
     pub index: u32,
     /// The MTU at the time of the query. Longer packets are still received, at a higher cost.
     pub mtu: u32,
-    /// Whether it is a bridge.
+    /// Whether the interface is a bridge.
     pub is_bridge: bool,
 }
 
@@ -79,7 +79,7 @@ impl HopResolver {
         if link.header.link_layer_type != LinkLayerType::Ether {
             return Err(io::Error::new(
                 io::ErrorKind::Unsupported,
-                "it is not an Ethernet device",
+                "the interface is not an Ethernet device",
             ));
         }
         let mtu = link.attributes.iter().find_map(|a| match a {

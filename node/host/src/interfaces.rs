@@ -1,8 +1,9 @@
 //! The devices of route-based tunnels, with their addresses, routes and blackholes.
 //!
-//! All of it outlives the process, so that a routing daemon keeps its interface and nothing leaks
-//! after a kill. The next process adopts what it needs, and recognises the rest by an alias on the
-//! devices and by protocol and metric on the routes. The data plane makes the devices themselves.
+//! All of this state outlives the process, so that a routing daemon keeps its interface and nothing
+//! leaks after a kill. The next process adopts what it needs, and recognises the rest by an alias
+//! on the devices and by protocol and metric on the routes. The data plane creates the devices
+//! themselves.
 
 mod exclusive_filter;
 mod kernel;
@@ -15,30 +16,32 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 /// The protocol number of our routes, and the origin of our addresses.
 pub(crate) const PROTOCOL: u8 = 183;
-/// The least metric of routes into an interface. Those of routing daemons are lower, and win.
+/// The lowest metric of routes into an interface. Routing daemons use lower metrics, so their
+/// routes win.
 const METRIC: u32 = 1000;
-/// The least metric of blackholes, behind any other route to the same network.
+/// The lowest metric of blackholes, which ranks them behind any other route to the same network.
 const BLACKHOLE_METRIC: u32 = 4_000_000_000;
-/// The address of a device that needs none. Without any, even a loose reverse path filter drops
-/// what arrives on it.
+/// A placeholder address for a device that needs no address. On a device without any address, even
+/// a loose reverse path filter drops all incoming packets.
 const PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(127, 230, 230, 230);
 
-/// A tunnel interface as it should be.
+/// The desired state of a tunnel interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InterfaceSpec {
     /// The device's name.
     pub name: String,
-    /// Its MTU in bytes.
+    /// The interface's MTU in bytes.
     pub mtu: u32,
-    /// Its addresses, with their prefix lengths.
+    /// The interface's addresses, with their prefix lengths.
     pub addresses: Vec<IpNet>,
-    /// Networks that are routed into it. Each gets a blackhole too.
+    /// Networks that are routed into the interface. Each network gets a blackhole too.
     pub routes: Vec<IpNet>,
     /// Networks that are dropped while there is no better route to them.
     pub blackholes: Vec<IpNet>,
-    /// The routing table of both.
+    /// The routing table for `routes` and `blackholes`.
     pub table: u32,
-    /// Whether packets to both may leave only through tunnels, whatever the routes say.
+    /// Whether packets to `routes` and `blackholes` may leave only through tunnels, regardless of
+    /// the routing tables.
     pub exclusive: bool,
 }
 
@@ -50,11 +53,11 @@ pub struct Interfaces {
     kernel: Kernel,
     netlink: Netlink,
     exclusive_filter: ExclusiveFilter,
-    /// The alias of the devices that this member made.
+    /// The alias of the devices that this member created.
     alias: String,
-    /// Added to the metrics, which tells our routes from those of another member on this host.
+    /// Added to the metrics, to distinguish our routes from those of another member on this host.
     offset: u32,
-    /// `None` until it is set. An earlier process's interfaces stay until then.
+    /// `None` until the interfaces are set. An earlier process's interfaces stay until then.
     wanted: Option<Vec<InterfaceSpec>>,
     incomplete: bool,
 }
@@ -79,8 +82,8 @@ impl Interfaces {
     /// Sets up these interfaces, and removes all others of ours.
     ///
     /// # Errors
-    /// The first thing that the kernel refused. The rest is done, and [`Self::restore`] tries
-    /// again.
+    /// The first change that the kernel refused. The other changes are made, and [`Self::restore`]
+    /// tries again.
     pub fn set(&mut self, wanted: &[InterfaceSpec], attach: Attach<'_>) -> Result<(), HostError> {
         if self.wanted.as_deref() == Some(wanted) && !self.incomplete {
             return Ok(());
@@ -112,7 +115,7 @@ impl Interfaces {
         self.incomplete || self.exclusive_filter.is_gone()
     }
 
-    /// Brings up a device that only stands for marks, and that no route leads to.
+    /// Brings up a device that only represents firewall marks, and that no route leads to.
     ///
     /// # Errors
     /// If the kernel returns an error.
@@ -218,7 +221,7 @@ impl Interfaces {
                     .map_err(failed)?;
             }
         }
-        // Removing an address may have taken others of its network along, so try them all.
+        // Removing an address may have removed other addresses of its network too, so add them all.
         for address in &spec.addresses {
             let what = format!("the address {address} of {name}");
             let added = self.kernel.add_address(*address, link.index);

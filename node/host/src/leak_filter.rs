@@ -3,8 +3,8 @@
 //! restored. nf_tables therefore drops packets to protected prefixes unless they leave through the
 //! tunnel device. Outer packets are recognised by their mark.
 //!
-//! Like the routes, the rules disregard the source. It need not be within a local selector yet:
-//! the route chooses that of the host's own packets, and source NAT comes later.
+//! Like the routes, the rules disregard the source. The source need not be within a local selector
+//! yet: the route chooses the source of the host's own packets, and source NAT comes later.
 
 use crate::{
     ProtectionConfig,
@@ -69,7 +69,7 @@ impl LeakFilter {
         if let Err(error) = leak_filter.nftables.set_send_buffer(ROOM) {
             tracing::debug!(%error, "cannot enlarge the buffer for nf_tables transactions");
         }
-        // Since Linux 6.9 nobody else can touch it while this process lives.
+        // Since Linux 6.9 no other program can change the table while this process lives.
         if leak_filter.make_table().is_err() {
             leak_filter.owned = false;
             leak_filter.make_table()?;
@@ -241,7 +241,8 @@ fn table(device: &str) -> String {
 
 fn rules(config: &ProtectionConfig, has_xfrm: bool) -> Vec<Vec<Expression<'_>>> {
     let (mark, mask) = (config.mark, config.mark_mask);
-    // The mark comes first: each ESP packet passes here, while inner ones come many to a buffer.
+    // The mark comes first: each ESP packet passes here, whereas inner packets pass in large GSO
+    // buffers.
     let mut rules = vec![
         vec![Expression::Mark(mark, mask), Expression::Accept],
         vec![Expression::To(&config.tun_name), Expression::Accept],

@@ -2,7 +2,8 @@
 //!
 //! State that other programs change or remove is restored: [`NetworkWatch`] detects the change,
 //! [`protection::RouteProtection`] and [`Addresses`] hold the desired state, and
-//! [`drift::DriftTracker`] tracks failed repairs. The [`DeadMan`] switch fences all sending.
+//! [`drift::DriftTracker`] tracks failed repairs. The [`DeadMan`] switch provides fencing: it
+//! blocks all sending without a lease.
 //!
 //! All this crate knows about tunnels is their device and the mark on outer packets.
 

@@ -69,12 +69,12 @@ pub fn host_addresses(without: &str) -> Vec<IpAddr> {
 /// A link of this host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostLink {
-    /// Its name.
+    /// The link's name.
     pub name: String,
     /// Whether the link is up and has a carrier.
     pub has_carrier: bool,
-    /// Its addresses, with the lengths of their prefixes; loopback and link-local addresses do not
-    /// count.
+    /// The link's addresses, with the lengths of their prefixes; loopback and link-local addresses
+    /// do not count.
     pub addresses: Vec<IpNet>,
 }
 

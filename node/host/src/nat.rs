@@ -1,13 +1,14 @@
 //! Address translation for a member that is reached only at its own address, as a pod is.
 //!
-//! A load balancer delivers the datagrams of a *forwarded* gateway to ports of that address. They
-//! are translated back to the gateway's outer address and the usual ports, so neither data plane
-//! knows about the balancer. Replies are translated only after the `output` hook, so the dead-man
-//! switch and the leak filter see the outer address.
+//! A load balancer delivers the datagrams of a *forwarded* gateway to ports of that address. The
+//! datagrams are translated back to the gateway's outer address and the usual ports, so neither
+//! data plane knows about the balancer. Replies are translated only after the `output` hook, so the
+//! dead-man switch and the leak filter see the outer address.
 //!
-//! The balancer can only carry replies. A datagram that we sent first would make it create a
-//! mapping of its own, which the peer's flow then collides with. So each flow is marked with the
-//! epoch in which the peer last sent on it, and nothing leaves on a flow without the current mark.
+//! The balancer can only carry replies. A datagram that we sent first would make the balancer
+//! create a mapping of its own, which the peer's flow then collides with. So each flow is marked
+//! with the epoch in which the peer last sent on it, and nothing leaves on a flow without the
+//! current mark.
 //!
 //! All members translate, not only the owner. The kernel decides at a flow's first packet, and a
 //! flow that arrived just before its gateway would stay untranslated for as long as it is busy.
@@ -44,8 +45,8 @@ pub struct Forwarding {
     pub epoch: u32,
 }
 
-/// The translation table, in the network namespace of the thread that first sets it. It outlives a
-/// killed process, whose kernel may still send, and is removed on drop.
+/// The translation table, in the network namespace of the thread that first sets it. The table
+/// outlives a killed process, whose kernel may still send, and is removed on drop.
 pub struct Nat {
     table: String,
     /// The tunnel device, if packets from it are masqueraded.
@@ -73,7 +74,7 @@ impl Nat {
         }
     }
 
-    /// Whether nothing is to be translated besides these ports, and there are none.
+    /// Whether there is nothing to translate: no forwarded ports and no masquerading.
     pub fn is_idle(&self, forwardings: &[Forwarding]) -> bool {
         forwardings.is_empty() && self.masqueraded.is_none()
     }
@@ -104,8 +105,8 @@ impl Nat {
         Ok(())
     }
 
-    /// Recreates the table if another program removed it, and returns whether one had. Since Linux
-    /// 6.9 none can.
+    /// Recreates the table if another program removed it, and returns whether that was the case.
+    /// Since Linux 6.9 no other program can remove the table.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -119,7 +120,8 @@ impl Nat {
         }
     }
 
-    /// Replaces the table in one transaction, with one that only we can change if the kernel can.
+    /// Replaces the table in one transaction. If the kernel supports it, only this process can
+    /// change the new table.
     fn make(&self, nftables: &mut Nftables, forwardings: &[Forwarding]) -> io::Result<()> {
         let owned = nftables.commit(self.transaction(forwardings, true));
         owned.or_else(|_| nftables.commit(self.transaction(forwardings, false)))

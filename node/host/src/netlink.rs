@@ -46,7 +46,7 @@ pub struct Netlink {
 }
 
 impl Netlink {
-    /// Opens it in the network namespace of the calling thread.
+    /// Opens the socket in the network namespace of the calling thread.
     ///
     /// # Errors
     /// If the kernel returns an error.
@@ -104,7 +104,7 @@ impl Netlink {
         counts.unwrap_or_default()
     }
 
-    /// Removes a device; one that is not there is no error.
+    /// Removes a device; a missing device is not an error.
     ///
     /// # Errors
     /// If the kernel returns an error.
@@ -119,11 +119,11 @@ impl Netlink {
         }
     }
 
-    /// Sets a device's MTU, brings it up and returns its index. It gets no link-local address, from
-    /// which the kernel would send packets.
+    /// Sets a device's MTU, brings it up and returns its index. The device gets no link-local
+    /// address, from which the kernel would send packets.
     ///
     /// # Errors
-    /// If there is no such device, or the kernel does not take the MTU.
+    /// If there is no such device, or the kernel rejects the MTU.
     pub fn bring_up(&mut self, name: &str, mtu: u32) -> Result<u32, HostError> {
         let index = nix::net::if_::if_nametoindex(name)
             .map_err(|e| refused(&format!("find device {name}"), e.into()))?;
@@ -297,7 +297,7 @@ impl Netlink {
         )
     }
 
-    /// Removes a route; one that is not there is no error.
+    /// Removes a route; a missing route is not an error.
     pub(crate) fn remove_route(&mut self, route: &KernelRoute, device: u32) -> io::Result<()> {
         let message = self.route_message(route, device);
         match self.rtnl.request(RouteNetlinkMessage::DelRoute(message), 0) {

@@ -105,8 +105,8 @@ impl Nftables {
         })
     }
 
-    /// Goes on with the socket of a dead process. Replies that it has not read are dropped, so that
-    /// none is taken for the acknowledgement of a new transaction.
+    /// Adopts the socket of a dead process. Replies that the process had not read are dropped, so
+    /// that none is mistaken for the acknowledgement of a new transaction.
     pub(crate) fn adopt(socket: OwnedFd) -> Self {
         while recv(socket.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT).is_ok_and(|len| len > 0) {}
         Self {
@@ -124,7 +124,7 @@ impl Nftables {
     pub(crate) fn set_send_buffer(&self, bytes: i32) -> io::Result<()> {
         let socket = self.as_fd();
         let set = |option| crate::sys::set_option(socket, libc::SOL_SOCKET, option, bytes);
-        // A user namespace may not exceed `wmem_max`, but gets that much.
+        // In a user namespace the size is capped at `wmem_max`.
         set(libc::SO_SNDBUF)?;
         set(libc::SO_SNDBUFFORCE)
     }
@@ -340,7 +340,7 @@ impl Transaction {
         });
     }
 
-    /// Removes a table, whether it is there or not.
+    /// Removes a table, whether or not it exists.
     pub fn remove_table(&mut self, family: NftFamily, table: &str) {
         let named = || Attributes::default().string(1, table);
         self.push(family, NEW_TABLE, CREATE, named());
@@ -429,7 +429,7 @@ impl Transaction {
         self.push(family, NEW_CHAIN, CREATE, body);
     }
 
-    /// A set of addresses, whose elements may have time-outs.
+    /// A set of addresses, whose elements may have timeouts.
     pub(crate) fn add_set(
         &mut self,
         family: NftFamily,
@@ -488,7 +488,7 @@ impl Transaction {
         self.push(family, NEW_RULE, CREATE | APPEND, body);
     }
 
-    /// Adds an element. With a timeout, it must not exist yet.
+    /// Adds an element. With a timeout, the element must not exist yet.
     pub(crate) fn add_element(
         &mut self,
         family: NftFamily,
@@ -501,8 +501,8 @@ impl Transaction {
         self.push(family, NEW_ELEMENT, CREATE, body);
     }
 
-    /// Adds the range from `first` up to the exclusive end `behind`, if any. It must not touch
-    /// another range.
+    /// Adds the range from `first` up to the exclusive end `behind`, if any. The range must not
+    /// touch another range.
     pub(crate) fn add_interval(
         &mut self,
         family: NftFamily,
@@ -527,7 +527,7 @@ impl Transaction {
         self.push(family, DELETE_ELEMENT, 0, body);
     }
 
-    /// Removes an element, whether it is there or not.
+    /// Removes an element, whether or not it exists.
     pub(crate) fn remove_element(&mut self, family: NftFamily, table: &str, set: &str, key: &[u8]) {
         self.push(family, NEW_ELEMENT, CREATE, element(table, set, key, None));
         self.push(family, DELETE_ELEMENT, 0, element(table, set, key, None));

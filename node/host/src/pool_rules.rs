@@ -1,5 +1,6 @@
 //! The firewall rules that pools ask for: masquerading, no traffic between peers, and no broadcasts
-//! but DHCP. They go by address, so they hold for both data planes and for any tunnel device.
+//! but DHCP. The rules match on addresses, so they apply to both data planes and to any tunnel
+//! device.
 
 use crate::{
     HostError,
@@ -35,9 +36,9 @@ pub const DHCP_SERVER_PORT: u16 = 67;
 pub struct PoolTreatment {
     /// The addresses of all pools.
     pub pools: Vec<IpNet>,
-    /// Those that exchange no packets with any of these.
+    /// The addresses that must not exchange packets with any pool address.
     pub isolated: Vec<IpNet>,
-    /// Those whose packets leave with this host's address.
+    /// The addresses whose packets are masqueraded, and so leave with this host's address.
     pub masqueraded: Vec<IpNet>,
     /// The devices of route-based tunnels.
     pub interfaces: Vec<String>,
@@ -52,8 +53,8 @@ impl PoolTreatment {
     }
 }
 
-/// The table, in the network namespace of the thread that first sets it. It outlives a killed
-/// process, whose kernel may still forward, and is removed on drop.
+/// The table, in the network namespace of the thread that first sets it. The table outlives a
+/// killed process, whose kernel may still forward, and is removed on drop.
 pub struct PoolRules {
     table: String,
     tun: String,
@@ -71,8 +72,8 @@ impl PoolRules {
         }
     }
 
-    /// Makes the rules do this, in place of what they did, also for an earlier process. Existing
-    /// flows keep their translation.
+    /// Replaces the rules, including those of an earlier process, with rules for this treatment.
+    /// Existing flows keep their translation.
     ///
     /// # Errors
     /// If rules are needed, and the kernel refuses.
@@ -92,16 +93,18 @@ impl PoolRules {
         Ok(())
     }
 
-    /// Whether another program has removed the table. Since Linux 6.9 none can.
+    /// Whether another program has removed the table. That is impossible since Linux 6.9.
     pub fn is_gone(&mut self) -> bool {
         let installed = self.installed.as_mut();
         let is_there = installed.map(|(socket, _)| socket.has_table(NftFamily::Inet, &self.table));
         matches!(is_there, Some(Ok(false)))
     }
 
-    /// Replaces the table in one transaction, with one that only we can change if the kernel can.
+    /// Replaces the table in one transaction. If the kernel supports it, only this process can
+    /// change the new table.
     fn make(&self, socket: &mut Nftables, wanted: &PoolTreatment) -> io::Result<()> {
-        // Only thousands of fixed addresses need the room, and the commit tells if it is lacking.
+        // Only thousands of fixed addresses need a buffer this large, and the commit fails if it is
+        // too small.
         let _ = socket.set_send_buffer(ROOM);
         let owned = socket.commit(self.transaction(wanted, true));
         owned.or_else(|_| socket.commit(self.transaction(wanted, false)))

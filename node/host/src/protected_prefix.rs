@@ -8,7 +8,7 @@ use std::net::IpAddr;
 pub struct ProtectedPrefix {
     /// The prefix.
     pub prefix: IpNet,
-    /// Preferred source address of this host's own packets to it.
+    /// Preferred source address of this host's own packets to the prefix.
     pub source: Option<IpAddr>,
     /// Exempts the prefix from a shorter protected one that contains it. Needed for local networks
     /// when the peer's side is everything (`0.0.0.0/0`), or packets to them would be routed back

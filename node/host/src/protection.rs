@@ -56,7 +56,7 @@ impl Restored {
 pub trait RouteBackend {
     /// Adds a route, replacing one with the same prefix and metric.
     fn add_route(&mut self, route: &KernelRoute) -> io::Result<()>;
-    /// Removes a route; one that is not there is no error.
+    /// Removes a route; a missing route is not an error.
     fn remove_route(&mut self, route: &KernelRoute) -> io::Result<()>;
     /// Adds an address and returns whether it was new.
     fn add_address(&mut self, address: IpAddr) -> Result<bool, HostError>;
@@ -71,7 +71,8 @@ pub trait RouteBackend {
     /// Updates the leak filter, which backs up the routes, for the changed prefixes or for
     /// all.
     fn leak_filter(&mut self, changed: Option<&[IpNet]>, all: &PrefixMap<PrefixPolicy>);
-    /// Recreates the leak filter if another program removed it, and returns whether one had.
+    /// Recreates the leak filter if another program removed it, and returns whether that was the
+    /// case.
     fn restore_leak_filter(&mut self, all: &PrefixMap<PrefixPolicy>) -> Result<bool, HostError> {
         let _ = all;
         Ok(false)
@@ -164,7 +165,7 @@ pub struct RouteProtection<K = TunnelDevice> {
     set: bool,
     /// Protection was removed permanently.
     open: bool,
-    /// Something failed: the next change tries everything again.
+    /// A change failed, so the next change applies everything again.
     incomplete: bool,
 }
 
@@ -225,7 +226,7 @@ impl RouteProtection {
         &mut self.kernel
     }
 
-    /// The port from which it changes rules and routes.
+    /// The netlink port from which rules and routes are changed.
     pub fn port(&self) -> u32 {
         self.kernel.netlink.port()
     }
@@ -284,7 +285,7 @@ impl<K: RouteBackend> RouteProtection<K> {
     /// Removes these prefixes.
     ///
     /// # Errors
-    /// As [`Self::protect`]; they stay protected then.
+    /// As [`Self::protect`]; the prefixes then stay protected.
     pub fn unprotect(&mut self, prefixes: &[IpNet]) -> Result<(), HostError> {
         for prefix in prefixes {
             self.protected.remove(*prefix);
@@ -343,8 +344,8 @@ impl<K: RouteBackend> RouteProtection<K> {
         self.apply_to(&prefixes)
     }
 
-    /// Brings the routes of these prefixes in line with policy and hints, and all if something
-    /// failed before.
+    /// Brings the routes of these prefixes in line with policy and hints, or all routes if an
+    /// earlier change failed.
     fn apply(&mut self, prefixes: BTreeSet<IpNet>) -> Result<(), HostError> {
         if self.incomplete {
             return self.apply_all();

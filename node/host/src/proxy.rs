@@ -1,6 +1,6 @@
 //! Proxy ARP (RFC 1027) and proxy neighbour discovery (RFC 4861 §7.2.8) for peers' addresses.
 //!
-//! The process answers, not the kernel, so a killed member falls silent at once and no other
+//! The process answers, not the kernel, so a killed member stops answering at once and no other
 //! program can flush anything. For a member that is suspended just before it sends, each packet is
 //! tied to an address of its virtual gateway, which the [`DeadMan`](crate::DeadMan) guards: as the
 //! source of an advertisement, and as the mark of an ARP packet.
@@ -72,12 +72,12 @@ pub fn attachments() -> Vec<Attachment> {
     all
 }
 
-/// A neighbour's question for the link-layer address of a host.
+/// A neighbour's query for the link-layer address of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NeighbourQuery {
     /// The address that is asked for.
     pub target: IpAddr,
-    /// The index of the interface on which it came.
+    /// The index of the interface on which the query arrived.
     pub device: u32,
     asker: IpAddr,
     asker_mac: [u8; 6],
@@ -109,7 +109,7 @@ impl NeighbourProxy {
         open().map_err(|e| refused("open packet socket", e))
     }
 
-    /// Reads one packet. Returns `None` if it is no query that this host could answer.
+    /// Reads one packet. Returns `None` if the packet is not a query that this host could answer.
     ///
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] if there is no packet.
@@ -132,10 +132,10 @@ impl NeighbourProxy {
         Ok(for_us.and_then(parse))
     }
 
-    /// Says that the target of a query is reached through this attachment.
+    /// Replies that the target of a query is reached through this attachment.
     ///
     /// # Errors
-    /// If the interface is gone or down, or the dead-man switch holds the packet back.
+    /// If the interface is gone or down, or the dead-man switch blocks the packet.
     pub fn answer(&self, query: &NeighbourQuery, via: &Attachment) -> io::Result<()> {
         let packet = match (query.target, query.asker, via.address.addr()) {
             (IpAddr::V4(target), IpAddr::V4(asker), _) => arp(
@@ -152,7 +152,7 @@ impl NeighbourProxy {
         self.send(&packet, via, query.asker_mac)
     }
 
-    /// Tells all neighbours that an address is reached through this attachment from now on.
+    /// Announces to all neighbours that an address is reached through this attachment from now on.
     ///
     /// # Errors
     /// As [`Self::answer`].
@@ -191,14 +191,14 @@ fn only_solicitations() -> Vec<SockFilter> {
     matching(&[(6, &[ICMPV6]), (40, &[SOLICITATION])])
 }
 
-/// The asker and the target of an ARP request. An announcement asks nothing.
+/// The sender and the target of an ARP request. A gratuitous ARP does not count as a request.
 fn arp_request(packet: &[u8]) -> Option<(IpAddr, IpAddr)> {
     let at = |offset: usize| Some(Ipv4Addr::from(*packet.get(offset..)?.first_chunk::<4>()?));
     let (asker, target) = (at(14)?, at(24)?);
     (packet.starts_with(&ARP_REQUEST) && asker != target).then_some((asker.into(), target.into()))
 }
 
-/// The asker and the target of a neighbour solicitation that no router has forwarded (RFC 4861
+/// The sender and the target of a neighbour solicitation that no router has forwarded (RFC 4861
 /// §7.1.1).
 fn solicitation(packet: &[u8]) -> Option<(IpAddr, IpAddr)> {
     let at = |offset: usize| Some(Ipv6Addr::from(*packet.get(offset..)?.first_chunk::<16>()?));

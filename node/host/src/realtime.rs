@@ -1,4 +1,4 @@
-//! Protection from other load on the machine, for threads whose delay costs a lease.
+//! Protection from other load on the machine, for threads whose delay could make a lease expire.
 
 use crate::sys;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};

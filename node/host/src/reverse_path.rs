@@ -1,6 +1,6 @@
-//! Reverse path filtering (RFC 3704 §2.2, §2.4) beside protected prefixes. The kernel looks for the
-//! way back to a packet's source without a mark. If a protected prefix contains a peer, it finds
-//! the tunnel device, and a strict filter drops the peer's IKE and ESP packets.
+//! Reverse path filtering (RFC 3704 §2.2, §2.4) beside protected prefixes. The kernel looks up the
+//! route back to a packet's source without a mark. If a protected prefix contains a peer, the
+//! lookup finds the tunnel device, and a strict filter drops the peer's IKE and ESP packets.
 
 use crate::{HostError, RouteLookup, forwarding::set_ipv4, refused, rtnl::Rtnl};
 use netlink_packet_route::link::InetDevConf;

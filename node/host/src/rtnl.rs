@@ -141,7 +141,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable> NetlinkClient<M> {
         message.header.flags = flags;
         message.header.sequence_number = self.sequence;
         message.finalize();
-        // There may be keys in it.
+        // The message may contain keys.
         let mut bytes = Zeroizing::new(vec![0; message.buffer_len()]);
         message.serialize(&mut bytes);
         if let NetlinkPayload::InnerMessage(message) = &mut message.payload {

@@ -12,13 +12,13 @@ pub trait Switch: Send {
     /// If the kernel refuses.
     fn guard(&mut self, addresses: &[IpAddr]) -> Result<(), HostError>;
 
-    /// Allows each address to send for the given time from now. Zero silences it.
+    /// Allows each address to send for the given time from now. A time of zero blocks the address.
     ///
     /// # Errors
     /// If the kernel refuses.
     fn refresh(&mut self, changes: &[(IpAddr, Duration)]) -> Result<(), HostError>;
 
-    /// Recreates the switch if another program removed it, and returns whether one had.
+    /// Recreates the switch if another program removed it, and returns whether that was the case.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -49,7 +49,8 @@ impl Switch for DeadMan {
 }
 
 /// Removes the dead-man switch once the process has stopped sending and its addresses are gone. If
-/// one remains, through our failure or another program, the switch stays to keep it silent.
+/// an address remains, because we failed to remove it or another program added it, the switch stays
+/// to block that address.
 fn close(switch: DeadMan) {
     let removed = Addresses::open(AddressesConfig::default())
         .and_then(|mut addresses| switch.remove_after(&mut addresses));

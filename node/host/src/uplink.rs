@@ -1,7 +1,7 @@
 //! Whether peers can be reached from this host: there is a route, and its next hop answers.
 //!
-//! The kernel does the asking, by ARP or neighbour discovery. Left alone it would trust an entry
-//! for up to 45 s, and not ask at all on a host that sends nothing.
+//! The kernel sends the probes, by ARP or neighbour discovery. By default it would trust an entry
+//! for up to 45 s, and not probe at all on a host that sends nothing.
 
 use crate::{
     netlink::{family, ip},
@@ -25,7 +25,7 @@ use std::{
 
 /// Interval between probes of a neighbour that answers.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time after which a neighbour that nobody asks about is forgotten.
+/// Time after which a neighbour that is no longer checked is forgotten.
 const FORGET: Duration = Duration::from_secs(60);
 
 /// A neighbour on a link.
@@ -44,7 +44,7 @@ pub enum NextHop {
     None,
     /// Packets go to this neighbour, which may be the peer itself.
     Neighbour(Neighbour),
-    /// There is a route, but no neighbour to ask, or the kernel did not say.
+    /// There is a route, but no neighbour to probe, or the lookup gave no result.
     Other,
 }
 
@@ -94,8 +94,9 @@ impl UplinkProbe {
         }
     }
 
-    /// Whether a neighbour has stopped answering, and has it asked again. The kernel takes three
-    /// seconds to give up on one. Calls for one neighbour must leave it time to answer.
+    /// Whether a neighbour has stopped answering. Also triggers a new probe. The kernel takes three
+    /// seconds to declare a neighbour failed. Calls for the same neighbour must be far enough apart
+    /// for it to answer.
     pub fn is_silent(&mut self, neighbour: Neighbour, now: Instant) -> bool {
         use NeighbourState::{
             Delay, Failed, Incomplete, Noarp, Permanent, Probe, Reachable, Stale,

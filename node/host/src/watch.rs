@@ -1,5 +1,5 @@
-//! Notices when addresses, links, routes or rules of this host change, and when somebody else
-//! changes those that are ours.
+//! Detects changes to this host's addresses, links, routes and rules, including changes that other
+//! programs make to ours.
 
 use crate::rtnl;
 use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
@@ -32,7 +32,7 @@ pub struct NetworkWatch {
 /// A summary of the changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NetworkChanges {
-    /// Something that outer packets may depend on.
+    /// The changes may affect outer packets.
     pub network: bool,
     /// The changes include addresses, or interfaces that have them.
     pub addresses: bool,

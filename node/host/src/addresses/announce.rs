@@ -1,8 +1,8 @@
 //! Announces a moved address to the neighbours: gratuitous ARP (RFC 5227 §2.3, RFC 5944 §4.6) and
 //! unsolicited neighbour advertisements (RFC 4861 §7.2.6).
 //!
-//! These are sent by packet sockets, which no `output` hook sees: only the `egress` hook of the
-//! [`DeadMan`](crate::DeadMan) holds them back.
+//! Announcements are sent on packet sockets, which no `output` hook sees: only the `egress` hook of
+//! the [`DeadMan`](crate::DeadMan) can block them.
 
 use super::AssignedAddress;
 use crate::{HostError, refused, sys};
@@ -38,7 +38,7 @@ pub struct Announcer {
 }
 
 impl Announcer {
-    /// Opens the socket. It receives nothing.
+    /// Opens the socket. The socket is only used for sending.
     ///
     /// # Errors
     /// If the process lacks `CAP_NET_RAW`.
@@ -56,8 +56,8 @@ impl Announcer {
     /// announce.
     ///
     /// # Errors
-    /// If the interface is gone or down, or the [`DeadMan`](crate::DeadMan) holds the announcement
-    /// back.
+    /// If the interface is gone or down, or the [`DeadMan`](crate::DeadMan) blocks the
+    /// announcement.
     pub fn announce(&self, taken: &AssignedAddress) -> Result<(), HostError> {
         let sent = self.send(taken);
         sent.map_err(|e| refused(&format!("announce {}", taken.address.addr()), e))
@@ -107,7 +107,7 @@ pub(crate) enum Operation {
 pub(crate) fn gratuitous_arp(operation: Operation, address: Ipv4Addr, mac: [u8; 6]) -> Vec<u8> {
     let target_mac = match operation {
         Operation::Request => [0; 6],
-        // Linux takes any other reply only if its entry is older than a second.
+        // Linux accepts any other reply only if its entry is older than a second.
         Operation::Reply => mac,
     };
     arp(operation, (mac, address), (target_mac, address))
@@ -180,7 +180,7 @@ fn checksum(from: Ipv6Addr, to: Ipv6Addr, icmp: &[u8]) -> u16 {
     !u16::try_from(sum).unwrap_or(0)
 }
 
-/// Whether the kernel says in its own advertisements that this is a router.
+/// Whether the kernel's own advertisements mark this host as a router.
 fn forwards(name: &str) -> bool {
     let path = format!("/proc/sys/net/ipv6/conf/{name}/forwarding");
     std::fs::read_to_string(path).is_ok_and(|v| v.trim() == "1")

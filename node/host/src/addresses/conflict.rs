@@ -19,11 +19,11 @@ use std::{
 pub enum AddressUse {
     /// ARP from the address, or a neighbour advertisement for it: the sender uses the address.
     Claim,
-    /// A probe: the sender asks whether anybody else uses the address.
+    /// A probe: the sender asks whether any other host uses the address.
     Probe,
 }
 
-/// A non-blocking packet socket for one address on its link. Closing it blocks for some
+/// A non-blocking packet socket for one address on its link. Closing the socket blocks for some
 /// milliseconds.
 #[derive(Debug)]
 pub struct ConflictSocket {

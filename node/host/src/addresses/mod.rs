@@ -62,7 +62,7 @@ pub struct AddressChanges {
     pub errors: Vec<HostError>,
 }
 
-/// Puts addresses on interfaces of the network namespace in which it was made, and takes them away.
+/// Adds and removes interface addresses in the network namespace in which this value was created.
 pub struct Addresses {
     config: AddressesConfig,
     rtnl: Rtnl,
@@ -156,7 +156,7 @@ impl Addresses {
         Ok(changed)
     }
 
-    /// Returns those of these addresses that are on any interface, whoever added them.
+    /// Returns those of these addresses that are on any interface, whichever program added them.
     ///
     /// # Errors
     /// If addresses cannot be listed.
@@ -225,7 +225,7 @@ impl Addresses {
         }
     }
 
-    /// Removes an address; one that is gone by now is no error.
+    /// Removes an address; a missing address is not an error.
     fn remove(&mut self, old: &ListedAddress) -> Result<(), HostError> {
         let message = message(old.address, old.device);
         match self
@@ -272,8 +272,8 @@ fn message(address: IpNet, device: u32) -> AddressMessage {
     message
 }
 
-/// Keeps the other addresses of a prefix when one is removed. If that cannot be set, they are added
-/// again.
+/// Keeps the other addresses of a prefix when one is removed. If that cannot be set, the other
+/// addresses are added again.
 fn promote_secondaries(device: u32) {
     if let Ok(name) = nix::net::if_::if_indextoname(device)
         && let Ok(name) = name.to_str()

@@ -1,22 +1,22 @@
 //! The dead-man switch: the kernel blocks traffic from a virtual gateway's addresses unless the
 //! process keeps confirming its lease in time.
 //!
-//! Checking the lease before sending is not a fence: a process suspended between check and send
-//! will send when it resumes, and its kernel keeps answering ARP meanwhile. So nothing leaves from
-//! a *guarded* address (IKE, ESP, ARP, neighbour advertisements or anything else) unless it is also
-//! in the *live* set, whose elements expire. The rules deliberately outlive the process, because a
-//! killed process leaves its addresses behind with nothing else to silence them. They are removed
-//! only on a clean exit with none of the addresses left on any interface
+//! Checking the lease before sending does not provide fencing: a process suspended between check
+//! and send will send when it resumes, and its kernel keeps answering ARP meanwhile. So nothing
+//! leaves from a *guarded* address (IKE, ESP, ARP, neighbour advertisements or anything else)
+//! unless it is also in the *live* set, whose elements expire. The rules deliberately outlive the
+//! process, because a killed process leaves its addresses behind with nothing else to block them.
+//! The rules are removed only on a clean exit with none of the addresses left on any interface
 //! ([`DeadMan::remove_after`]).
 //!
 //! There are three tables; creating or refreshing them takes one transaction. `inet` and `arp` see
 //! IP and ARP output on any interface, including raw sockets. `netdev` uses the `egress` hook of
-//! the named interfaces and also sees packet sockets (our own announcements). It needs Linux 5.16;
-//! the other two work without it.
+//! the named interfaces and also sees packet sockets (our own announcements). The `netdev` table
+//! needs Linux 5.16; the other two tables work without it.
 //!
 //! Other programs flush rules: most nftables files start with `flush ruleset`. Since Linux 6.9 no
-//! one else can change the tables while this process exists, even if it is suspended. On older
-//! kernels they are recreated as soon as a change is noticed ([`DeadMan::restore`]).
+//! other program can change the tables while this process exists, even if it is suspended. On older
+//! kernels the tables are recreated as soon as a change is noticed ([`DeadMan::restore`]).
 //!
 //! A refresh sends about 200 bytes per address and table directly to the kernel. That takes tens of
 //! microseconds, whereas starting `nft` takes milliseconds.
@@ -42,14 +42,14 @@ use std::{
 /// Configuration of the dead-man switch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadManConfig {
-    /// The name of its tables: unique per process in a network namespace, and stable across
-    /// restarts of a member.
+    /// The name of the switch's tables: unique per process in a network namespace, and stable
+    /// across restarts of a member.
     pub table: String,
     /// Interfaces on which guarded addresses are announced.
     pub devices: Vec<String>,
 }
 
-/// The switch of one process, in the network namespace in which it was made.
+/// The dead-man switch of one process, in the network namespace in which it was created.
 pub struct DeadMan {
     nftables: Nftables,
     changes: NftMonitor,
@@ -129,7 +129,7 @@ impl DeadMan {
     }
 
     /// Allows each address to send for the given time from now, replacing its previous deadline, in
-    /// one transaction. Zero silences it.
+    /// one transaction. A time of zero blocks the address.
     ///
     /// # Errors
     /// If the kernel refuses. The previous deadlines then still apply.
@@ -159,7 +159,7 @@ impl DeadMan {
     }
 
     /// Recreates the tables if another program has removed or changed them since the last call, and
-    /// returns whether one had. Live addresses stay live.
+    /// returns whether that was the case. Live addresses stay live.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -184,10 +184,10 @@ impl DeadMan {
         }
     }
 
-    /// Silences addresses at once.
+    /// Blocks traffic from these addresses at once.
     ///
     /// # Errors
-    /// If the kernel refuses. The addresses then fall silent at their deadlines.
+    /// If the kernel refuses. The addresses are then blocked at their deadlines.
     pub fn silence(&mut self, addresses: &[IpAddr]) -> Result<(), HostError> {
         let ended: Vec<_> = addresses.iter().map(|a| (*a, Duration::ZERO)).collect();
         self.refresh(&ended)
@@ -231,7 +231,8 @@ impl DeadMan {
     }
 
     /// Removes the tables once the process has stopped sending. If a guarded address is still on an
-    /// interface, whoever added it, the tables stay to keep it silent and the address is returned.
+    /// interface, whichever program added it, the tables stay to block that address, and the
+    /// address is returned.
     ///
     /// # Errors
     /// If addresses cannot be listed or the kernel refuses. The tables then stay.
@@ -244,7 +245,7 @@ impl DeadMan {
         Ok(left)
     }
 
-    /// Removes the tables. Only for a process that has taken all its addresses away.
+    /// Removes the tables. Only for a process that has removed all its addresses.
     ///
     /// # Errors
     /// If the kernel refuses.
@@ -346,7 +347,7 @@ fn rules(family: NftFamily) -> Vec<Vec<Expression<'static>>> {
             let mut rules = ip(Expression::EtherType(0x0800));
             let arp = Expression::EtherType(0x0806);
             rules.push(with(&[arp], v4(Base::Network, ARP_SENDER)));
-            // Proxy ARP has no guarded address in it, so its mark names one (see `proxy`).
+            // A proxy ARP packet contains no guarded address, so its mark names one (see `proxy`).
             rules.push(vec![
                 arp,
                 Expression::MarkIn(GUARDED[0], false),

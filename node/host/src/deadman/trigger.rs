@@ -1,4 +1,5 @@
-//! Closes the dead-man switch of a dead process from another one, before its time-outs do.
+//! Closes the dead-man switch of a dead process from another process, before the switch's timeouts
+//! expire.
 
 use super::{DeadMan, LIVE};
 use crate::{
@@ -8,18 +9,19 @@ use crate::{
 };
 use std::os::fd::{AsFd, OwnedFd};
 
-/// The resources needed to close a switch. Its parts can be sent to another process.
+/// The resources needed to close a switch. They can be sent to another process.
 ///
-/// It shares the switch's socket, because no other socket may change tables that this one owns.
-/// Waiting for the kernel to close that socket would take longer than the rest of a takeover. For
-/// as long as a trigger exists, no later process can replace owned tables, so it cannot hit theirs.
+/// The trigger shares the switch's socket, because no other socket may change tables that this one
+/// owns. Waiting for the kernel to close that socket would take longer than the rest of a takeover.
+/// For as long as a trigger exists, no later process can replace owned tables, so the trigger
+/// cannot affect a later process's tables.
 #[derive(Debug)]
 pub struct DeadManTrigger {
     /// The socket that made the tables.
     pub socket: OwnedFd,
-    /// Their name.
+    /// The name of the tables.
     pub table: String,
-    /// Whether there is one for packet sockets.
+    /// Whether there is a table for packet sockets.
     pub guards_packet_sockets: bool,
 }
 
@@ -39,11 +41,11 @@ impl DeadMan {
 }
 
 impl DeadManTrigger {
-    /// Silences all guarded addresses in one transaction. The thread that refreshed the switch must
+    /// Blocks all guarded addresses in one transaction. The thread that refreshed the switch must
     /// be dead.
     ///
     /// # Errors
-    /// If the kernel refuses, or the tables are gone. Nothing is then known to be silent.
+    /// If the kernel refuses, or the tables are gone. The addresses may then still be able to send.
     pub fn pull(&self) -> Result<(), HostError> {
         let mut transaction = Transaction::default();
         transaction.empty_set(NftFamily::Arp, &self.table, LIVE[0]);

@@ -1,9 +1,9 @@
-//! The guard: a peer is not a member. What comes out of a tunnel reaches neither the members' own
-//! ports nor link-local and metadata addresses. Those services trust a member's address, which
-//! masquerading lends to peers.
+//! The guard: firewall rules that keep decrypted traffic from reaching the members' own ports,
+//! link-local addresses and cloud metadata addresses. Those services trust a member's address, and
+//! with masquerading a peer's packets have that address.
 //!
-//! The rules go by the device that a packet comes from, so they hold for both data planes and for
-//! any source address. The table outlives a killed process, whose kernel may still decrypt.
+//! The rules match on a packet's input device, so they apply to both data planes and to any source
+//! address. The table outlives a killed process, whose kernel may still decrypt.
 
 mod table;
 
@@ -19,38 +19,39 @@ use ipnet::IpNet;
 use std::{collections::BTreeSet, io, net::IpAddr};
 use table::{GuardTable, LINK_LOCAL, MEMBER_PORT};
 
-/// What packets out of tunnels may not reach, and the exceptions.
+/// The destinations that decrypted packets must not reach, and the exceptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuardRules {
     /// The members' ports.
     pub ports: Vec<GuardedPort>,
-    /// The sources that may reach those of them that are for management.
+    /// The sources that may reach the management ports.
     pub management_from: Vec<IpNet>,
     /// The link-local and metadata addresses that may be reached.
     pub link_local: Vec<IpNet>,
-    /// The name servers that peers are told of. Their port 53 may be reached at such an address.
+    /// The name servers that are assigned to peers. Their port 53 may be reached even at a
+    /// link-local or metadata address.
     pub name_servers: Vec<IpNet>,
 }
 
 /// A TCP port of one or more members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GuardedPort {
-    /// Its number.
+    /// The port number.
     pub port: u16,
-    /// Whether [`GuardRules::management_from`] opens it.
+    /// Whether [`GuardRules::management_from`] opens the port.
     pub is_management: bool,
-    /// Whether it is guarded at all addresses of this host, whichever those are.
+    /// Whether the port is guarded at all addresses of this host.
     pub is_own: bool,
-    /// The addresses at which it is guarded besides.
+    /// Further addresses at which the port is guarded.
     pub addresses: BTreeSet<IpAddr>,
 }
 
 /// The packets that the guard has dropped in this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GuardDrops {
-    /// Those to a member's port.
+    /// Packets to a member's port.
     pub member_port: u64,
-    /// Those to a link-local or metadata address.
+    /// Packets to a link-local or metadata address.
     pub link_local: u64,
 }
 
@@ -60,14 +61,14 @@ pub struct Guard {
     tun: String,
     /// `None` if the kernel has no nf_tables, and after [`Self::remove`].
     socket: Option<Nftables>,
-    /// `None` until they are set. An earlier process's table stays until then.
+    /// `None` until the rules are set. An earlier process's table stays until then.
     rules: Option<GuardRules>,
     interfaces: Vec<InterfaceSpec>,
-    /// Whether this process has ever made the table, so that another attempt can succeed.
+    /// Whether this process has ever created the table, so that another attempt can succeed.
     was_made: bool,
-    /// Why the table is not as it should be.
+    /// The reason why the table is not in the desired state.
     failure: Option<String>,
-    /// The counters as last read. A new table goes on from them.
+    /// The counters as last read. A new table continues from these values.
     drops: GuardDrops,
 }
 
@@ -108,7 +109,7 @@ impl Guard {
         self.failure.clone()
     }
 
-    /// Whether [`Self::restore`] is due: another program has removed the table, which none can
+    /// Whether [`Self::restore`] is due: another program has removed the table, which is impossible
     /// since Linux 6.9, or a change has failed.
     pub fn is_gone(&mut self) -> bool {
         let Some(socket) = self.socket.as_mut().filter(|_| self.was_made) else {
@@ -118,7 +119,7 @@ impl Guard {
             || matches!(socket.has_table(NftFamily::Inet, &self.table), Ok(false))
     }
 
-    /// Makes the table again if it is gone.
+    /// Recreates the table if it is gone.
     pub fn restore(&mut self) -> Restored {
         let mut restored = Restored::default();
         if self.is_gone() {
@@ -144,7 +145,7 @@ impl Guard {
         self.drops
     }
 
-    /// Removes the table for good. Call it once no tunnel delivers packets.
+    /// Removes the table permanently. Call it once no tunnel delivers packets.
     pub fn remove(&mut self) {
         let Some(mut socket) = self.socket.take().filter(|_| self.was_made) else {
             return;
@@ -168,7 +169,7 @@ impl Guard {
         }
     }
 
-    /// Replaces the table, with one that only we can change if the kernel can.
+    /// Replaces the table. If the kernel supports it, only this process can change the new table.
     fn make(&mut self) -> io::Result<()> {
         let drops = self.drops();
         let (Some(socket), Some(rules)) = (&mut self.socket, &self.rules) else {
@@ -180,7 +181,8 @@ impl Guard {
             interfaces: &self.interfaces,
             rules,
         };
-        // Only hundreds of interfaces need the room, and the commit tells if it is lacking.
+        // Only hundreds of interfaces need a buffer this large, and the commit fails if it is too
+        // small.
         let _ = socket.set_send_buffer(ROOM);
         let owned = socket.commit(table.transaction(true, drops));
         let made = owned.or_else(|_| socket.commit(table.transaction(false, drops)));

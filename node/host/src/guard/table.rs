@@ -1,7 +1,8 @@
 //! The guard's nf_tables table.
 //!
-//! The chain `screen` looks at the destination, and only for a guarded one do `member_port` and
-//! `link_local` look at the device. Other packets thus do not pay for the number of interfaces.
+//! The chain `screen` checks the destination. Only for a guarded destination do `member_port` and
+//! `link_local` check the device. The cost for other packets is thus independent of the number of
+//! interfaces.
 
 use super::{GuardDrops, GuardRules};
 use crate::{
@@ -53,7 +54,7 @@ const DNS: u16 = 53;
 
 type Rule<'a> = Vec<E<'a>>;
 
-/// All that the table is made of.
+/// The inputs from which the table is built.
 pub(super) struct GuardTable<'a> {
     pub(super) name: &'a str,
     pub(super) tun: &'a str,
@@ -93,7 +94,8 @@ impl GuardTable<'_> {
                 all.add_rule(family, table, chain, &rule);
             }
         }
-        // TUN devices and XFRM interfaces have no link layer. Outer packets pay only for this.
+        // TUN devices and XFRM interfaces have no link layer. Outer packets go through only this
+        // test.
         let may_be_tunnelled = [E::FromType(libc::ARPHRD_NONE), E::Jump(SCREEN)];
         for (chain, hook) in HOOKED {
             all.add_chain(family, table, chain, hook, &[]);
@@ -122,8 +124,8 @@ impl GuardTable<'_> {
         names
     }
 
-    /// The rules that pick out guarded destinations. This host's own ports come first, since its
-    /// own settings decide on them, even at an address that any member may have.
+    /// The rules that pick out guarded destinations. This host's own ports come first, since this
+    /// host's settings apply to them, even at an address that any member may have.
     fn screen<'a>(&self, port_sets: &'a [[String; 2]]) -> Vec<Rule<'a>> {
         let (mut own, mut others) = (Vec::new(), Vec::new());
         for (guarded, sets) in self.rules.ports.iter().zip(port_sets) {
@@ -152,8 +154,8 @@ impl GuardTable<'_> {
         own.into_iter().chain(others).chain(jumps).collect()
     }
 
-    /// The rules for link-local destinations. `devices` has those of the plane's own device first,
-    /// and then those of each interface.
+    /// The rules for link-local destinations. `devices` has the matches for the plane's own device
+    /// first, and then those of each interface.
     fn link_local<'a>(&self, devices: &[[E<'a>; 2]]) -> Vec<Rule<'a>> {
         let mut rules = Vec::new();
         for i in 0..FAMILIES.len() {
@@ -177,8 +179,8 @@ impl GuardTable<'_> {
     }
 }
 
-/// The rules for IPv6 fragments to members that may hide their port. Any other first fragment has
-/// the port, and without that fragment no packet is reassembled.
+/// The rules for IPv6 fragments to members that may hide their port. Any other first fragment
+/// contains the port, and without that fragment no packet is reassembled.
 fn fragments() -> Vec<Rule<'static>> {
     let rule = |header| vec![E::NfProto(10), E::FragmentOf(header), E::Jump(MEMBER_PORT)];
     EXTENSION_HEADERS.map(rule).into()

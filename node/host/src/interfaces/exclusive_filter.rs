@@ -1,6 +1,6 @@
 //! Keeps the networks of exclusive interfaces from leaving by any other device. Their blackholes
-//! are routes, which any program can remove or outbid; this table holds regardless, and after a
-//! kill.
+//! are routes, which any program can remove or override. This table applies regardless of routes,
+//! and also after the process is killed.
 
 use super::InterfaceSpec;
 use crate::{
@@ -34,7 +34,7 @@ impl ExclusiveFilter {
         }
     }
 
-    /// Replaces the rules in one transaction, also those of an earlier process.
+    /// Replaces the rules in one transaction, including those of an earlier process.
     pub(super) fn set(&mut self, wanted: &[InterfaceSpec]) -> io::Result<()> {
         if !wanted.iter().any(|spec| spec.exclusive) {
             return self.remove();
@@ -42,9 +42,10 @@ impl ExclusiveFilter {
         let [owned, shared] = [true, false].map(|owned| self.transaction(wanted, owned));
         let socket = self.socket.take().map_or_else(Nftables::open, Ok)?;
         let socket = self.socket.insert(socket);
-        // Only hundreds of interfaces need the room, and the commit tells if it is lacking.
+        // Only hundreds of interfaces need a buffer this large, and the commit fails if it is too
+        // small.
         let _ = socket.set_send_buffer(ROOM);
-        // Since Linux 6.9 nobody else can touch it while this process lives.
+        // Since Linux 6.9 no other program can change the table while this process lives.
         socket.commit(owned).or_else(|_| socket.commit(shared))
     }
 
@@ -86,8 +87,9 @@ impl ExclusiveFilter {
     }
 }
 
-/// Any tunnel is a good way out, since two interfaces may lead to one site. Packets to other
-/// networks pass first, so that they do not pay for the number of interfaces.
+/// Packets may leave through any tunnel, since two interfaces may lead to the same site. Packets to
+/// other networks are accepted first, so that their cost is independent of the number of
+/// interfaces.
 fn rules<'a>(config: &'a ProtectionConfig, all: &'a [InterfaceSpec]) -> Vec<Vec<Expression<'a>>> {
     let mut rules = Vec::new();
     for (i, (family, key)) in [(2, NftKeyType::V4), (10, NftKeyType::V6)]

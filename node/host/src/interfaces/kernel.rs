@@ -134,7 +134,7 @@ impl Kernel {
         self.0.request(request, NLM_F_CREATE | NLM_F_REPLACE)
     }
 
-    /// Removes a route; one that is not there is no error.
+    /// Removes a route; a missing route is not an error.
     pub(super) fn remove_route(&mut self, route: &InterfaceRoute) -> io::Result<()> {
         match self.0.request(Message::DelRoute(route_message(route)), 0) {
             Err(e) if matches!(e.raw_os_error(), Some(libc::ESRCH | libc::ENODEV)) => Ok(()),

@@ -7,7 +7,7 @@ use std::io;
 
 const NEW_OBJECT: u16 = 18;
 const GET_OBJECT: u16 = 19;
-/// The attribute with an object's state, and within it that with a counter's packets.
+/// The attribute with an object's state, and within it the attribute with a counter's packets.
 const DATA: u16 = 4;
 const PACKETS: u16 = 2;
 

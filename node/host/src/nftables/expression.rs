@@ -98,7 +98,7 @@ pub enum Expression<'a> {
     DestinationPort(u16),
     /// Matches the input interface by name.
     FromName(&'a str),
-    /// Matches input interfaces whose names begin so.
+    /// Matches input interfaces whose names begin with this prefix.
     FromPrefix(&'a str),
     /// Matches the link type (`ARPHRD_*`) of the input interface.
     FromType(u16),
@@ -106,7 +106,7 @@ pub enum Expression<'a> {
     Translated,
     /// Matches the mark of the packet's flow in connection tracking.
     FlowMark(u32),
-    /// Sets that mark.
+    /// Sets the mark of the packet's flow.
     SetFlowMark(u32),
     /// Translates the flow's destination.
     DestinationNat(SocketAddr),
@@ -118,7 +118,7 @@ pub enum Expression<'a> {
     ClampMss,
     /// Counts the packets that reach this point.
     Count,
-    /// Counts them in the table's counter of this name.
+    /// Counts the packets in the table's counter of this name.
     CountIn(&'a str),
     /// Runs this chain, and goes on if it has no verdict.
     Jump(&'a str),

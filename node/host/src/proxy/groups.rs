@@ -1,5 +1,5 @@
-//! Membership in the multicast groups to which neighbours send their solicitations. Without it,
-//! network cards and switches that snoop keep those from us (RFC 4861 §7.2.8).
+//! Membership in the multicast groups to which neighbours send their solicitations. Without the
+//! membership, network cards and snooping switches filter out the solicitations (RFC 4861 §7.2.8).
 
 use socket2::{Domain, Socket, Type};
 use std::{collections::BTreeMap, io, net::Ipv6Addr};
@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, io, net::Ipv6Addr};
 /// Groups for each socket. The kernel's default for a socket's options holds about 300.
 const GROUPS_PER_SOCKET: usize = 200;
 
-/// The solicited-node groups that this process has joined. They are left on drop.
+/// The solicited-node groups that this process has joined. The groups are left on drop.
 #[derive(Debug, Default)]
 pub struct SolicitedGroups {
     /// Sockets, each with its number of groups.
