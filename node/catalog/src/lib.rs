@@ -1,8 +1,9 @@
 //! Declarations of log events and limits, and the reference tables that are derived from them.
 //!
-//! This crate has only the means to declare. Each crate declares its own events with [`events!`]
-//! and logs them with [`log!`], and each limit is declared with [`limits!`] beside the code that
-//! enforces it. An edit therefore rebuilds nothing below the crate that it concerns.
+//! This crate contains only the macros and types for such declarations. Each crate declares its own
+//! events with [`events!`] and logs them with [`log!`], and each limit is declared with [`limits!`]
+//! beside the code that enforces it. An edit therefore rebuilds nothing below the crate that it
+//! concerns.
 //!
 //! The linker collects the declarations of all crates in a program. A test of that program turns
 //! them into a [`Table`], and compares the table with the manual.

@@ -94,7 +94,7 @@ impl Drop for Capture {
 fn open() -> Result<Socket> {
     let every = Protocol::from(i32::from(EVERY_PROTOCOL.to_be()));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(every))
-        .context("the kernel makes no packet socket (module af_packet)")?;
+        .context("cannot open a packet socket (module af_packet)")?;
     // Capture each frame once, by ignoring it when it leaves the bridge.
     socket.attach_filter(&[
         // Load the packet type, SKF_AD_OFF + SKF_AD_PKTTYPE.

@@ -1,8 +1,8 @@
 //! strongSwan as a peer: the installed charon-systemd, run directly in its own namespace and
 //! controlled with swanctl.
 //!
-//! Its kernel-libipsec plugin handles ESP in user space, as we do, so it works in user namespaces
-//! and on any kernel.
+//! strongSwan's kernel-libipsec plugin handles ESP in user space, as we do, so it works in user
+//! namespaces and on any kernel.
 
 use crate::{
     gateway::{ANSWER, Sa},
@@ -68,7 +68,7 @@ impl Programs {
     /// Copies both programs into a directory. Distributions use path-based AppArmor profiles to
     /// confine the installed ones to files in /etc.
     pub(crate) fn copy(&self, dir: &Path) -> Result<Self> {
-        fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let copy = |from: &Path, name: &str| {
             let to = dir.join(name);
             let copied = fs::copy(from, &to);
@@ -81,7 +81,7 @@ impl Programs {
         })
     }
 
-    /// Its name and version.
+    /// strongSwan's name and version.
     pub(crate) fn version(&self) -> String {
         // swanctl prints its version even if it cannot reach a daemon.
         let said = Command::new(&self.swanctl).arg("--version").output();
@@ -141,7 +141,7 @@ impl Charon {
     /// Waits until charon listens, then loads the connection, which charon initiates.
     ///
     /// # Errors
-    /// If it does not start, or refuses its configuration.
+    /// If charon does not start, or refuses its configuration.
     pub(crate) async fn load(&mut self) -> Result<()> {
         let end = Instant::now() + PATIENCE;
         while !self.process.path("vici.sock").exists() {
@@ -149,13 +149,16 @@ impl Charon {
             running.with_context(|| {
                 format!("charon does not start; it needs the packages {PACKAGES}")
             })?;
-            ensure!(Instant::now() < end, "charon does not listen in time");
+            ensure!(
+                Instant::now() < end,
+                "timed out waiting for charon to listen"
+            );
             sleep(GLANCE).await;
         }
         self.swanctl(&["--load-all", "--noprompt"]).await.map(drop)
     }
 
-    /// Whether it was started.
+    /// Whether charon was started.
     pub(crate) fn is_started(&self) -> bool {
         self.process.is_started()
     }
@@ -163,17 +166,17 @@ impl Charon {
     /// Checks that charon is still running, if it was started.
     ///
     /// # Errors
-    /// If it exited unexpectedly.
+    /// If charon exited unexpectedly.
     pub(crate) fn check(&mut self) -> Result<()> {
         self.process.check()
     }
 
-    /// The end of its log.
+    /// The end of charon's log.
     pub(crate) fn log(&self) -> String {
         self.process.log()
     }
 
-    /// Its established SAs, with the Child SAs that are installed.
+    /// charon's established SAs, with the Child SAs that are installed.
     pub(crate) async fn sas(&self) -> Result<Vec<Sa>> {
         let all = sas(&self.swanctl(&["--list-sas", "--raw"]).await?)?;
         let established = all.iter().filter(|sa| sa.established);
@@ -185,7 +188,7 @@ impl Charon {
         Ok(seen.collect())
     }
 
-    /// Rekeys all of its Child SAs and waits until they are replaced.
+    /// Rekeys all of charon's Child SAs and waits until they are replaced.
     ///
     /// # Errors
     /// If the cluster does not answer, or refuses.

@@ -48,7 +48,7 @@ impl Gateway {
         Ok(Self(process))
     }
 
-    /// Its name.
+    /// The gateway's name.
     pub(crate) fn name(&self) -> &str {
         self.0.name()
     }
@@ -65,7 +65,7 @@ impl Gateway {
         self.0.kill()
     }
 
-    /// Whether it was started, and not killed since.
+    /// Whether the gateway was started, and not killed since.
     pub(crate) fn is_started(&self) -> bool {
         self.0.is_started()
     }
@@ -73,22 +73,22 @@ impl Gateway {
     /// Checks that the gateway is still running, if it was started.
     ///
     /// # Errors
-    /// If it exited unexpectedly.
+    /// If the gateway exited unexpectedly.
     pub(crate) fn check(&mut self) -> Result<()> {
         self.0.check()
     }
 
-    /// The end of its log.
+    /// The end of the gateway's log.
     pub(crate) fn log(&self) -> String {
         self.0.log()
     }
 
-    /// Whether its administration API responds.
+    /// Whether the gateway's administration API responds.
     pub(crate) async fn serves(&self) -> bool {
         self.is_started() && matches!(timeout(PATIENCE, self.status()).await, Ok(Ok(_)))
     }
 
-    /// The epoch in which it serves the virtual gateway, if it does.
+    /// The epoch in which this process serves the virtual gateway, if it serves it.
     pub(crate) async fn active_in(&self) -> Option<u32> {
         if !self.is_started() {
             return None;
@@ -104,7 +104,7 @@ impl Gateway {
         Ok(status.into_inner())
     }
 
-    /// Its established SAs.
+    /// The gateway's established SAs.
     pub(crate) async fn sas(&self) -> Result<Vec<Sa>> {
         let sas = timeout(PATIENCE, self.list_sas()).await;
         sas.with_context(|| format!("{} does not answer", self.name()))?
@@ -126,7 +126,7 @@ impl Gateway {
         Ok(stream.try_collect().await?)
     }
 
-    /// Whether it leads the cluster.
+    /// Whether this member is the leader of the cluster.
     pub(crate) async fn leads(&self) -> Result<bool> {
         let ask = async {
             let mut client = self.client().await?;
@@ -138,7 +138,7 @@ impl Gateway {
         Ok(members?.iter().any(own))
     }
 
-    /// Rekeys all of its Child SAs in sequence and returns their number.
+    /// Rekeys all of the gateway's Child SAs in sequence and returns their number.
     ///
     /// # Errors
     /// If a peer does not answer, or refuses.
@@ -215,9 +215,9 @@ impl Sa {
     }
 }
 
-/// Makes a cluster key in a directory.
+/// Creates a cluster key in a directory.
 pub(crate) fn make_key(dir: &Path) -> Result<()> {
-    fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let key = dir.join(KEY_FILE);
     let made = evergate(["keygen".as_ref(), "--out".as_ref(), key.as_os_str()])
         .stdout(Stdio::null())

@@ -2,7 +2,8 @@
 //!
 //! The command re-executes itself as PID 1 of a new PID namespace. When that process exits, for any
 //! reason, the kernel kills all others in the namespace, which releases the network namespaces and
-//! the tmpfs. It watches a pipe from the outer command and exits when that command does.
+//! the tmpfs. The inner process watches a pipe from the outer command and exits when that command
+//! does.
 
 use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 use nix::{
@@ -32,7 +33,7 @@ const INTERRUPTED: i32 = 130;
 /// Candidate mount points for the tmpfs. One that contains this executable is skipped.
 const MOUNT_POINTS: [&str; 4] = ["/run", "/mnt", "/opt", "/tmp"];
 
-const HELP: &str = "the kernel does not let this user make namespaces. Run the demo as root, or allow them:\n\
+const HELP: &str = "the kernel does not let this user create namespaces. Run the demo as root, or allow them:\n\
     \x20 Debian:  sysctl -w kernel.unprivileged_userns_clone=1\n\
     \x20 Ubuntu:  sysctl -w kernel.apparmor_restrict_unprivileged_userns=0\n\
     \x20 others:  sysctl -w user.max_user_namespaces=10000\n\
@@ -151,7 +152,7 @@ pub(crate) fn settle(keep: Option<&Path>) -> Result<PathBuf> {
     let point = MOUNT_POINTS
         .iter()
         .find(free)
-        .context("no place for a file system in memory")?;
+        .context("no mount point for a file system in memory")?;
     mount(
         Some("evergate"),
         *point,

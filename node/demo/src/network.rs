@@ -30,7 +30,8 @@ const BRIDGE: &str = "br0";
 /// MTU of every segment, in bytes.
 const MTU: u32 = 1500;
 
-/// A network namespace. It is gone when the last copy is dropped and no process is left in it.
+/// A network namespace. The namespace is removed when the last copy is dropped and no process is
+/// left in it.
 #[derive(Clone, Debug)]
 pub(crate) struct NetNs(Arc<File>);
 
@@ -38,7 +39,7 @@ impl NetNs {
     /// Creates a namespace with its loopback device up.
     pub(crate) fn new() -> Result<Self> {
         let file = on_a_thread(|| {
-            unshare(CloneFlags::CLONE_NEWNET).context("no network namespace can be made")?;
+            unshare(CloneFlags::CLONE_NEWNET).context("cannot create a network namespace")?;
             File::open("/proc/thread-self/ns/net").context("a network namespace cannot be opened")
         })?;
         let ns = Self(Arc::new(file));
@@ -118,7 +119,7 @@ impl Netlink {
     async fn bridge(&self) -> Result<()> {
         let bridge = LinkBridge::new(BRIDGE).mcast_snooping(false).mtu(MTU).up();
         let result = self.0.link().add(bridge.build()).execute().await;
-        result.context("the kernel makes no bridge (module bridge)")
+        result.context("cannot create a bridge (module bridge)")
     }
 
     async fn address(&self, device: &str, address: Ipv4Addr, prefix: u8) -> Result<()> {
@@ -147,13 +148,13 @@ pub(crate) struct Network {
     pub(crate) internet: NetNs,
     /// The host behind the members.
     pub(crate) office: NetNs,
-    /// The network between members. It exists as long as it is held.
+    /// The network between members. The namespace exists as long as this handle does.
     _cluster: Option<NetNs>,
     /// The members.
     pub(crate) members: Vec<NetNs>,
     /// The peers.
     pub(crate) peers: Vec<NetNs>,
-    /// The hosts behind them.
+    /// The hosts behind the peers.
     pub(crate) peer_hosts: Vec<NetNs>,
 }
 
@@ -242,7 +243,7 @@ fn connect(ns: &NetNs, device: &str, segment: &NetNs, port: &str) -> Result<()> 
     segment.netlink(async |netlink| {
         let cable = LinkVeth::new(port, END).mtu(MTU).build();
         let result = netlink.0.link().add(cable).execute().await;
-        result.context("the kernel makes no pair of devices (module veth)")?;
+        result.context("cannot create a veth pair (module veth)")?;
         let end = LinkUnspec::new_with_index(index(END)?)
             .name(device)
             .setns_by_fd(ns.0.as_raw_fd());

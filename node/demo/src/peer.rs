@@ -28,7 +28,7 @@ pub(crate) enum Peer {
 }
 
 impl Peer {
-    /// Starts its process.
+    /// Starts the peer's process.
     pub(crate) fn start(&mut self) -> Result<()> {
         match self {
             Self::Evergate(gateway) => gateway.start(),
@@ -39,13 +39,13 @@ impl Peer {
     /// Makes a started peer initiate its connection.
     pub(crate) async fn initiate(&mut self) -> Result<()> {
         match self {
-            // It is configured to initiate at startup.
+            // An Evergate peer is configured to initiate at startup.
             Self::Evergate(_) => Ok(()),
             Self::Strongswan(charon) => charon.load().await,
         }
     }
 
-    /// Whether it was started.
+    /// Whether the peer was started.
     pub(crate) fn is_started(&self) -> bool {
         match self {
             Self::Evergate(gateway) => gateway.is_started(),
@@ -56,7 +56,7 @@ impl Peer {
     /// Checks that the peer is still running, if it was started.
     ///
     /// # Errors
-    /// If it exited unexpectedly.
+    /// If the peer exited unexpectedly.
     pub(crate) fn check(&mut self) -> Result<()> {
         match self {
             Self::Evergate(gateway) => gateway.check(),
@@ -64,7 +64,7 @@ impl Peer {
         }
     }
 
-    /// The end of its log.
+    /// The end of the peer's log.
     pub(crate) fn log(&self) -> String {
         match self {
             Self::Evergate(gateway) => gateway.log(),
@@ -72,7 +72,7 @@ impl Peer {
         }
     }
 
-    /// Its established SAs.
+    /// The peer's established SAs.
     pub(crate) async fn sas(&self) -> Result<Vec<Sa>> {
         match self {
             Self::Evergate(gateway) => gateway.sas().await,
@@ -80,7 +80,7 @@ impl Peer {
         }
     }
 
-    /// Rekeys all of its Child SAs and returns their number.
+    /// Rekeys all of the peer's Child SAs and returns their number.
     ///
     /// # Errors
     /// If the cluster does not answer, or refuses.

@@ -87,7 +87,7 @@ pub(crate) async fn play(args: &Args, root: &Path) -> Result<Report> {
     if failure.is_none() {
         let exchanged = stage.exchange(&mut rekeyed).await;
         failure = exchanged
-            .context("the SAs are there, but cannot be rekeyed")
+            .context("the SAs exist, but cannot be rekeyed")
             .err();
     }
     if failure.is_some() {
@@ -325,7 +325,8 @@ impl Stage {
         })
     }
 
-    /// Waits until a member serves its administration API: it does once it has joined.
+    /// Waits until a member serves its administration API, which it does once it has joined the
+    /// cluster.
     async fn wait_for_member(&mut self, index: usize) -> Result<()> {
         let end = Instant::now() + PATIENCE;
         let what = format!("{} is part of the cluster", self.members[index].name());
@@ -382,7 +383,7 @@ impl Stage {
     async fn calm(&mut self) -> Result<()> {
         let until = Instant::now() + CALM;
         while Instant::now() < until {
-            self.glance(until + PATIENCE, "time goes by").await?;
+            self.glance(until + PATIENCE, "the pause ends").await?;
         }
         Ok(())
     }
@@ -390,7 +391,10 @@ impl Stage {
     /// Updates the progress display and sleeps briefly.
     async fn glance(&mut self, end: Instant, what: &str) -> Result<()> {
         if Instant::now() > end {
-            bail!("not within {} seconds: {what}", PATIENCE.as_secs());
+            bail!(
+                "timed out after {} seconds waiting until {what}",
+                PATIENCE.as_secs()
+            );
         }
         for member in &mut self.members {
             member.check()?;
@@ -487,7 +491,7 @@ fn check_nftables() -> Result<()> {
     };
     let made = NetNs::new()?.run(|| Ok(DeadMan::install(config, &[])?));
     made.map(drop).context(
-        "members of a cluster need nftables, which keeps a dead member silent: load the kernel module (modprobe nf_tables), \
+        "members of a cluster need nftables, which blocks the traffic of a dead member: load the kernel module (modprobe nf_tables), \
          or see a single member that is started again (evergate demo --members 1)",
     )
 }
@@ -495,6 +499,6 @@ fn check_nftables() -> Result<()> {
 /// A new pre-shared key, as hexadecimal digits.
 fn secret() -> Result<String> {
     let mut bytes = [0_u8; 32];
-    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| anyhow!("no randomness"))?;
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| anyhow!("the random number generator failed"))?;
     Ok(base16ct::lower::encode_string(&bytes))
 }

@@ -12,7 +12,8 @@ use std::{
 /// Lines of the log that an error shows.
 const LOG_LINES: usize = 12;
 
-/// A process that is started, and may be killed and started again. Dropping it kills it.
+/// A process that is started, and may be killed and started again. Dropping this value kills the
+/// process.
 pub(crate) struct Process {
     name: String,
     ns: NetNs,
@@ -25,7 +26,7 @@ impl Process {
     /// Creates the directory `name` in `root`. The process's output goes to the file `log` there.
     pub(crate) fn new(name: &str, ns: &NetNs, root: &Path, log: &'static str) -> Result<Self> {
         let dir = root.join(name);
-        fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         Ok(Self {
             name: name.to_owned(),
             ns: ns.clone(),
@@ -35,12 +36,12 @@ impl Process {
         })
     }
 
-    /// Its name.
+    /// The process's name.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// A file in its directory.
+    /// A file in the process's directory.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
@@ -61,13 +62,13 @@ impl Process {
 
     /// Kills the process with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) -> Result<()> {
-        let mut child = self.child.take().context("it does not run")?;
+        let mut child = self.child.take().context("the process is not running")?;
         child.kill()?;
         child.wait()?;
         Ok(())
     }
 
-    /// Whether it was started, and not killed since.
+    /// Whether the process was started, and not killed since.
     pub(crate) fn is_started(&self) -> bool {
         self.child.is_some()
     }
@@ -75,18 +76,18 @@ impl Process {
     /// Checks that the process is still running, if it was started.
     ///
     /// # Errors
-    /// If it exited unexpectedly.
+    /// If the process exited unexpectedly.
     pub(crate) fn check(&mut self) -> Result<()> {
         if let Some(child) = &mut self.child
             && let Some(status) = child.try_wait()?
         {
             self.child = None;
-            bail!("{} ended by itself ({status})", self.name);
+            bail!("{} exited unexpectedly ({status})", self.name);
         }
         Ok(())
     }
 
-    /// The end of its log.
+    /// The end of the process's log.
     pub(crate) fn log(&self) -> String {
         let text = fs::read(self.path(self.log)).unwrap_or_default();
         let text = String::from_utf8_lossy(&text);

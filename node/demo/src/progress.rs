@@ -38,7 +38,7 @@ impl StatusLine<'_> {
             None => "nobody".to_owned(),
         };
         let gap = match (silence.filter(|s| *s >= SILENCE), self.gap) {
-            (Some(silence), _) => format!("  gap: {} ms and on", silence.as_millis()),
+            (Some(silence), _) => format!("  gap: {} ms so far", silence.as_millis()),
             (None, Some(gap)) => format!("  gap: {} ms", gap.as_millis()),
             (None, None) => String::new(),
         };

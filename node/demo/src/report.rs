@@ -42,7 +42,7 @@ pub(crate) struct Report {
     /// IKE SAs and Child SAs of the members, before the first kill and at the end.
     pub(crate) sas_before: usize,
     pub(crate) sas_after: usize,
-    /// Their SPIs, a line for each IKE SA.
+    /// The SPIs of those SAs, one line for each IKE SA.
     pub(crate) spis_before: Vec<String>,
     pub(crate) spis_after: Vec<String>,
     /// Whether members and peers still have their original SAs and agree on them.
@@ -73,7 +73,7 @@ pub(crate) struct Report {
 pub(crate) struct Takeover {
     /// The killed member.
     pub(crate) killed: String,
-    /// Whether it was the leader of the cluster, too.
+    /// Whether the killed member was also the leader of the cluster.
     pub(crate) leader: bool,
     /// The member that took over.
     pub(crate) successor: String,
@@ -108,7 +108,7 @@ pub(crate) enum Restart {
     },
     /// Another member took over.
     Cluster {
-        /// Whether the killed one was the leader.
+        /// Whether the killed member was the leader.
         led: bool,
         /// The member that took over.
         successor: String,
@@ -286,16 +286,16 @@ fn failures(facts: &Facts) -> Vec<String> {
         facts.failure.clone(),
         too_long.map(|limit| {
             let (gap, limit) = (gap.as_millis(), limit.as_millis());
-            format!("a gap of {gap} ms, and less than {limit} ms is expected")
+            format!("a gap of {gap} ms, but less than {limit} ms is expected")
         }),
-        (!facts.same_spis).then(|| "the SAs are not those from before".to_owned()),
+        (!facts.same_spis).then(|| "the SAs differ from those before the first kill".to_owned()),
         (facts.before.count == 0).then(|| "there were no SAs".to_owned()),
         none(facts.reauthentications, "new authentications"),
         none(
             wire.iv_reuse.len() as u64,
             "different ciphertexts under a key and IV that was used before",
         ),
-        none(wire.leaks.len() as u64, "frames show what is inside"),
+        none(wire.leaks.len() as u64, "frames contain cleartext"),
         none(unexplained(wire), "frames that are neither IKE nor ESP"),
         none(
             facts.frames_missed.into(),

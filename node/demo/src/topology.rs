@@ -48,24 +48,24 @@ pub(crate) const GATEWAY: (Ipv4Addr, Ipv4Addr) =
 pub(crate) struct Topology {
     /// The members of the cluster.
     pub(crate) members: Vec<Site>,
-    /// Its peers.
+    /// The peers of the cluster.
     pub(crate) peers: Vec<Site>,
 }
 
 /// A gateway between a protected network and the internet segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Site {
-    /// Its name.
+    /// The gateway's name.
     pub(crate) name: String,
-    /// Its address on the internet segment.
+    /// The gateway's address on the internet segment.
     pub(crate) outer: Ipv4Addr,
-    /// Its address in the protected network, the next hop of the host there.
+    /// The gateway's address in the protected network, the next hop of the host there.
     pub(crate) inner: Ipv4Addr,
-    /// The host that it protects.
+    /// The host that the gateway protects.
     pub(crate) host: Ipv4Addr,
     /// Prefix length of the protected network.
     pub(crate) prefix: u8,
-    /// Its address in the network between members, if there are others.
+    /// The gateway's address in the network between members, if the cluster has several members.
     pub(crate) cluster: Option<Ipv4Addr>,
 }
 

@@ -28,9 +28,9 @@ const PATIENCE: Duration = Duration::from_millis(50);
 /// An endpoint of a flow.
 #[derive(Clone, Debug)]
 pub(crate) struct Host {
-    /// Its namespace.
+    /// The host's namespace.
     pub(crate) ns: NetNs,
-    /// Its address.
+    /// The host's address.
     pub(crate) address: Ipv4Addr,
 }
 

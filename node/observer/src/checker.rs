@@ -109,7 +109,8 @@ impl Checker {
         }
     }
 
-    /// Lets ESP show what it carries. Anything else that does is still a leak.
+    /// Allows ESP packets to show their payload (integrity-only ESP). Cleartext in any other packet
+    /// is still a leak.
     pub fn expect_integrity_only(&mut self) {
         self.integrity_only = true;
     }
@@ -228,7 +229,7 @@ impl Checker {
         match self.messages.see(name, message) {
             Comparison::Again => self.findings.retransmissions += 1,
             Comparison::Other if !header.is_empty_informational(message) => {
-                let text = format!("{name:?} changed its bytes");
+                let text = format!("{name:?} was retransmitted with different bytes");
                 self.findings.changed_retransmissions.push(text);
             }
             Comparison::First | Comparison::Other => {}
@@ -294,7 +295,7 @@ fn is_inner(address: IpAddr) -> bool {
 }
 
 /// Whether a packet is ESP, or ICMP between outer addresses: the host of a killed member quotes the
-/// ESP that it no longer takes.
+/// ESP that it no longer accepts.
 fn may_show_esp(packet: &Packet) -> bool {
     let is_outer = !is_inner(packet.src) && !is_inner(packet.dst);
     match packet.body {

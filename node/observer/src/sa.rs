@@ -9,7 +9,7 @@ pub struct IkeSa {
     pub spis: (u64, u64),
     /// Established, and neither rekeyed nor being deleted.
     pub established: bool,
-    /// Its Child SAs.
+    /// The IKE SA's Child SAs.
     pub children: Vec<ChildSa>,
 }
 
