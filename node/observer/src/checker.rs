@@ -7,7 +7,7 @@
 //! sequence number, which is checked for every packet anyway.
 
 use crate::packet::{Body, Exchange, IkeHeader, Kind, Packet, Parser};
-use crate::seen::{Seen, Comparison};
+use crate::seen::{Comparison, Seen};
 use crate::streams::{Streams, TCP};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -27,7 +27,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
 };
-use verifier::Fencer;
+use verifier::EvidenceVerifier;
 use zeroize::Zeroizing;
 
 /// The application data by which a TLS 1.3 server signals that it has finished (RFC 9190 §2.5).
@@ -68,7 +68,7 @@ pub struct TlsTurn {
 /// One end of a TLS handshake.
 pub struct TlsSession {
     connection: Connection,
-    fencer: Arc<Fencer>,
+    verifier: Arc<EvidenceVerifier>,
     incoming: Incoming,
     outgoing: Outgoing,
     /// Whether the handshake has ended, with TLS 1.3 by the commitment.
@@ -106,13 +106,13 @@ impl TlsSession {
             chain.collect(),
             key,
         )));
-        let fencer = Arc::new(Fencer::new(&provider, &settings.role));
+        let verifier = Arc::new(EvidenceVerifier::new(&provider, &settings.role));
         let connection = match settings.role {
             TlsRole::Server(_) => {
                 let mut config = ServerConfig::builder_with_provider(provider)
                     .with_protocol_versions(versions)
                     .map_err(failed)?
-                    .with_client_cert_verifier(Arc::clone(&fencer) as _)
+                    .with_client_cert_verifier(Arc::clone(&verifier) as _)
                     .with_cert_resolver(own);
                 config.session_storage = Arc::new(NoServerSessionStorage {});
                 config.send_tls13_tickets = 0;
@@ -123,7 +123,7 @@ impl TlsSession {
                     .with_protocol_versions(versions)
                     .map_err(failed)?
                     .dangerous()
-                    .with_custom_certificate_verifier(Arc::clone(&fencer) as _)
+                    .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
                     .with_client_cert_resolver(own);
                 config.resumption = Resumption::disabled();
                 // An address is never sent as a server name, and the caller checks the real one.
@@ -133,7 +133,7 @@ impl TlsSession {
         };
         Ok(Self {
             connection: connection.map_err(failed)?,
-            fencer,
+            verifier,
             incoming: Incoming::default(),
             outgoing: Outgoing::default(),
             is_finished: false,
@@ -158,7 +158,7 @@ impl TlsSession {
         let may_judge = self.is_finished || matches!(self.connection, Connection::Client(_));
         Ok(TlsTurn {
             data: data.unwrap_or_else(|| ACKNOWLEDGEMENT.to_vec()),
-            evidence: may_judge.then(|| self.fencer.take()).flatten(),
+            evidence: may_judge.then(|| self.verifier.take()).flatten(),
             msk: is_last.then(|| self.msk()).transpose()?,
         })
     }

@@ -25,7 +25,7 @@ pub struct TlsEvidence {
 
 /// The verifier of one session.
 #[derive(Debug)]
-pub(super) struct Fencer {
+pub(super) struct EvidenceVerifier {
     algorithms: WebPkiSupportedAlgorithms,
     authorities: Vec<DistinguishedName>,
     evidence: Mutex<TlsEvidence>,
@@ -33,7 +33,7 @@ pub(super) struct Fencer {
 
 type Signed = Result<HandshakeSignatureValid, Error>;
 
-impl Fencer {
+impl EvidenceVerifier {
     pub(super) fn new(provider: &CryptoProvider, role: &TlsRole) -> Self {
         let authorities = match role {
             TlsRole::Server(subjects) => subjects.iter().cloned().map(Into::into).collect(),
@@ -98,7 +98,7 @@ macro_rules! signature_methods {
     };
 }
 
-impl ClientCertVerifier for Fencer {
+impl ClientCertVerifier for EvidenceVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.authorities
     }
@@ -116,7 +116,7 @@ impl ClientCertVerifier for Fencer {
     signature_methods!();
 }
 
-impl ServerCertVerifier for Fencer {
+impl ServerCertVerifier for EvidenceVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
