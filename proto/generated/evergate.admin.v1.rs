@@ -26,7 +26,7 @@ pub struct LeaseAdvice {
     /// The longest delay of a renewal in the last day, outages aside.
     #[prost(uint64, tag = "3")]
     pub longest_delay_ms: u64,
-    /// The member that has seen it.
+    /// The member that has measured that delay.
     #[prost(string, tag = "4")]
     pub member: ::prost::alloc::string::String,
     /// For how long all members have observed renewals, at most a day.
@@ -68,14 +68,14 @@ pub struct User {
     /// Whether the user is part of the policy.
     #[prost(bool, tag = "6")]
     pub configured: bool,
-    /// Whether the user was removed, and only the name is left to keep it out.
+    /// Whether the user was removed, and only the name is left to block logins.
     #[prost(bool, tag = "7")]
     pub removed: bool,
-    /// Whether the user is kept out because it has lost a connection, and would get one with other
-    /// networks. Enabling the user accepts that.
+    /// Whether the user is blocked because the user has lost a connection, and would get one with
+    /// other networks. Enabling the user accepts that.
     #[prost(bool, tag = "8")]
     pub suspended: bool,
-    /// Whether the call that returns this has added the user.
+    /// Whether the call that returns this message has added the user.
     #[prost(bool, tag = "9")]
     pub added: bool,
 }
@@ -97,7 +97,7 @@ pub struct AddUserRequest {
 /// A list that replaces another.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Replacement {
-    /// Its items; none to clear it.
+    /// The new items; none to clear the list.
     #[prost(string, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -165,13 +165,13 @@ pub struct GetClientSettingsRequest {
 /// A connection as its clients see it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClientSettings {
-    /// Its name.
+    /// The connection's name.
     #[prost(string, tag = "1")]
     pub connection: ::prost::alloc::string::String,
     /// How the user logs in.
     #[prost(enumeration = "LoginMethod", tag = "2")]
     pub login: i32,
-    /// Whether it accepts any IKE identity.
+    /// Whether the connection accepts any IKE identity.
     #[prost(bool, tag = "3")]
     pub any_peer: bool,
     /// The gateway's identity. Without one, it answers to every name in its certificate.
@@ -180,13 +180,13 @@ pub struct ClientSettings {
     /// The gateway's certificate, in DER.
     #[prost(bytes = "vec", tag = "5")]
     pub certificate: ::prost::alloc::vec::Vec<u8>,
-    /// The root of its chain in DER, if the policy has it.
+    /// The root of the certificate's chain in DER, if the policy has it.
     #[prost(bytes = "vec", optional, tag = "6")]
     pub authority: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// The IKE proposals.
     #[prost(string, repeated, tag = "7")]
     pub proposals: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The ESP proposals of its first child.
+    /// The ESP proposals of the connection's first child.
     #[prost(string, repeated, tag = "8")]
     pub esp_proposals: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The networks behind the gateway that this child carries.
@@ -195,7 +195,7 @@ pub struct ClientSettings {
     /// Settings that may keep clients from connecting.
     #[prost(string, repeated, tag = "10")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The domains of split DNS in its pools.
+    /// The domains of split DNS in the connection's pools.
     #[prost(string, repeated, tag = "11")]
     pub domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -216,25 +216,25 @@ pub struct MemberKey {
     /// The key's ID, which reveals nothing about the key.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
-    /// All members seal with it.
+    /// Whether all members seal with this key.
     #[prost(bool, tag = "3")]
     pub used: bool,
-    /// Whether it is the member's first key. A key is used once it is first on all members.
+    /// Whether this key is the member's first key. A key is used once it is first on all members.
     #[prost(bool, tag = "4")]
     pub first: bool,
-    /// Something on the member's disk is sealed with it.
+    /// Whether something on the member's disk is sealed with this key.
     #[prost(bool, tag = "5")]
     pub needed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMemberRequest {
-    /// Its name, which its certificate must have.
+    /// The member's name, which its certificate must have.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its cluster address: host and port.
+    /// The member's cluster address: host and port.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// Add it as a non-voting learner.
+    /// Add the member as a non-voting learner.
     #[prost(bool, tag = "3")]
     pub learner: bool,
     /// Token lifetime in seconds; 0 means an hour. At most a week.
@@ -270,7 +270,7 @@ pub struct RemoveMemberRequest {
     /// The member.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Remove it even if no other member takes its gateways.
+    /// Remove the member even if no other member takes its gateways.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
@@ -297,53 +297,53 @@ pub struct ListMembersResponse {
 /// A member of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
-    /// Its name.
+    /// The member's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its cluster address.
+    /// The member's cluster address.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
-    /// Whether it is a voter rather than a learner.
+    /// Whether the member is a voter rather than a learner.
     #[prost(bool, tag = "3")]
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether the member leads.
     #[prost(bool, tag = "4")]
     pub leader: bool,
-    /// Whether it should have no virtual gateways.
+    /// Whether the member should have no virtual gateways.
     #[prost(bool, tag = "5")]
     pub draining: bool,
-    /// Number of virtual gateways it owns.
+    /// Number of virtual gateways the member owns.
     #[prost(uint32, tag = "6")]
     pub gateways: u32,
-    /// Milliseconds since its last acknowledgement to the leader. Known only on the leader.
+    /// Milliseconds since the member's last acknowledgement to the leader. Known only on the leader.
     #[prost(uint64, optional, tag = "7")]
     pub acknowledged_ms: ::core::option::Option<u64>,
-    /// Number of log entries it is behind the leader. Known only on the leader.
+    /// Number of log entries the member is behind the leader. Known only on the leader.
     #[prost(uint64, optional, tag = "8")]
     pub lag: ::core::option::Option<u64>,
-    /// Its failure domain; empty if not configured.
+    /// The member's failure domain; empty if not configured.
     #[prost(string, tag = "9")]
     pub zone: ::prost::alloc::string::String,
-    /// Its share of the virtual gateways, in proportion to that of others.
+    /// The member's share of the virtual gateways, in proportion to that of others.
     #[prost(uint32, tag = "10")]
     pub weight: u32,
-    /// Its membership stage.
+    /// The member's membership stage.
     #[prost(enumeration = "MemberStage", tag = "11")]
     pub stage: i32,
-    /// Established IKE SAs of its virtual gateways.
+    /// Established IKE SAs of the member's virtual gateways.
     #[prost(uint32, tag = "12")]
     pub ike_sas: u32,
-    /// IKE SAs that it establishes per second. This and the next two are from its last report, and
-    /// zero unless a connection redirects by load.
+    /// IKE SAs that the member establishes per second. This and the next two are from its last report,
+    /// and zero unless a connection redirects by load.
     #[prost(uint32, tag = "13")]
     pub setups_per_second: u32,
-    /// Its inner traffic in both directions.
+    /// The member's inner traffic in both directions.
     #[prost(uint32, tag = "14")]
     pub megabits_per_second: u32,
-    /// CPU time of its process, as a share of all CPUs that it may use.
+    /// CPU time of the member's process, as a share of all CPUs that it may use.
     #[prost(uint32, tag = "15")]
     pub cpu_percent: u32,
-    /// Whether it only votes, and serves no gateway.
+    /// Whether the member only votes, and serves no gateway.
     #[prost(bool, tag = "16")]
     pub arbiter: bool,
 }
@@ -358,19 +358,19 @@ pub struct ListGatewaysResponse {
 /// A virtual gateway of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterGateway {
-    /// Its name.
+    /// The gateway's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its number.
+    /// The gateway's number.
     #[prost(uint32, tag = "2")]
     pub id: u32,
-    /// Grows with every assignment; 0 if it was never assigned.
+    /// Grows with every assignment; 0 if the gateway was never assigned.
     #[prost(uint32, tag = "3")]
     pub epoch: u32,
     /// The owning member; empty if none.
     #[prost(string, tag = "4")]
     pub member: ::prost::alloc::string::String,
-    /// Its addresses.
+    /// The gateway's addresses.
     #[prost(string, repeated, tag = "5")]
     pub outer: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "6")]
@@ -392,7 +392,7 @@ pub struct MoveGatewayRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveGatewayResponse {
-    /// The epoch in which the member has it.
+    /// The epoch in which the member has the gateway.
     #[prost(uint32, tag = "1")]
     pub epoch: u32,
 }
@@ -407,16 +407,16 @@ pub struct WatchGatewaysResponse {
 /// A virtual gateway on the process that serves it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ServedGateway {
-    /// Its name; empty for the one gateway of a standalone member.
+    /// The gateway's name; empty for the one gateway of a standalone member.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The epoch that it is served in. A later owner has a greater one.
+    /// The epoch that the gateway is served in. A later owner has a greater one.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Its outer addresses, with their prefix lengths.
+    /// The gateway's outer addresses, with their prefix lengths.
     #[prost(string, repeated, tag = "3")]
     pub outer: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Its inner addresses, with their prefix lengths.
+    /// The gateway's inner addresses, with their prefix lengths.
     #[prost(string, repeated, tag = "4")]
     pub inner: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -425,7 +425,7 @@ pub struct DrainMemberRequest {
     /// The member.
     #[prost(string, tag = "1")]
     pub member: ::prost::alloc::string::String,
-    /// Allow it to own gateways again.
+    /// Allow the member to own gateways again.
     #[prost(bool, tag = "2")]
     pub undo: bool,
     /// Drain only the process that is called, which `member` must name or leave empty. It hands its
@@ -455,7 +455,8 @@ pub struct RedirectRequest {
     /// Only peers of these virtual gateways.
     #[prost(string, repeated, tag = "4")]
     pub gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Only this percentage of them, rounded up, preferring those that can be redirected.
+    /// Only this percentage of the matching peers, rounded up, preferring those that can be
+    /// redirected.
     #[prost(uint32, optional, tag = "5")]
     pub percent: ::core::option::Option<u32>,
     /// A virtual gateway, an address or a host name; if left out, the least loaded other gateway.
@@ -470,20 +471,20 @@ pub struct RedirectRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedirectedPeer {
-    /// Its IKE SA, by our SPI.
+    /// The peer's IKE SA, by our SPI.
     #[prost(uint64, tag = "1")]
     pub ike: u64,
-    /// Its identity, and its address and port.
+    /// The peer's identity, and its address and port.
     #[prost(string, tag = "2")]
     pub remote_id: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub remote: ::prost::alloc::string::String,
     #[prost(enumeration = "RedirectOutcome", tag = "4")]
     pub outcome: i32,
-    /// The gateway that it was told to go to, if it is known to have been told.
+    /// The gateway that the peer was redirected to, if the redirect is known to have been sent.
     #[prost(string, optional, tag = "5")]
     pub to: ::core::option::Option<::prost::alloc::string::String>,
-    /// Otherwise, what prevented that. For a peer that was told: what is wrong or unknown since.
+    /// Without `to`: what prevented the redirect. With `to`: what has been wrong or unknown since.
     #[prost(string, optional, tag = "6")]
     pub problem: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -492,13 +493,13 @@ pub struct DrainGatewaysRequest {
     /// The virtual gateways; all if there are none and no member is given.
     #[prost(string, repeated, tag = "1")]
     pub gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Also those that this member owns now.
+    /// Also the gateways that this member owns now.
     #[prost(string, optional, tag = "2")]
     pub member: ::core::option::Option<::prost::alloc::string::String>,
     /// As in RedirectRequest.
     #[prost(string, optional, tag = "3")]
     pub to: ::core::option::Option<::prost::alloc::string::String>,
-    /// Let them serve new peers again.
+    /// Let the gateways serve new peers again.
     #[prost(bool, tag = "4")]
     pub undo: bool,
 }
@@ -518,7 +519,7 @@ pub struct GetStatusResponse {
     /// Version of the program.
     #[prost(string, tag = "2")]
     pub version: ::prost::alloc::string::String,
-    /// Virtual gateways that it serves, or has lost since it started.
+    /// Virtual gateways that the member serves, or has lost since it started.
     #[prost(message, repeated, tag = "3")]
     pub gateways: ::prost::alloc::vec::Vec<Gateway>,
     /// Version of the policy document.
@@ -584,7 +585,8 @@ pub struct GetStatusResponse {
     /// Milliseconds since quorum was lost; absent while there is one.
     #[prost(uint64, optional, tag = "20")]
     pub without_majority_ms: ::core::option::Option<u64>,
-    /// The number of the latest event. What was read after this call misses none up to it.
+    /// The number of the latest event. State that is read after this call reflects all events up to
+    /// this number.
     #[prost(uint64, tag = "25")]
     pub last_event: u64,
     /// For how long lists and scrapes have held the replicated state at a time, shortest first. No
@@ -626,16 +628,16 @@ pub struct Latency {
 /// A virtual gateway.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Gateway {
-    /// Its number.
+    /// The gateway's number.
     #[prost(uint32, tag = "1")]
     pub id: u32,
-    /// The epoch under which this process serves it.
+    /// The epoch under which this process serves the gateway.
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    /// Whether this process serves it (active), or another took it over (passive).
+    /// Whether this process serves the gateway (active), or another took it over (passive).
     #[prost(bool, tag = "3")]
     pub active: bool,
-    /// Its name; empty for the implicit gateway of a standalone member.
+    /// The gateway's name; empty for the implicit gateway of a standalone member.
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
 }
@@ -669,38 +671,38 @@ pub struct DataPlane {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSasRequest {
-    /// Only those of this connection.
+    /// Only SAs of this connection.
     #[prost(string, optional, tag = "1")]
     pub connection: ::core::option::Option<::prost::alloc::string::String>,
-    /// Only the one with this local SPI.
+    /// Only the IKE SA with this local SPI.
     #[prost(uint64, optional, tag = "2")]
     pub ike: ::core::option::Option<u64>,
-    /// Only those that are established; otherwise also half-open ones and those that are being set up.
+    /// Only established SAs; otherwise also half-open ones and those that are being set up.
     #[prost(bool, tag = "3")]
     pub established_only: bool,
     /// Include closed SAs that still answer retransmissions.
     #[prost(bool, tag = "4")]
     pub closed: bool,
-    /// Also fetch counters from the members that serve other SAs. Those that take over a second are
+    /// Also fetch counters from the members that serve other SAs. Members that take over a second are
     /// omitted.
     #[prost(bool, tag = "5")]
     pub count_everywhere: bool,
-    /// Only those whose peer's identity matches this pattern.
+    /// Only SAs whose peer's identity matches this pattern.
     #[prost(string, optional, tag = "6")]
     pub identity: ::core::option::Option<::prost::alloc::string::String>,
-    /// Only those whose peer has an outer or virtual address in this network, or this address.
+    /// Only SAs whose peer has an outer or virtual address in this network, or this address.
     #[prost(string, optional, tag = "7")]
     pub address: ::core::option::Option<::prost::alloc::string::String>,
-    /// Only those of this virtual gateway.
+    /// Only SAs of this virtual gateway.
     #[prost(string, optional, tag = "8")]
     pub gateway: ::core::option::Option<::prost::alloc::string::String>,
-    /// Only those that this member serves.
+    /// Only SAs that this member serves.
     #[prost(string, optional, tag = "9")]
     pub member: ::core::option::Option<::prost::alloc::string::String>,
     /// At most this many; 0 means all. A shorter page is the last.
     #[prost(uint32, tag = "10")]
     pub page_size: u32,
-    /// Only those with a higher ID. For the next page, give the last ID of this one.
+    /// Only SAs with a higher ID. For the next page, give the last ID of this page.
     #[prost(uint64, optional, tag = "11")]
     pub after: ::core::option::Option<u64>,
     /// The fields of IkeSa to fill in, such as "remote_id" or "children.stats"; all if left out. The
@@ -717,13 +719,13 @@ pub struct IkeSa {
     /// The peer's SPI; 0 while not known.
     #[prost(uint64, tag = "2")]
     pub remote_spi: u64,
-    /// Whether we are its initiator.
+    /// Whether we are the SA's initiator.
     #[prost(bool, tag = "3")]
     pub initiator: bool,
     /// Name of the connection.
     #[prost(string, tag = "4")]
     pub connection: ::prost::alloc::string::String,
-    /// Its phase.
+    /// The SA's phase.
     #[prost(enumeration = "IkePhase", tag = "5")]
     pub phase: i32,
     /// Our address and port.
@@ -746,12 +748,13 @@ pub struct IkeSa {
     pub nat_local: bool,
     #[prost(bool, tag = "12")]
     pub nat_remote: bool,
-    /// When it was created, and when both ends were authenticated: milliseconds since the Unix epoch.
+    /// When the SA was created, and when both ends were authenticated: milliseconds since the Unix
+    /// epoch.
     #[prost(uint64, tag = "13")]
     pub created_ms: u64,
     #[prost(uint64, optional, tag = "14")]
     pub authenticated_ms: ::core::option::Option<u64>,
-    /// When it is rekeyed, and when it is deleted at the latest.
+    /// When the SA is rekeyed, and when it is deleted at the latest.
     #[prost(uint64, optional, tag = "15")]
     pub rekey_at_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "16")]
@@ -761,7 +764,7 @@ pub struct IkeSa {
     pub peer_vips: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "18")]
     pub our_vips: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Number of times its record was committed.
+    /// Number of times the SA's record was committed.
     #[prost(uint64, tag = "19")]
     pub revision: u64,
     /// The Message ID that we expect next, and that of our next request.
@@ -769,16 +772,16 @@ pub struct IkeSa {
     pub inbound_next: u32,
     #[prost(uint32, tag = "21")]
     pub outbound_next: u32,
-    /// Its Child SAs.
+    /// The SA's Child SAs.
     #[prost(message, repeated, tag = "22")]
     pub children: ::prost::alloc::vec::Vec<ChildSa>,
-    /// The member that serves it; empty if none does.
+    /// The member that serves the SA; empty if none does.
     #[prost(string, tag = "23")]
     pub member: ::prost::alloc::string::String,
-    /// Whether it uses TCP encapsulation.
+    /// Whether the SA uses TCP encapsulation.
     #[prost(bool, tag = "24")]
     pub tcp: bool,
-    /// Whether its authentication covered both IKE_SA_INIT messages.
+    /// Whether the SA's authentication covered both IKE_SA_INIT messages.
     #[prost(bool, tag = "25")]
     pub downgrade_prevention: bool,
     /// Whether we hold the peer's token for quick crash detection (RFC 6290).
@@ -787,7 +790,7 @@ pub struct IkeSa {
     /// Whether the peer can be redirected now.
     #[prost(bool, tag = "27")]
     pub redirectable: bool,
-    /// Whether it was set up from a ticket (RFC 5723), and when its own ticket expires.
+    /// Whether the SA was set up from a ticket (RFC 5723), and when its own ticket expires.
     #[prost(bool, tag = "28")]
     pub resumed: bool,
     #[prost(uint64, optional, tag = "29")]
@@ -809,7 +812,7 @@ pub struct ChildSa {
     pub spi_in: u32,
     #[prost(uint32, tag = "3")]
     pub spi_out: u32,
-    /// Its state.
+    /// The SA's state.
     #[prost(enumeration = "ChildSaState", tag = "4")]
     pub state: i32,
     /// Algorithms, in proposal syntax.
@@ -830,19 +833,19 @@ pub struct ChildSa {
     /// The serving member's data plane counters since it installed the SA. Absent if unknown here.
     #[prost(message, optional, tag = "11")]
     pub stats: ::core::option::Option<ChildStats>,
-    /// Whether it uses transport mode rather than tunnel mode.
+    /// Whether the SA uses transport mode rather than tunnel mode.
     #[prost(bool, tag = "12")]
     pub transport: bool,
-    /// Whether its packets are Wrapped ESP (RFC 5840).
+    /// Whether the SA's packets are Wrapped ESP (RFC 5840).
     #[prost(bool, tag = "19")]
     pub wesp: bool,
-    /// Whether it is one of several for the same traffic, one for each CPU (RFC 9611).
+    /// Whether the SA is one of several for the same traffic, one for each CPU (RFC 9611).
     #[prost(bool, tag = "16")]
     pub per_cpu: bool,
-    /// The CPU or worker that sends on it. Absent for the fallback SA, which serves the others.
+    /// The CPU or worker that sends on the SA. Absent for the fallback SA, which serves the others.
     #[prost(uint32, optional, tag = "17")]
     pub cpu: ::core::option::Option<u32>,
-    /// Whether it is a tunnel with IP-TFS (RFC 9347).
+    /// Whether the SA is a tunnel with IP-TFS (RFC 9347).
     #[prost(bool, tag = "15")]
     pub iptfs: bool,
 }
@@ -958,7 +961,7 @@ pub struct ApplyConfigRequest {
     /// checked, but not used.
     #[prost(string, tag = "1")]
     pub toml: ::prost::alloc::string::String,
-    /// The version that it replaces; any if left out.
+    /// The version that the document replaces; any if left out.
     #[prost(uint64, optional, tag = "2")]
     pub expected_version: ::core::option::Option<u64>,
     /// The caller's directory from which relative paths start; may be empty. It only completes the
@@ -968,7 +971,7 @@ pub struct ApplyConfigRequest {
     /// Report the changes without applying them.
     #[prost(bool, tag = "4")]
     pub dry_run: bool,
-    /// Apply even if it removes virtual gateways that have IKE SAs.
+    /// Apply even if the document removes virtual gateways that have IKE SAs.
     #[prost(bool, tag = "5")]
     pub force: bool,
     /// The files that the document includes, in order. A member never follows `include` for a caller:
@@ -987,22 +990,22 @@ pub struct ApplyConfigRequest {
 /// A file that a document names.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamedFile {
-    /// Its path as the document has it; a relative one after the base directory, and after the
+    /// The file's path as the document has it; a relative one after the base directory, and after the
     /// directory of the included file that names it.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// Its contents, at most 1 MiB.
+    /// The file's contents, at most 1 MiB.
     #[prost(bytes = "vec", tag = "2")]
     pub contents: ::prost::alloc::vec::Vec<u8>,
 }
 /// A further file of a document.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IncludedFile {
-    /// Its path, absolute or from the base directory. It stands before the line in problems, and
-    /// relative paths in the file start beside it. The member does not open it.
+    /// The file's path, absolute or from the base directory. It stands before the line in problems,
+    /// and relative paths in the file start beside it. The member does not open it.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its contents in TOML.
+    /// The file's contents in TOML.
     #[prost(string, tag = "2")]
     pub toml: ::prost::alloc::string::String,
 }
@@ -1041,7 +1044,7 @@ pub struct LostAccess {
     /// Our SPI of the Child SA, if only that ends.
     #[prost(uint32, optional, tag = "2")]
     pub child_sa: ::core::option::Option<u32>,
-    /// The name of its connection.
+    /// The name of the SA's connection.
     #[prost(string, tag = "3")]
     pub connection: ::prost::alloc::string::String,
     /// The peer's identity.
@@ -1059,10 +1062,10 @@ pub struct LostAccess {
 pub struct PolicyChange {
     #[prost(enumeration = "ChangeKind", tag = "1")]
     pub kind: i32,
-    /// Its table, in the singular: "connection".
+    /// The item's table, in the singular: "connection".
     #[prost(string, tag = "2")]
     pub table: ::prost::alloc::string::String,
-    /// Its name; empty if the table is meant as a whole.
+    /// The item's name; empty if the table is meant as a whole.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
     /// Number of IKE SAs of a removed virtual gateway or connection.
@@ -1075,13 +1078,14 @@ pub struct PolicyChange {
 /// A setting that differs between two policies.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SettingChange {
-    /// Its name within the item, such as "children.net.local_ts".
+    /// The setting's name within the item, such as "children.net.local_ts".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its former value in TOML; empty if it had none, and "(hidden)" for a secret that has changed.
+    /// The setting's former value in TOML; empty if it had none, and "(hidden)" for a secret that has
+    /// changed.
     #[prost(string, tag = "2")]
     pub before: ::prost::alloc::string::String,
-    /// Its new value, in the same form.
+    /// The setting's new value, in the same form.
     #[prost(string, tag = "3")]
     pub after: ::prost::alloc::string::String,
 }
@@ -1133,7 +1137,7 @@ pub struct CaptureChunk {
 /// The end of a capture.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CaptureEnd {
-    /// Why it ended.
+    /// Why the capture ended.
     #[prost(enumeration = "CaptureEndReason", tag = "1")]
     pub reason: i32,
     /// Number of packets captured.
@@ -1168,22 +1172,22 @@ pub struct GetCallerResponse {
     /// The caller as the audit log names it.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its role.
+    /// The caller's role.
     #[prost(enumeration = "Role", tag = "2")]
     pub role: i32,
-    /// When its certificate or token expires: milliseconds since the Unix epoch.
+    /// When the caller's certificate or token expires: milliseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "3")]
     pub expires_at_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateTokenRequest {
-    /// Its name: letters, digits, hyphens and dots.
+    /// The token's name: letters, digits, hyphens and dots.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The role that it grants.
+    /// The role that the token grants.
     #[prost(enumeration = "Role", tag = "2")]
     pub role: i32,
-    /// Its lifetime in seconds; 0 means 30 days. At most 366 days.
+    /// The token's lifetime in seconds; 0 means 30 days. At most 366 days.
     #[prost(uint64, tag = "3")]
     pub valid_for: u64,
 }
@@ -1192,7 +1196,7 @@ pub struct CreateTokenResponse {
     /// The token, for the header "authorization: Bearer TOKEN". It is shown once, and kept nowhere.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
-    /// When it expires: milliseconds since the Unix epoch.
+    /// When the token expires: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub expires_at_ms: u64,
 }
@@ -1207,19 +1211,20 @@ pub struct ListTokensResponse {
 /// A bearer token.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Token {
-    /// Its name.
+    /// The token's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The role that it grants.
+    /// The role that the token grants.
     #[prost(enumeration = "Role", tag = "2")]
     pub role: i32,
-    /// When it expires: milliseconds since the Unix epoch.
+    /// When the token expires: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub expires_at_ms: u64,
-    /// Who created it.
+    /// Who created the token.
     #[prost(string, tag = "4")]
     pub creator: ::prost::alloc::string::String,
-    /// Why this member refuses it: it has expired, or its creator's certificate is no longer valid.
+    /// Why this member refuses the token: it has expired, or its creator's certificate is no longer
+    /// valid.
     #[prost(string, optional, tag = "5")]
     pub refusal: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -1233,7 +1238,7 @@ pub struct RevokeTokenRequest {
 pub struct RevokeTokenResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuditEntriesRequest {
-    /// Only those with a higher number.
+    /// Only entries with a higher number.
     #[prost(uint64, tag = "1")]
     pub after: u64,
     /// At most this many; 0 means all.
@@ -1243,10 +1248,10 @@ pub struct ListAuditEntriesRequest {
 /// A call in the audit log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuditEntry {
-    /// Its number, the same on all members.
+    /// The entry's number, the same on all members.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// When it arrived: milliseconds since the Unix epoch.
+    /// When the call arrived: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub time_ms: u64,
     /// The member that was called.
@@ -1267,10 +1272,10 @@ pub struct AuditEntry {
     /// The name of the call.
     #[prost(string, tag = "8")]
     pub call: ::prost::alloc::string::String,
-    /// Its arguments, without secrets.
+    /// The call's arguments, without secrets.
     #[prost(string, tag = "9")]
     pub arguments: ::prost::alloc::string::String,
-    /// Its gRPC status code. Absent while it runs, and for good if the member died meanwhile.
+    /// The call's gRPC status code. Absent while it runs, and for good if the member died meanwhile.
     #[prost(int32, optional, tag = "10")]
     pub code: ::core::option::Option<i32>,
     /// What was done, or the error.
@@ -1299,13 +1304,13 @@ pub struct WatchEventsRequest {
 /// Something that happened in the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Event {
-    /// Its number. Numbers grow by one, and start anew with each generation.
+    /// The event's number. Numbers grow by one, and start anew with each generation.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// The generation of the cluster.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
-    /// When it happened: milliseconds since the Unix epoch.
+    /// When the event happened: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub time_ms: u64,
     /// What happened, such as "ike-up" or "gateway-served". Later versions may add kinds. "missed"
@@ -1318,7 +1323,7 @@ pub struct Event {
     /// What happened and why, in a sentence.
     #[prost(string, tag = "6")]
     pub text: ::prost::alloc::string::String,
-    /// The member where it happened or that it concerns; empty if none.
+    /// The member where the event happened or that it concerns; empty if none.
     #[prost(string, tag = "7")]
     pub member: ::prost::alloc::string::String,
     /// The virtual gateway, by its name or else its number; empty if none.
@@ -1330,7 +1335,7 @@ pub struct Event {
     /// The IKE SA, by our SPI; absent if the event concerns none.
     #[prost(uint64, optional, tag = "10")]
     pub ike: ::core::option::Option<u64>,
-    /// Its connection.
+    /// The IKE SA's connection.
     #[prost(string, tag = "11")]
     pub connection: ::prost::alloc::string::String,
     /// The peer's address and port.
@@ -1345,7 +1350,7 @@ pub struct Event {
     /// The Child SA, by our SPI; absent if the event concerns none.
     #[prost(uint32, optional, tag = "15")]
     pub child: ::core::option::Option<u32>,
-    /// Its name in the configuration.
+    /// The Child SA's name in the configuration.
     #[prost(string, tag = "16")]
     pub child_name: ::prost::alloc::string::String,
     /// For the kind "missed", how many events the reader has missed.
@@ -1370,52 +1375,52 @@ pub struct Alert {
     /// The member, gateway, pool or certificate.
     #[prost(string, tag = "2")]
     pub subject: ::prost::alloc::string::String,
-    /// The condition when it was raised, in a sentence.
+    /// The condition when the alert was raised, in a sentence.
     #[prost(string, tag = "3")]
     pub text: ::prost::alloc::string::String,
-    /// When it was raised: milliseconds since the Unix epoch.
+    /// When the alert was raised: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub since_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListConnectionsRequest {
-    /// Only this one.
+    /// Only this connection.
     #[prost(string, optional, tag = "1")]
     pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A configured connection.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Connection {
-    /// Its name.
+    /// The connection's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its state.
+    /// The connection's state.
     #[prost(enumeration = "TunnelState", tag = "2")]
     pub state: i32,
-    /// The number of its established IKE SAs.
+    /// The number of the connection's established IKE SAs.
     #[prost(uint32, tag = "3")]
     pub ike_sas: u32,
-    /// Its settings by name, as text for people.
+    /// The connection's settings by name, as text for people.
     #[prost(map = "string, string", tag = "4")]
     pub settings: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Its children.
+    /// The connection's children.
     #[prost(message, repeated, tag = "5")]
     pub children: ::prost::alloc::vec::Vec<ConnectionChild>,
-    /// Its latest failure among the events that are kept.
+    /// The connection's latest failure among the events that are kept.
     #[prost(message, optional, tag = "6")]
     pub last_failure: ::core::option::Option<Event>,
-    /// Its latest failure since a Child SA of it last came up, explained. A member forgets this when
-    /// it restarts.
+    /// The connection's latest failure since a Child SA of it last came up, explained. A member
+    /// forgets this when it restarts.
     #[prost(message, optional, tag = "7")]
     pub explanation: ::core::option::Option<ExplainedFailure>,
 }
 /// Why an exchange with a peer failed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainedFailure {
-    /// When, in Unix milliseconds.
+    /// The time of the failure, in Unix milliseconds.
     #[prost(uint64, tag = "1")]
     pub time_ms: u64,
     /// The peer's address and port.
@@ -1431,10 +1436,10 @@ pub struct ExplainedFailure {
 /// The attempts to bring up a child that should be up.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attempts {
-    /// Since when it is down, as far as the serving process knows, in Unix milliseconds.
+    /// Since when the child is down, as far as the serving process knows, in Unix milliseconds.
     #[prost(uint64, tag = "1")]
     pub down_since_ms: u64,
-    /// Attempts since then; zero once it has given up.
+    /// Attempts since then; zero once the member has given up.
     #[prost(uint32, tag = "2")]
     pub count: u32,
     /// The earliest time of the next attempt, in Unix milliseconds; absent if none is planned.
@@ -1450,25 +1455,26 @@ pub struct Attempts {
 /// A configured child of a connection.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConnectionChild {
-    /// Its name.
+    /// The child's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its state.
+    /// The child's state.
     #[prost(enumeration = "TunnelState", tag = "2")]
     pub state: i32,
-    /// The number of its live Child SAs.
+    /// The number of the child's live Child SAs.
     #[prost(uint32, tag = "3")]
     pub child_sas: u32,
-    /// Its settings by name, as text for people.
+    /// The child's settings by name, as text for people.
     #[prost(map = "string, string", tag = "4")]
     pub settings: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Whether the cluster keeps it up by itself. One that an operator has terminated is not wanted.
+    /// Whether the cluster keeps the child up by itself. One that an operator has terminated is not
+    /// wanted.
     #[prost(bool, tag = "5")]
     pub wanted: bool,
-    /// Set while it is wanted and not up, if the member that serves it answers.
+    /// Set while the child is wanted and not up, if the member that serves it answers.
     #[prost(message, optional, tag = "6")]
     pub attempts: ::core::option::Option<Attempts>,
 }
@@ -1483,19 +1489,19 @@ pub struct ListPoolsResponse {
 /// A pool of virtual addresses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pool {
-    /// Its name.
+    /// The pool's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its first address.
+    /// The pool's first address.
     #[prost(string, tag = "2")]
     pub first: ::prost::alloc::string::String,
-    /// Its last address.
+    /// The pool's last address.
     #[prost(string, tag = "3")]
     pub last: ::prost::alloc::string::String,
-    /// The number of its addresses, or 2^64 - 1 if there are more.
+    /// The number of the pool's addresses, or 2^64 - 1 if there are more.
     #[prost(uint64, tag = "4")]
     pub size: u64,
-    /// How many of them are leased.
+    /// How many addresses are leased.
     #[prost(uint64, tag = "5")]
     pub leased: u64,
     /// The DNS servers that peers are given.
@@ -1507,7 +1513,7 @@ pub struct ListLeasesRequest {
     /// Only addresses of this pool.
     #[prost(string, optional, tag = "1")]
     pub pool: ::core::option::Option<::prost::alloc::string::String>,
-    /// Only those leased to an identity that matches this pattern.
+    /// Only addresses leased to an identity that matches this pattern.
     #[prost(string, optional, tag = "2")]
     pub identity: ::core::option::Option<::prost::alloc::string::String>,
     /// At most this many; 0 means all. A shorter page is the last.
@@ -1523,13 +1529,13 @@ pub struct Lease {
     /// The address.
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
-    /// Its pool; empty if that is no longer configured.
+    /// The address's pool; empty if that is no longer configured.
     #[prost(string, tag = "2")]
     pub pool: ::prost::alloc::string::String,
-    /// The identity that it is leased to.
+    /// The identity that the address is leased to.
     #[prost(string, tag = "3")]
     pub identity: ::prost::alloc::string::String,
-    /// The IKE SAs that have it, by our SPI; none while IKE_AUTH is under way.
+    /// The IKE SAs that have the address, by our SPI; none while IKE_AUTH is under way.
     #[prost(uint64, repeated, tag = "4")]
     pub ikes: ::prost::alloc::vec::Vec<u64>,
 }
@@ -1538,31 +1544,32 @@ pub struct ListCertificatesRequest {}
 /// An X.509 certificate of the policy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Certificate {
-    /// Its subject.
+    /// The certificate's subject.
     #[prost(string, tag = "1")]
     pub subject: ::prost::alloc::string::String,
-    /// Its issuer.
+    /// The certificate's issuer.
     #[prost(string, tag = "2")]
     pub issuer: ::prost::alloc::string::String,
-    /// Its serial number, in hexadecimal.
+    /// The certificate's serial number, in hexadecimal.
     #[prost(string, tag = "3")]
     pub serial: ::prost::alloc::string::String,
-    /// Its subject alternative names.
+    /// The certificate's subject alternative names.
     #[prost(string, repeated, tag = "4")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The kind of its key.
+    /// The kind of the certificate's key.
     #[prost(string, tag = "5")]
     pub key: ::prost::alloc::string::String,
-    /// The start of its validity: milliseconds since the Unix epoch.
+    /// The start of the certificate's validity: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "6")]
     pub not_before_ms: u64,
-    /// The end of its validity.
+    /// The end of the certificate's validity.
     #[prost(uint64, tag = "7")]
     pub not_after_ms: u64,
-    /// Whether it is that of a CA.
+    /// Whether this is a CA certificate.
     #[prost(bool, tag = "8")]
     pub ca: bool,
-    /// Where the policy has it, such as "connection office, local" or "authority company".
+    /// Where the policy has the certificate, such as "connection office, local" or "authority
+    /// company".
     #[prost(string, repeated, tag = "9")]
     pub used_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The certificate in DER.
@@ -1580,19 +1587,19 @@ pub struct ListAuthoritiesResponse {
 /// A certification authority.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Authority {
-    /// Its name in the configuration.
+    /// The authority's name in the configuration.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Its subject.
+    /// The authority's subject.
     #[prost(string, tag = "2")]
     pub subject: ::prost::alloc::string::String,
-    /// The end of its validity: milliseconds since the Unix epoch.
+    /// The end of the authority's validity: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub not_after_ms: u64,
-    /// Its configured CRLs.
+    /// The authority's configured CRLs.
     #[prost(string, repeated, tag = "4")]
     pub crl_uris: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Its configured OCSP responders.
+    /// The authority's configured OCSP responders.
     #[prost(string, repeated, tag = "5")]
     pub ocsp_uris: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1616,7 +1623,7 @@ pub struct Algorithms {
     /// "encryption", "integrity", "prf" or "key-exchange".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Their keywords in proposals.
+    /// The algorithms' keywords in proposals.
     #[prost(string, repeated, tag = "2")]
     pub keywords: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1624,7 +1631,7 @@ pub struct Algorithms {
 pub struct ReloadCredentialsRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReloadCredentialsResponse {
-    /// What became of the policy, as a sentence.
+    /// The effect on the policy, as a sentence.
     #[prost(string, tag = "1")]
     pub policy: ::prost::alloc::string::String,
 }
@@ -1645,10 +1652,10 @@ pub struct ListBlockedResponse {
 /// Logins that have to wait because of earlier failures.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlockedLogin {
-    /// The name that they claim; empty for any.
+    /// The name that the logins claim; empty for any.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
-    /// The address or network that they come from; empty for any.
+    /// The address or network that the logins come from; empty for any.
     #[prost(string, tag = "2")]
     pub network: ::prost::alloc::string::String,
     /// Time until the next attempt.
@@ -1658,13 +1665,13 @@ pub struct BlockedLogin {
 /// A source that has reached block_threshold.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BlockedSource {
-    /// The member that limits it.
+    /// The member that limits the source.
     #[prost(string, tag = "1")]
     pub member: ::prost::alloc::string::String,
-    /// Its address or network.
+    /// The source's address or network.
     #[prost(string, tag = "2")]
     pub network: ::prost::alloc::string::String,
-    /// Its half-open and failed IKE SAs.
+    /// The source's half-open and failed IKE SAs.
     #[prost(uint32, tag = "3")]
     pub ike_sas: u32,
 }
@@ -1703,16 +1710,16 @@ pub struct ListRevisionsResponse {
 /// A version of the policy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Revision {
-    /// Its version.
+    /// The version number.
     #[prost(uint64, tag = "1")]
     pub version: u64,
-    /// When it was applied: milliseconds since the Unix epoch.
+    /// When the version was applied: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub applied_ms: u64,
-    /// Who applied it.
+    /// Who applied the version.
     #[prost(string, tag = "3")]
     pub author: ::prost::alloc::string::String,
-    /// What it changed; empty if the version before it is not kept.
+    /// What the version changed; empty if the version before it is not kept.
     #[prost(string, tag = "4")]
     pub summary: ::prost::alloc::string::String,
 }
@@ -1810,14 +1817,14 @@ pub struct CreateResourceRequest {
     /// The name of the new resource.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Its keys.
+    /// The resource's keys.
     #[prost(message, optional, tag = "3")]
     pub settings: ::core::option::Option<Settings>,
     /// The files that the settings name, by the paths that stand there.
     #[prost(message, repeated, tag = "4")]
     pub files: ::prost::alloc::vec::Vec<NamedFile>,
-    /// The resource that the new one is to stand before; it comes last if this is empty. Connections
-    /// are tried in order.
+    /// The resource that the new one is placed before; the new one comes last if this is empty.
+    /// Connections are tried in order.
     #[prost(string, tag = "5")]
     pub before: ::prost::alloc::string::String,
     /// The conditions.
@@ -1838,7 +1845,7 @@ pub struct UpdateResourceRequest {
     /// The files that the settings name, by the paths that stand there.
     #[prost(message, repeated, tag = "4")]
     pub files: ::prost::alloc::vec::Vec<NamedFile>,
-    /// The resource that this one is to stand before; it stays in its place if this is empty.
+    /// The resource that this one is placed before; this one stays in its place if this is empty.
     #[prost(string, tag = "5")]
     pub before: ::prost::alloc::string::String,
     /// The conditions.
@@ -1880,7 +1887,7 @@ pub struct ListTrafficResponse {
     /// The members that have answered, by name.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<MemberTraffic>,
-    /// Those that have not.
+    /// The members that have not answered.
     #[prost(string, repeated, tag = "2")]
     pub silent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1890,10 +1897,10 @@ pub struct MemberTraffic {
     /// The member.
     #[prost(string, tag = "1")]
     pub member: ::prost::alloc::string::String,
-    /// Milliseconds since its process started.
+    /// Milliseconds since the member's process started.
     #[prost(uint64, tag = "2")]
     pub uptime_ms: u64,
-    /// Its counters since then.
+    /// The member's counters since then.
     #[prost(message, optional, tag = "3")]
     pub data_plane: ::core::option::Option<DataPlane>,
 }
@@ -1902,7 +1909,7 @@ pub struct DiffRevisionsRequest {
     /// The version to start from.
     #[prost(uint64, tag = "1")]
     pub from: u64,
-    /// The version to compare it with; the current one if left out.
+    /// The version to compare with; the current one if left out.
     #[prost(uint64, optional, tag = "2")]
     pub to: ::core::option::Option<u64>,
 }
@@ -1917,13 +1924,13 @@ pub struct RollBackConfigRequest {
     /// The version to go back to; the one before the current one if left out.
     #[prost(uint64, optional, tag = "1")]
     pub version: ::core::option::Option<u64>,
-    /// The version that it replaces; any if left out.
+    /// The version that the rollback replaces; any if left out.
     #[prost(uint64, optional, tag = "2")]
     pub expected_version: ::core::option::Option<u64>,
     /// Report the changes without applying them.
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
-    /// Apply even if it removes virtual gateways that have IKE SAs.
+    /// Apply even if the rollback removes virtual gateways that have IKE SAs.
     #[prost(bool, tag = "4")]
     pub force: bool,
     /// As in ApplyConfigRequest.
@@ -2042,21 +2049,21 @@ impl MemberStage {
         }
     }
 }
-/// What became of a selected peer.
+/// The outcome for a selected peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum RedirectOutcome {
     Unspecified = 0,
-    /// It deleted its IKE SA, and has its Child SAs at the other gateway. Of a gateway outside this
-    /// cluster only the first is known.
+    /// The peer deleted its IKE SA, and has its Child SAs at the other gateway. For a gateway outside
+    /// this cluster, only the deletion is known.
     Left = 1,
-    /// It still has its IKE SA at the end of the wait.
+    /// The peer still has its IKE SA at the end of the wait.
     Stayed = 2,
-    /// It cannot be redirected, and was not asked.
+    /// The peer cannot be redirected, and was not asked.
     Skipped = 3,
-    /// Its IKE SA ended for another reason.
+    /// The peer's IKE SA ended for another reason.
     Closed = 4,
-    /// It deleted its IKE SA, and lacks Child SAs at the other gateway at the end of the wait.
+    /// The peer deleted its IKE SA, and lacks Child SAs at the other gateway at the end of the wait.
     Lost = 5,
 }
 impl RedirectOutcome {
@@ -2281,13 +2288,13 @@ impl Role {
 #[repr(i32)]
 pub enum TunnelState {
     Unspecified = 0,
-    /// It has no SA.
+    /// There is no SA.
     Down = 1,
-    /// It has no SA, and we are setting up an IKE SA of the connection.
+    /// There is no SA, and we are setting up an IKE SA of the connection.
     Connecting = 2,
-    /// It has at least one SA whose peer is not unresponsive.
+    /// There is at least one SA whose peer is not unresponsive.
     Up = 3,
-    /// It has SAs, but each of their peers has left a request unanswered for some seconds, and has
+    /// There are SAs, but each of their peers has left a request unanswered for some seconds, and has
     /// sent nothing else.
     Unresponsive = 4,
 }
@@ -2956,7 +2963,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "RemoveMember"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns who the member takes the caller for.
+        /// Returns the caller's identity and role.
         pub async fn get_caller(
             &mut self,
             request: impl tonic::IntoRequest<super::GetCallerRequest>,
@@ -3203,7 +3210,7 @@ pub mod admin_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Returns the events of the whole cluster in order. An event has the same number on all members,
-        /// so a reader can go on at any of them. OUT_OF_RANGE if the number is not of this cluster's
+        /// so a reader can resume at any of them. OUT_OF_RANGE if the number is not of this cluster's
         /// history; UNAVAILABLE, while following, once this member has no majority.
         pub async fn watch_events(
             &mut self,
@@ -3956,7 +3963,7 @@ pub mod admin_server {
             tonic::Response<super::RemoveMemberResponse>,
             tonic::Status,
         >;
-        /// Returns who the member takes the caller for.
+        /// Returns the caller's identity and role.
         async fn get_caller(
             &self,
             request: tonic::Request<super::GetCallerRequest>,
@@ -4048,7 +4055,7 @@ pub mod admin_server {
             + std::marker::Send
             + 'static;
         /// Returns the events of the whole cluster in order. An event has the same number on all members,
-        /// so a reader can go on at any of them. OUT_OF_RANGE if the number is not of this cluster's
+        /// so a reader can resume at any of them. OUT_OF_RANGE if the number is not of this cluster's
         /// history; UNAVAILABLE, while following, once this member has no majority.
         async fn watch_events(
             &self,

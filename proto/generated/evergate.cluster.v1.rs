@@ -10,7 +10,7 @@ pub struct Generation {
     /// The generation number, starting at 1.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// When it was founded, in milliseconds of Unix time; 0 for the first.
+    /// When the generation was founded, in milliseconds of Unix time; 0 for the first.
     #[prost(uint64, tag = "2")]
     pub founded: u64,
 }
@@ -55,7 +55,7 @@ pub struct HelloReply {
     /// No cluster was formed yet, as far as this member knows.
     #[prost(bool, tag = "1")]
     pub forming: bool,
-    /// The members as it knows them, encoded with postcard.
+    /// The members as the responder knows them, encoded with postcard.
     #[prost(bytes = "bytes", tag = "2")]
     pub members: ::prost::bytes::Bytes,
     /// The responder's generation, unless its log is empty.
@@ -179,7 +179,7 @@ pub mod member_client {
             self
         }
         /// One AppendEntries of Raft: heartbeats. The answer also has the time for which the member keeps
-        /// to a leader that it has heard.
+        /// recognising a leader that it has heard from.
         pub async fn append(
             &mut self,
             request: impl tonic::IntoRequest<super::Payload>,
@@ -496,7 +496,7 @@ pub mod member_server {
     #[async_trait]
     pub trait Member: std::marker::Send + std::marker::Sync + 'static {
         /// One AppendEntries of Raft: heartbeats. The answer also has the time for which the member keeps
-        /// to a leader that it has heard.
+        /// recognising a leader that it has heard from.
         async fn append(
             &self,
             request: tonic::Request<super::Payload>,

@@ -18,7 +18,7 @@ pub mod call_request {
         /// Requests the data plane counters of Child SAs that this member serves.
         #[prost(message, tag = "4")]
         Count(super::CountRequest),
-        /// Only the leader does these.
+        /// Only the leader handles these requests.
         #[prost(message, tag = "5")]
         AddMember(crate::admin::AddMemberRequest),
         #[prost(message, tag = "6")]
@@ -31,7 +31,7 @@ pub mod call_request {
         /// Asks one peer to go to another gateway.
         #[prost(message, tag = "9")]
         Redirect(super::RedirectPeer),
-        /// These two concern only this member.
+        /// These two requests concern only this member.
         #[prost(message, tag = "20")]
         Blocked(crate::admin::ListBlockedRequest),
         #[prost(message, tag = "21")]
@@ -158,25 +158,25 @@ pub struct ExamineRequest {}
 /// The result of a member's self-check.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Examination {
-    /// Its clock, in milliseconds of Unix time.
+    /// The member's clock, in milliseconds of Unix time.
     #[prost(uint64, tag = "1")]
     pub unix_ms: u64,
-    /// The name of the leader, if it knows one.
+    /// The name of the leader, if the member knows one.
     #[prost(string, tag = "2")]
     pub leader: ::prost::alloc::string::String,
-    /// The index of the last entry of the log that it has applied.
+    /// The index of the last entry of the log that the member has applied.
     #[prost(uint64, tag = "3")]
     pub applied: u64,
     /// The lease duration.
     #[prost(uint64, tag = "4")]
     pub lease_ms: u64,
-    /// The shortest remaining lease among the gateways it serves.
+    /// The shortest remaining lease among the gateways that the member serves.
     #[prost(uint64, optional, tag = "5")]
     pub remaining_ms: ::core::option::Option<u64>,
-    /// Addresses of virtual gateways that are on its interfaces.
+    /// Addresses of virtual gateways that are on the member's interfaces.
     #[prost(string, repeated, tag = "6")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Free and total space of the disk with its state; zero if unknown.
+    /// Free and total space of the disk with the member's state; zero if unknown.
     #[prost(uint64, tag = "7")]
     pub free_bytes: u64,
     #[prost(uint64, tag = "8")]
@@ -184,28 +184,28 @@ pub struct Examination {
     /// The program version.
     #[prost(string, tag = "9")]
     pub version: ::prost::alloc::string::String,
-    /// The highest version of the replicated format that it supports.
+    /// The highest version of the replicated format that the member supports.
     #[prost(uint32, tag = "10")]
     pub format_version: u32,
-    /// The reason it stopped serving; empty if it is healthy.
+    /// The reason the member stopped serving; empty if it is healthy.
     #[prost(string, tag = "11")]
     pub failure: ::prost::alloc::string::String,
-    /// Expiry of its cluster certificate in Unix milliseconds; zero if unknown.
+    /// Expiry of the member's cluster certificate in Unix milliseconds; zero if unknown.
     #[prost(uint64, tag = "12")]
     pub certificate_ends_ms: u64,
-    /// The beginning of its validity, in the same form.
+    /// The beginning of that certificate's validity, in the same form.
     #[prost(uint64, tag = "18")]
     pub certificate_begins_ms: u64,
-    /// Descriptions of problems with its kernel configuration.
+    /// Descriptions of problems with the member's kernel configuration.
     #[prost(string, repeated, tag = "13")]
     pub kernel: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Descriptions of networks that the policy cuts it off from.
+    /// Descriptions of networks that the policy cuts the member off from.
     #[prost(string, repeated, tag = "14")]
     pub cut_off: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Other findings about itself, its host and its gateways, with the member field left empty.
+    /// Other findings about the member, its host and its gateways, with the member field left empty.
     #[prost(message, repeated, tag = "15")]
     pub findings: ::prost::alloc::vec::Vec<crate::admin::Finding>,
-    /// The longest delay of a lease renewal, and the time in which it has looked for one.
+    /// The longest delay of a lease renewal, and the time in which the member has measured delays.
     #[prost(uint64, tag = "16")]
     pub renewal_delay_ms: u64,
     #[prost(uint64, tag = "17")]
