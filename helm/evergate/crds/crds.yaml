@@ -38,125 +38,387 @@ spec:
               tunnels carry.
             properties:
               accounting:
-                description: The RADIUS group that keeps accounts of all its peers.
-                nullable: true
+                description: >-
+                  The RADIUS group that does the accounting for this connection's sessions,
+                  however its peers authenticate.
+                type: string
+              childless:
+                description: "Whether IKE SAs are set up without a Child SA (RFC 6023). The Child SA then gets its own exchange, optionally with its own key exchange. `\"allow\"`: the peer may do so. `\"prefer\"`: we do too, if the peer supports it. `\"force\"`: both must; a Child SA in IKE_AUTH is rejected with NO_ADDITIONAL_SAS. `\"never\"`: neither does. Default: \"allow\"."
+                enum:
+                - allow
+                - prefer
+                - force
+                - never
                 type: string
               children:
                 additionalProperties:
-                  description: A pair of ESP SAs.
                   properties:
                     closeAction:
-                      description: "What follows when the peer closes it: none, trap or start."
-                      nullable: true
+                      description: "Action when the peer closes the Child SA or it expires. An SA terminated by an operator stays down until the next start, takeover or policy change. Default: as `start_action`."
+                      enum:
+                      - none
+                      - trap
+                      - start
                       type: string
+                    copyDf:
+                      description: "Set DF on outer packets; oversized packets are fragmented before encryption, or their sender is notified. With `false`, outer packets have no DF and may be fragmented here or en route, and senders are not notified. Use that where path MTU discovery fails. It is expensive in user space, because packets are sent one by one. The kernel (`xfrm`) still notifies senders of packets too large for our own device. Tunnel mode only. Default: true."
+                      type: boolean
+                    copyDscp:
+                      description: "Copy DSCP from the inner header to the outer one (`\"out\"`; otherwise it is zero there), from the outer header to the inner one (`\"in\"`), or both ways (`\"yes\"`). Copying inwards trusts every router on the way. Default: \"out\"."
+                      enum:
+                      - out
+                      - in
+                      - "yes"
+                      - "no"
+                      type: string
+                    copyEcn:
+                      description: "Copy ECN to the outer header, and congestion marks to the inner one (RFC 6040). Otherwise outer packets are marked as not ECN-capable. Default: true."
+                      type: boolean
                     dpdAction:
-                      description: "What follows when the peer is dead: clear, trap or restart."
-                      nullable: true
+                      description: "Action when dead peer detection (DPD) finds that the peer has stopped responding, or when the peer proves that it has lost the SA (`crash_detection`). Default: as `start_action`."
+                      enum:
+                      - clear
+                      - trap
+                      - restart
+                      - none
+                      - start
                       type: string
                     espProposals:
-                      description: ESP proposals in order of preference, such as aes256gcm16.
+                      description: "Proposals to offer and accept, in order of preference. With the default, there is a key exchange (perfect forward secrecy, PFS) if the peer wants one. Default: [\"default\"]."
                       items:
                         type: string
-                      nullable: true
+                      minItems: 1
                       type: array
+                    hwOffload:
+                      description: "Offload encryption and decryption to the NIC that has our outer address. `\"auto\"`: if supported. `\"crypto\"` (or `\"yes\"`): required, or the Child SA fails (`plane-refused`). Needs `xfrm`; `\"auto\"` has no effect in user space. See operations. Default: \"no\"."
+                      enum:
+                      - "no"
+                      - auto
+                      - crypto
+                      - "yes"
+                      type: string
                     inactivity:
-                      description: "The time without traffic after which it is deleted. Default: never."
-                      nullable: true
+                      description: "Delete the Child SA after this long without a packet in either direction; its IKE SA stays. A rekey does not restart the time, and a takeover does. Only a trap brings it back. Zero: never. Default: \"0s\"."
                       type: string
                     interface:
-                      description: For a route-based tunnel, its interface, which a ConfigMap defines.
-                      nullable: true
+                      description: "Makes the child route-based: it carries what is routed into this one of `[interfaces]`, and no routes are made for `remote_ts`."
                       type: string
+                    iptfsBandwidth:
+                      description: >-
+                        Send outer packets of one size at this constant rate, from `"10kbit"` to
+                        `"10Gbit"`, counting their IP headers, and padded where there is nothing to send. The
+                        Child SA then exists with IP-TFS or not at all. Not with `per_cpu_sas`. Without
+                        this key, packets are sent on demand. Changes of the `iptfs_` keys apply from the
+                        next rekey.
+                      type: string
+                    iptfsFragmentation:
+                      description: "Spread inner packets over several outer ones, unless the peer forbids it. Otherwise the senders of packets that do not fit are notified. Fragments are accepted either way. Default: true."
+                      type: boolean
+                    iptfsMaxQueueSize:
+                      description: "Bytes of inner packets that may wait for `iptfs_bandwidth`. More are dropped. Default: 1048576."
+                      maximum: 67108864.0
+                      minimum: 16384.0
+                      type: integer
+                    iptfsPacketSize:
+                      description: "Size of a full outer IP packet in bytes, at most the path MTU, and up to a cipher block less. Zero: the path MTU. Default: 0."
+                      maximum: 65535.0
+                      minimum: 0.0
+                      type: integer
+                    iptfsReorderWindow:
+                      description: "How many outer packets may overtake one before the fragments that wait for it are dropped. Whole packets never wait. Default: 16."
+                      maximum: 255.0
+                      minimum: 0.0
+                      type: integer
+                    lifeBytes:
+                      description: "Delete after this much traffic. Zero: never; otherwise it must exceed the rekey limit. The rekey always gets 10 s. If the peer rejects it, an immediate reauthentication creates a new Child SA. A peer that initiated the IKE SA is asked to reauthenticate, and is otherwise left to do the rekey. Default: 110 % of `rekey_bytes`."
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    lifePackets:
+                      description: "Like `life_bytes`, in packets. Default: 110 % of `rekey_packets`."
+                      format: int64
+                      minimum: 0.0
+                      type: integer
                     lifeTime:
-                      description: "The time after which it is deleted. Default: 110 % of rekeyTime."
-                      nullable: true
+                      description: "Delete after this time. Zero: never; otherwise it must exceed `rekey_time`. A peer that initiated the IKE SA and rejects our rekeys is left to do the rekey. Without this key, each rejection then grants the SA the same time again, up to an age of 25 hours. A value that you set is never exceeded by more than a second; such a peer is asked to reauthenticate. Default: 110 % of `rekey_time`."
                       type: string
                     localTs:
-                      description: The networks on our side, such as 10.10.2.0/24.
+                      description: "Local traffic selectors: the networks on our side. Default: [\"dynamic\"]."
                       items:
                         type: string
-                      nullable: true
+                      minItems: 1
                       type: array
+                    markIn:
+                      description: >-
+                        Only packets with this mark are accepted from the tunnel. With `xfrm` they
+                        carry the outer packet's mark, unless `set_mark_in` changes it.
+                      type: string
+                    markOut:
+                      description: >-
+                        Only packets with this mark enter the tunnel, which distinguishes children with
+                        the same selectors. Firewall rules must set the mark before the route lookup
+                        (`prerouting`, and `output` of type `route`).
+                      type: string
+                    maxPerCpuSas:
+                      description: "Maximum number of per-CPU Child SAs for the same selectors, besides the fallback SA. We ask for no more, and refuse the peer more (TS_MAX_QUEUE). Default: 64."
+                      maximum: 64.0
+                      minimum: 1.0
+                      type: integer
+                    mode:
+                      description: "`\"transport\"`: omit the inner IP header if both ends agree and the Child SA is between their outer addresses (which is what `dynamic` means without virtual addresses); otherwise use tunnel mode. See Transport mode. `\"iptfs\"`: a tunnel with IP-TFS if the peer agrees. `\"pass\"`: a bypass policy instead of a Child SA. Packets from any source to its `remote_ts` follow the host's own routes, even if another child's `remote_ts` covers them. Default: \"tunnel\"."
+                      enum:
+                      - tunnel
+                      - transport
+                      - iptfs
+                      - pass
+                      type: string
+                    perCpuSas:
+                      description: "If the peer agrees, negotiate a Child SA for each CPU (RFC 9611), so that its traffic can use all of them. Default: false."
+                      type: boolean
                     priority:
-                      description: Of children with the same networks, the lowest value sends. Default is 0.
-                      format: int32
+                      description: "Of the Child SAs with the same selectors that are up, the one with the lowest value sends. Narrower selectors still come first. Default: 0."
+                      maximum: 4294967295.0
                       minimum: 0.0
-                      nullable: true
+                      type: integer
+                    randBytes:
+                      description: "Maximum random amount by which a rekey is brought forward. Default: `life_bytes` less `rekey_bytes`."
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    randPackets:
+                      description: "Like `rand_bytes`, in packets. Default: `life_packets` less `rekey_packets`."
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    randTime:
+                      description: "Maximum random time by which a rekey is brought forward, capped at half of `rekey_time`. Default: `life_time` less `rekey_time`."
+                      type: string
+                    rekeyBytes:
+                      description: "Rekey after this many bytes of inner traffic in one direction. Zero: no limit. After a takeover, counting resumes from the last reported count, which is short by at most a 64th plus the last second's traffic. Default: 0."
+                      format: int64
+                      minimum: 0.0
+                      type: integer
+                    rekeyPackets:
+                      description: "Like `rekey_bytes`, in packets. Default: 0."
+                      format: int64
+                      minimum: 0.0
                       type: integer
                     rekeyTime:
-                      description: "The time after which it is rekeyed. Default: 1h."
-                      nullable: true
+                      description: "Rekey the Child SA after this time. Zero: never. Default: \"1h\"."
                       type: string
                     remoteTs:
-                      description: "The networks on the peer's side. Default: dynamic, the peer's own address."
+                      description: "Remote traffic selectors. These prefixes are protected from startup, with or without a Child SA. However wide they are, members reach each other directly, and a peer is never granted a single address that belongs to a member, a virtual gateway or a pool, except its own virtual address. Default: [\"dynamic\"]."
                       items:
                         type: string
-                      nullable: true
+                      minItems: 1
                       type: array
+                    replayWindow:
+                      description: "Size of the anti-replay window in packets. 0 accepts replayed packets, which an anycast peer needs, whose machines count separately. Extended sequence numbers are then not negotiated, and a changed NAT mapping is not learnt from ESP. Default: 1024."
+                      maximum: 4096.0
+                      minimum: 0.0
+                      type: integer
+                    setMarkIn:
+                      description: Mark to set on inbound packets after decryption, or `"%same"`.
+                      type: string
+                    setMarkOut:
+                      description: >-
+                        Mark to set on outer packets, for routing rules and firewalls, or `"%same"`.
+                        Its bits must not overlap the `mark` of `[dataplane]`; with `xfrm`, the remaining
+                        bits come from the inner packet.
+                      type: string
                     startAction:
-                      description: "Whether we initiate it: none, trap (on traffic) or start."
-                      nullable: true
+                      description: "`\"start\"`: initiate. `\"trap\"`: initiate on the first matching packet; packets are dropped until the SA is up. In both cases, if the peer narrows the selectors, further Child SAs follow. Requires a single address or a name in `remote_addrs`, except for a mesh. Failed attempts are retried after 1 s, doubling up to 60 s, with jitter of a quarter either way. Default: \"none\"."
+                      enum:
+                      - none
+                      - trap
+                      - start
+                      type: string
+                    wesp:
+                      description: "Ask for and grant Wrapped ESP (RFC 5840). `\"yes\"` uses ESP if the peer declines, or a member has the data plane `xfrm`; with `\"require\"` there is no Child SA then. Default: \"no\"."
+                      enum:
+                      - "no"
+                      - "yes"
+                      - require
                       type: string
                   type: object
-                description: The Child SAs, by name.
+                description: >-
+                  The connection's Child SAs, by name. A connection without children carries no
+                  traffic.
                 minProperties: 1
                 type: object
+              crashDetection:
+                description: "Exchange tokens with which an end that has lost the SA can prove it at once (RFC 6290). After we rekey the IKE SA or change our address, a new token costs an exchange: `\"yes\"` spends it on peers that sent a token themselves, `\"always\"` on all. No token is sent in the clear if every connection has `\"no\"`. Default: \"yes\"."
+                enum:
+                - "no"
+                - "yes"
+                - always
+                type: string
+              downgradePrevention:
+                description: "Authenticate both IKE_SA_INIT messages if the peer supports it, so that an attacker cannot remove the stronger proposals. `\"require\"` rejects other peers; `ctl sas --json` shows which peers have it. As responder, we announce it if any connection for the two addresses does. Default: \"yes\"."
+                enum:
+                - "no"
+                - "yes"
+                - require
+                type: string
               dpdDelay:
-                description: The silence after which a liveness check is sent, such as 30s.
-                nullable: true
+                description: "Dead peer detection (DPD) interval: send a liveness check after this long without an authentic message or packet from the peer. Zero: check only if we have sent packets but received none for 20 s, and the result matters: `dpd_action` is not `\"clear\"`, or the peer now has another IKE SA. Default: \"0s\"."
+                type: string
+              enableTcp:
+                description: "Whether we initiate this connection over TCP: never, when the peer does not answer over UDP, or always. Peers may use TCP regardless of this setting. Default: \"no\"."
+                enum:
+                - "no"
+                - fallback
+                - "yes"
                 type: string
               encap:
-                description: Whether ESP is encapsulated in UDP even without a NAT.
-                nullable: true
+                description: "Always encapsulate ESP in UDP (forced NAT-T), by pretending to be behind a NAT. Default: false."
                 type: boolean
+              followRedirects:
+                description: "Follow redirects on IKE SAs that we initiate. The other gateway must match `remote.id`, but need not be in `remote_addrs`. Never done if a `remote_ts` is `dynamic`. Default: true."
+                type: boolean
+              fragmentSize:
+                description: "Maximum IP packet size for an IKE message, in bytes; longer messages are fragmented. 0 means 1280, except that over IPv4 an additional key exchange goes whole up to 1330, so that ML-KEM-768 takes one datagram. Set 1280 for a path that is that narrow and loses IP fragments. Default: 0."
+                maximum: 65535.0
+                minimum: 0.0
+                type: integer
+              fragmentation:
+                description: "Fragment long IKE messages if the peer supports it (RFC 7383). `\"accept\"`: accept fragments, but send none. `\"no\"`: neither. swanctl's `\"force\"` is taken as `\"yes\"`, since IKEv2 never fragments its first messages. Default: \"yes\"."
+                enum:
+                - "yes"
+                - accept
+                - "no"
+                - force
+                type: string
+              keyingtries:
+                description: "Number of consecutive setup attempts for `start_action`, `close_action` or `dpd_action`; each tries all addresses. Zero: unlimited. (swanctl's default is 1.) Default: 0."
+                maximum: 4294967295.0
+                minimum: 0.0
+                type: integer
               local:
-                default: {}
-                description: How we authenticate.
+                description: "Our identity and authentication. Several tables are rounds. Default: a pre-shared key."
                 properties:
+                  aaaId:
+                    description: "The name in the certificate of the EAP-TLS server, if that is not the gateway. Default: the peer's identity."
+                    type: string
                   auth:
-                    description: "psk, pubkey, or a kind of signature. Default: psk."
-                    nullable: true
+                    description: "How we authenticate: `\"psk\"`, a kind of signature such as `\"pubkey\"`, `\"eap-mschapv2\"`, `\"eap-tls\"` or `\"eap\"`. `\"eap\"` is either method, as far as there is a password or a certificate. On a gateway, EAP here means that the gateway signs nothing (EAP-only). Default: `\"pubkey\"` with `certs` or `pubkeys`, else `\"psk\"`."
+                    type: string
+                  certs:
+                    description: "Our certificates, for signature authentication and EAP-TLS. The first one compatible with the peer and `auth` is used, preferring one that the peer requests. Each file is PEM, with the intermediates in any order unless they are in `[authorities]`, a single DER certificate, or a PKCS #12 file that `[secrets]` names too. The private key must be in a `[secrets.NAME]` table."
+                    items:
+                      properties:
+                        key:
+                          description: The key within that Secret.
+                          type: string
+                        name:
+                          description: The name of a Secret.
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    type: array
+                  eapId:
+                    description: "Our user name in EAP. Default: our identity."
                     type: string
                   id:
-                    description: "Our identity. Default: the certificate's subject, or the gateway's address."
-                    nullable: true
+                    description: "Our identity. The certificate should contain it, or peers will reject the certificate. If this key is omitted, an initiator may also ask for any name or address that is in all our `certs`. Default: the subject of our certificate, or our outer address."
                     type: string
+                  passwordFile:
+                    description: File with our password for EAP-MSCHAPv2.
+                    properties:
+                      key:
+                        description: The key within that Secret.
+                        type: string
+                      name:
+                        description: The name of a Secret.
+                        type: string
+                    required:
+                    - key
+                    - name
+                    type: object
+                  pubkeys:
+                    description: >-
+                      Our raw public keys, for signature authentication. `certs` take precedence
+                      unless the peer requests a raw key. PEM (`BEGIN PUBLIC KEY`) or DER; the private key
+                      is configured as for a certificate.
+                    items:
+                      properties:
+                        key:
+                          description: The key within that Secret.
+                          type: string
+                        name:
+                          description: The name of a Secret.
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    type: array
                   tlsSecret:
                     description: The Secret with our certificate and its key, in tls.crt and tls.key.
-                    nullable: true
                     type: string
                 type: object
               localAddrs:
-                description: "The gateway addresses that it applies to. Default: all."
+                description: "Our outer addresses: an address, a network in CIDR notation or `%any`. Names are not resolved. When we initiate, the one that the kernel would choose comes first; if the peer does not answer, up to three others are tried in turn. Default: any."
                 items:
                   type: string
-                nullable: true
                 type: array
               maxDevices:
-                description: "The IKE SAs of one user, 0 for any number. Default for people: 10."
-                format: int32
-                nullable: true
+                description: "IKE SAs that one user or identity may initiate, counted over all virtual gateways and all connections that have a limit and the same credentials. A further one displaces the oldest. 0: any number, as a load test under one name needs. Default: 10 with EAP, or with `pools` unless `unique = \"never\"`; otherwise 0."
+                maximum: 65535.0
+                minimum: 0.0
                 type: integer
-              mobike:
-                description: "Whether peers may change their addresses. Default: true."
-                nullable: true
+              messageIdSync:
+                description: "Announce and use RFC 6311: synchronisation of Message IDs and of ESP replay counters after a failover at either end. Default: true."
                 type: boolean
+              mobike:
+                description: "Allow an IKE SA's outer addresses to change, if the peer agrees (MOBIKE, RFC 4555): see operations. `remote_addrs` and `local_addrs` restrict the new addresses. Default: true."
+                type: boolean
+              overBytes:
+                description: "Delete the IKE SA once traffic exceeds the rekey or reauthentication limit by this much; it always gets 10 s to be replaced. If the peer rejects a rekey, we reauthenticate immediately. If the peer initiated the connection, it is asked to reauthenticate, and the IKE SA stays up if it only rejects rekeys. Default: a tenth of the larger of `rekey_bytes` and `reauth_bytes`."
+                format: int64
+                minimum: 0.0
+                type: integer
+              overPackets:
+                description: "Like `over_bytes`, in packets. Default: a tenth of the larger of `rekey_packets` and `reauth_packets`."
+                format: int64
+                minimum: 0.0
+                type: integer
+              overTime:
+                description: "Delete the IKE SA at most this long after its rekey or reauthentication was due. An initiator that rejects our rekeys is left to do the rekey, up to an age of 25 hours; nothing prolongs `reauth_time`. Default: a tenth of the longer of `rekey_time` and `reauth_time`."
+                type: string
               pools:
-                description: The pools from which peers get their addresses.
+                description: >-
+                  Pools from which a peer can request one virtual address per family. If set, a
+                  peer without an address from them gets no Child SA (FAILED_CP_REQUIRED), however
+                  it requests one.
                 items:
                   type: string
-                nullable: true
                 type: array
+              ppkId:
+                description: "The post-quantum pre-shared key (PPK, RFC 8784) to use when we initiate: one of the `ids` of a `[ppks.NAME]` table."
+                type: string
+              ppkIntermediate:
+                description: "Mix the PPK in before IKE_AUTH if the peer can (RFC 9867), so that it also protects the identities and the first IKE SA. That takes one more round trip unless there is an additional key exchange. `\"require\"` rejects other peers, and implies `ppk_required`. As responder, we agree if any connection for the two addresses does. Default: \"yes\"."
+                enum:
+                - "no"
+                - "yes"
+                - require
+                type: string
+              ppkRequired:
+                description: "Reject peers that use no PPK. Otherwise, peers that do not know the key continue without it. Default: false."
+                type: boolean
               priority:
                 description: "Connections with a higher priority are tried first, equal ones by name. Default: 0."
                 format: int32
                 nullable: true
                 type: integer
               proposals:
-                description: IKE proposals in order of preference, such as aes256gcm16-prfsha384-x25519.
+                description: "Proposals to offer and accept, in order of preference. A rekey keeps the suite, and always the pseudo-random function, which changes only on reauthentication. Default: [\"default\"]."
                 items:
                   type: string
-                nullable: true
+                minItems: 1
                 type: array
               psk:
                 description: >-
@@ -174,105 +436,216 @@ spec:
                 - key
                 - name
                 type: object
+              randBytes:
+                description: "Maximum random amount by which a rekey or reauthentication is brought forward, capped at half the limit. Default: `over_bytes`."
+                format: int64
+                minimum: 0.0
+                type: integer
+              randPackets:
+                description: "Like `rand_bytes`, in packets. Default: `over_packets`."
+                format: int64
+                minimum: 0.0
+                type: integer
+              randTime:
+                description: "Maximum random time by which a rekey or reauthentication is brought forward, capped at half the interval. Default: `over_time`."
+                type: string
+              reauthBytes:
+                description: "Reauthenticate, make-before-break, after this many bytes since the last authentication; a rekey does not reset the count. If the peer initiated the connection, it is asked to do so immediately (RFC 4478). Zero: no limit. After a takeover, counting resumes from the last reported count, which is short by at most a 64th plus the last second's traffic. Default: 0."
+                format: int64
+                minimum: 0.0
+                type: integer
+              reauthPackets:
+                description: "Like `reauth_bytes`, in packets. Default: 0."
+                format: int64
+                minimum: 0.0
+                type: integer
               reauthTime:
-                description: "The time after which the peer authenticates again. Default: never."
-                nullable: true
+                description: "Reauthenticate after this time, make-before-break: a new IKE SA is authenticated and gets its Child SAs before the old one is deleted. The original initiator does this; if that is the peer, we ask it to when the time is up (RFC 4478). A rekey does not reset the timer. Zero: never, unless the peer requests it. Default: \"0s\"."
                 type: string
               redirect:
-                description: "Where new peers are redirected to: no, load, a gateway, an address or a host name."
-                nullable: true
+                description: "Where new peers are redirected to (RFC 5685). `\"no\"`: nowhere. `\"load\"`: to a less loaded gateway. The name of a gateway: there, while it is available. An address, or a host name with a dot: to another site. Peers that do not support redirects, or were just redirected, are served where they are. Default: \"no\"."
                 type: string
+              redirectInAuth:
+                description: "Where only its identity tells where a peer belongs, redirect it in IKE_AUTH instead of serving it first. Do not set this for strongSwan before 5.9.12. Default: false."
+                type: boolean
+              rekeyBytes:
+                description: "Rekey the IKE SA once its Child SAs have carried this many bytes of inner traffic under its current keys, summed over both directions. This bounds the traffic protected by one key exchange if Child SAs have none of their own. Zero: no limit. Default: 0."
+                format: int64
+                minimum: 0.0
+                type: integer
+              rekeyPackets:
+                description: "Like `rekey_bytes`, in packets. Default: 0."
+                format: int64
+                minimum: 0.0
+                type: integer
               rekeyTime:
-                description: "The time after which the IKE SA is rekeyed. Default: 4h."
-                nullable: true
+                description: "Rekey the IKE SA after this time. Zero: never. Default: `\"4h\"`; with `reauth_time` never."
                 type: string
               remote:
-                default: {}
-                description: How the peer authenticates.
+                description: "The peer's identity and authentication. Several tables are rounds. Default: any identity, with a pre-shared key."
                 properties:
                   auth:
-                    description: "psk, pubkey, a signature, eap-mschapv2, eap-tls, eap-dynamic or eap-radius. Default: psk."
-                    nullable: true
+                    description: "How the peer authenticates: `\"psk\"`, a kind of signature such as `\"pubkey\"`, `\"eap-mschapv2\"`, `\"eap-tls\"`, `\"eap-dynamic\"` or `\"eap-radius\"`. One side may have a pre-shared key, and the other a certificate. EAP is the last round. `\"eap-dynamic\"` offers a password, and EAP-TLS if there are `cacerts` or `certs`. Default: `\"pubkey\"` with `certs`, `cacerts` or `pubkeys`, else `\"psk\"`."
                     type: string
-                  caCerts:
-                    description: The CAs that may have issued the peer's certificate.
+                  cacerts:
+                    description: "CAs accepted as issuers of the peer's certificate, or its own self-signed certificate. If the issuer of such a CA is configured, the chain goes on to that issuer, so that its revocations and constraints apply. Default: all of `[authorities]`, but none for EAP-TLS."
                     items:
-                      description: A key of a Secret in the same namespace.
                       properties:
                         key:
-                          description: The key within it.
+                          description: The key within that Secret.
                           type: string
                         name:
-                          description: The name of the Secret.
+                          description: The name of a Secret.
                           type: string
                       required:
                       - key
                       - name
                       type: object
-                    nullable: true
+                    type: array
+                  certs:
+                    description: >-
+                      Pinned peer certificates. They need no CA; only validity period and key usage
+                      are checked.
+                    items:
+                      properties:
+                        key:
+                          description: The key within that Secret.
+                          type: string
+                        name:
+                          description: The name of a Secret.
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
                     type: array
                   eapId:
-                    description: "With EAP, the accepted users, as a pattern. Default: any."
-                    nullable: true
+                    description: "Accepted users, by the identity that EAP has proved. `id` is checked too, but only against what the device claims. Default: `id`."
                     type: string
                   groups:
-                    description: "With EAP, the groups of which a user must be in one. Default: any user."
+                    description: "With EAP, the user must be in one of these groups. Default: any user."
                     items:
                       type: string
-                    nullable: true
                     type: array
                   id:
-                    description: "The peer's identity, or a pattern such as *@example.org. Default: any."
-                    nullable: true
+                    description: "Accepted peer identities. With signature authentication, the peer's certificate must also confirm its identity. Default: `\"%any\"`."
                     type: string
+                  ipseckey:
+                    description: "Look the peer's key up in DNS, under its identity, and accept nothing else. Needs `id`, and implies `auth = \"pubkey\"`. Default: false."
+                    type: boolean
+                  nameServers:
+                    description: "The recursive name servers for `ipseckey`. Default: those of `/etc/resolv.conf`."
+                    items:
+                      type: string
+                    type: array
+                  pubkeys:
+                    description: Accepted raw public keys of the peer.
+                    items:
+                      properties:
+                        key:
+                          description: The key within that Secret.
+                          type: string
+                        name:
+                          description: The name of a Secret.
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    maxItems: 16
+                    type: array
                   radius:
-                    description: "With eap-radius, the RADIUS group. Default: the only one."
-                    nullable: true
+                    description: "The RADIUS server group of `\"eap-radius\"`. Default: the only group."
                     type: string
                   revocation:
-                    description: "How revocation is checked: relaxed, ifuri or strict."
-                    nullable: true
+                    description: "Policy for checking revocations. Leaving the key out is a warning if a CA has `crl_uris` or `ocsp_uris` but no `crl`. Default: \"relaxed\"."
+                    enum:
+                    - strict
+                    - ifuri
+                    - relaxed
                     type: string
+                  trustAnchors:
+                    description: "Files of DNSKEY records at which DNSSEC validation for `ipseckey` begins. Default: the keys of the Internet's root zone."
+                    items:
+                      properties:
+                        key:
+                          description: The key within that Secret.
+                          type: string
+                        name:
+                          description: The name of a Secret.
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    type: array
                 type: object
               remoteAddrs:
-                description: "The peer's addresses, networks or host names. Default: any."
+                description: "The peer's outer addresses, in the same forms as `local_addrs`, or host names. When we initiate, single addresses are tried in order, followed by those that the names resolve to; names are resolved on every attempt. If the list contains a name, peers may connect from anywhere. Default: any."
                 items:
                   type: string
-                nullable: true
                 type: array
               remotePort:
-                description: "The port to initiate to. Default: 500."
-                format: int32
+                description: "The peer's UDP port, when we initiate. Default: 500."
                 maximum: 65535.0
-                minimum: 1.0
-                nullable: true
+                minimum: 0.0
                 type: integer
+              returnRoutability:
+                description: "Packets go to a new address of the peer only after it has answered from there (RFC 4555 §3.7). Default: true."
+                type: boolean
               sendCert:
-                description: "When our certificate is sent: auto, always, ifasked or never."
-                nullable: true
+                description: "When to send our certificate and its intermediates. `\"ifasked\"`: on the peer's request. `\"auto\"`: also to an initiator that requests nothing, as Android and Apple's clients do; of several certificates it gets one with an RSA key. Default: \"auto\"."
+                enum:
+                - auto
+                - always
+                - ifasked
+                - never
                 type: string
+              sendCertreq:
+                description: "If the peer authenticates by signature, request its certificate and list the trusted CAs (up to 32). Default: true."
+                type: boolean
+              sendSupportedAuthMethods:
+                description: "If the peer authenticates by signature, tell it which signatures `remote.auth` accepts (RFC 9593), so that one with several certificates presents the right one. As responder, we list those of all connections for the two addresses. Default: true."
+                type: boolean
               sessionResumption:
-                description: Whether sessions are resumed from tickets.
-                nullable: true
+                description: "Issue, request and use tickets that resume a session (RFC 5723). Default: false."
                 type: boolean
               strictEku:
-                description: Whether an extended key usage of the peer's certificate must name IKE.
-                nullable: true
+                description: "Hold the peer's certificate to RFC 4945: an extended key usage must include ipsecIKE or anyExtendedKeyUsage. Default: false."
                 type: boolean
+              tcpRemotePort:
+                description: "The peer's TCP port. Every implementation supports 4500 (RFC 9329 §2). Default: 4500."
+                maximum: 65535.0
+                minimum: 1.0
+                type: integer
               unique:
-                description: "What becomes of a peer's older IKE SA: no, keep, replace or never."
-                nullable: true
+                description: "Handling of existing IKE SAs when a peer authenticates again, with the same two identities on the same virtual gateway (or on another, with redirects). The same name in a connection with different credentials (another CA, other keys) is a different peer, and gets none of the first one's addresses. `\"no\"`: keep the old SAs, unless the peer sends INITIAL_CONTACT, as it does after losing its state; then delete them immediately. `\"keep\"`: likewise, but without INITIAL_CONTACT, hold the new SA's response and send a liveness check on the old one. If it is answered, reject the new SA; after 7 s of silence, delete the old SA and accept the new. A new SA from the same address and port counts as reauthentication, and the old ones are deleted after 10 s. `\"replace\"`: delete the old SAs; those from the same address after 10 s, so that a reauthenticating peer loses no traffic. `\"never\"`: always keep the old SAs, and never send INITIAL_CONTACT. Default: \"no\"."
+                enum:
+                - "no"
+                - keep
+                - replace
+                - never
                 type: string
+              vips:
+                description: Virtual addresses to ask for when we initiate; `0.0.0.0` and `::` ask for any.
+                items:
+                  type: string
+                type: array
+              windowSize:
+                description: "Number of requests the peer may have in flight (RFC 7296 §2.3). Each response is kept, across takeovers, for as long as its request may be retransmitted. We send as many concurrent requests as the peer allows, up to 8. Default: 1."
+                maximum: 8.0
+                minimum: 1.0
+                type: integer
             required:
             - children
             type: object
           status:
-            description: What the cluster made of an object.
+            description: The status of an object in the cluster.
             nullable: true
             properties:
               conditions:
                 default: []
-                description: "Accepted: the spec is in force. Up, except for pools: it has a tunnel."
+                description: "Accepted: the spec is in force. Up, except for pools: the object has a tunnel."
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -323,7 +696,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               ikeSas:
-                description: The number of its established IKE SAs.
+                description: The number of the object's established IKE SAs.
                 format: int64
                 nullable: true
                 type: integer
@@ -376,110 +749,146 @@ spec:
             description: Addresses that are leased to peers.
             properties:
               addrs:
-                description: >-
-                  A network such as 10.99.0.0/24, a range such as 10.99.0.10-10.99.0.99, or one
-                  address.
-                nullable: true
+                description: "The addresses of the pool: `\"10.99.0.0/24\"`, `\"10.99.0.10-10.99.0.99\"` or `\"10.3.0.1\"`. The first and last addresses of an IPv4 network, and the first of an IPv6 network, are excluded. `\"10.99.0.100/24\"` begins at .100. Default: required without `dhcp`."
                 type: string
               attributes:
                 additionalProperties:
                   items:
                     type: string
                   type: array
-                description: Further attributes of the configuration payload, by their number.
-                nullable: true
+                description: "Further attributes of the configuration payload, by their number: `{ 28672 = [\"Welcome\"] }`. Each value is an address, a network, `0x` and hexadecimal digits, or a text."
                 type: object
               clientToClient:
-                description: Whether its peers can exchange packets with other peers of pools.
-                nullable: true
+                description: "Whether the peers of this pool and those of any pool reach each other, where their selectors allow it. Default: true."
                 type: boolean
               dhcp:
-                description: The DHCP servers that lease the addresses, in place of `addrs`.
-                nullable: true
+                description: DHCP servers that lease the addresses, in place of `addrs`.
                 properties:
                   relayAddress:
-                    description: >-
-                      Our address in the network that they lease from; the gateway's inner address by
-                      default.
-                    nullable: true
+                    description: "Our IPv4 address in the network that the servers are to lease from. On a standalone member it defaults to the address by which the first server is reached. Default: the gateway's inner address."
                     type: string
                   servers:
-                    description: Their addresses; a broadcast by default.
+                    description: "The IPv4 addresses of the servers. All are asked, and the first offer is taken. Default: a broadcast."
                     items:
                       type: string
-                    nullable: true
                     type: array
                 type: object
               dhcpInform:
-                description: Answer DHCPINFORM in the tunnel, which gives Windows its routes.
-                nullable: true
+                description: "Answer DHCPINFORM in the tunnel, which gives Windows its routes. IPv4 only. Default: false."
                 type: boolean
               dns:
-                description: The DNS servers that peers are told of.
+                description: DNS servers to announce to peers.
                 items:
                   type: string
-                nullable: true
                 type: array
               domains:
-                description: The domains that those servers are for (split DNS).
+                description: The domains that the DNS servers are for (split DNS), sent to peers that ask.
                 items:
                   type: string
-                nullable: true
+                type: array
+              encryptedDns:
+                description: DNS servers with TLS, HTTPS or QUIC, sent to peers that ask.
+                items:
+                  properties:
+                    addrs:
+                      description: The addresses of the resolver, of either family.
+                      items:
+                        type: string
+                      maxItems: 8
+                      minItems: 1
+                      type: array
+                    alpn:
+                      description: "The protocols: `\"dot\"` for TLS, `\"doq\"` for QUIC, `\"h2\"` or `\"h3\"` for HTTPS. Default: [\"dot\"]."
+                      items:
+                        type: string
+                      maxItems: 8
+                      minItems: 1
+                      type: array
+                    cert:
+                      description: >-
+                        The resolver's certificate, first in the file. Clients are sent the hash of its
+                        key, and then accept only that key, whoever certified it.
+                      properties:
+                        key:
+                          description: The key within that Secret.
+                          type: string
+                        name:
+                          description: The name of a Secret.
+                          type: string
+                      required:
+                      - key
+                      - name
+                      type: object
+                    dohpath:
+                      description: The URI template that HTTPS needs, such as `"/dns-query{?dns}"`.
+                      type: string
+                    name:
+                      description: The name in the resolver's certificate.
+                      type: string
+                    port:
+                      description: "The port of the resolver. Default: that of the protocol."
+                      maximum: 65535.0
+                      minimum: 1.0
+                      type: integer
+                    priority:
+                      description: "Clients prefer resolvers with lower numbers. Default: the resolver's place in the array."
+                      maximum: 65535.0
+                      minimum: 1.0
+                      type: integer
+                  required:
+                  - addrs
+                  - name
+                  type: object
                 type: array
               fixed:
                 additionalProperties:
                   type: string
-                description: Addresses that only one peer gets, by its identity.
-                nullable: true
+                description: "Addresses that only one peer gets, by its identity: `{ \"dave.example.org\" = \"10.99.0.7\" }`. They may be outside `addrs`."
                 type: object
               gateway:
-                description: The only virtual gateway that leases from it.
-                nullable: true
+                description: "The only virtual gateway that leases from the pool. Default: any."
                 type: string
               groups:
-                description: The groups of users that the pool is for.
+                description: >-
+                  The groups of users that the pool is for. One match in `ids` or `groups` is
+                  enough.
                 items:
                   type: string
-                nullable: true
                 type: array
               ids:
-                description: The identities that the pool is for.
+                description: >-
+                  The peers that the pool is for. Without `ids` and `groups` the pool is for all
+                  peers.
                 items:
                   type: string
-                nullable: true
                 type: array
               masquerade:
-                description: Give the peers' packets the member's own address.
-                nullable: true
+                description: "Masquerade packets from the pool's addresses with the member's own address. Default: false."
                 type: boolean
               nbns:
-                description: NetBIOS name servers.
+                description: NetBIOS name servers (WINS).
                 items:
                   type: string
-                nullable: true
                 type: array
               netmask:
-                description: The mask that peers are told, such as 255.255.255.0 or /64.
-                nullable: true
+                description: "The netmask that is sent with the address: `\"255.255.255.0\"` or `\"/24\"`, and `\"/64\"` for IPv6. Default: none; `\"/128\"` for IPv6."
                 type: string
               proxyArp:
-                description: Answer ARP requests and neighbour solicitations for leased addresses.
-                nullable: true
+                description: "Answer ARP requests and neighbour solicitations for leased addresses. Default: false."
                 type: boolean
               subnet:
-                description: The networks that peers are told to send through the tunnel.
+                description: "The networks that peers are told to send through the tunnel. They grant nothing: `local_ts` does."
                 items:
                   type: string
-                nullable: true
                 type: array
             type: object
           status:
-            description: What the cluster made of an object.
+            description: The status of an object in the cluster.
             nullable: true
             properties:
               conditions:
                 default: []
-                description: "Accepted: the spec is in force. Up, except for pools: it has a tunnel."
+                description: "Accepted: the spec is in force. Up, except for pools: the object has a tunnel."
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -530,7 +939,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               ikeSas:
-                description: The number of its established IKE SAs.
+                description: The number of the object's established IKE SAs.
                 format: int64
                 nullable: true
                 type: integer
@@ -586,20 +995,19 @@ spec:
             description: A peer with a key or a password of its own, for any connection that admits it.
             properties:
               addresses:
-                description: Its fixed virtual addresses, at most one of each family.
+                description: Fixed virtual addresses, one per family.
                 items:
                   type: string
-                nullable: true
                 type: array
               disabled:
-                description: Whether it may not log in, nor stay connected.
-                nullable: true
+                description: "The user is disconnected, and cannot log in in any way. Removing the table has the same effect. Default: false."
                 type: boolean
               groups:
-                description: The groups of a user who logs in by EAP.
+                description: >-
+                  The user's groups. Each must be in `remote.groups` of a connection or in
+                  `groups` of a pool. Losing one never gives more access.
                 items:
                   type: string
-                nullable: true
                 type: array
               id:
                 description: The user's IKE identity or name, such as alice@example.org.
@@ -636,12 +1044,12 @@ spec:
             - id
             type: object
           status:
-            description: What the cluster made of an object.
+            description: The status of an object in the cluster.
             nullable: true
             properties:
               conditions:
                 default: []
-                description: "Accepted: the spec is in force. Up, except for pools: it has a tunnel."
+                description: "Accepted: the spec is in force. Up, except for pools: the object has a tunnel."
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -692,7 +1100,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               ikeSas:
-                description: The number of its established IKE SAs.
+                description: The number of the object's established IKE SAs.
                 format: int64
                 nullable: true
                 type: integer
