@@ -4,8 +4,8 @@
 //! Where a document that is made from a policy would name a file, it has `stored:NAME`. The member
 //! that is sent such a document looks the name up in its own policy.
 //!
-//! A certificate is named by its subject and a digest, so that a difference shows. A secret is named
-//! by its place: a digest would let a reader test guesses.
+//! A certificate is named by its subject and a digest, so that a difference shows. A secret is
+//! named by its place: a digest would let a reader test guesses.
 
 use crate::validator::Validator;
 use aws_lc_rs::digest::{Context, SHA256};

@@ -6,9 +6,9 @@
 //!   another kernel.
 //! - `background_load`: detection of other load. `report`: the final summary.
 //!
-//! A failure that breaks an invariant ([`evergate_cluster_tests::invariant`]) is final. Any other may
-//! be the machine's fault: the drill is retried alone at the end, and reported as flaky if it then
-//! passes.
+//! A failure that breaks an invariant ([`evergate_cluster_tests::invariant`]) is final. Any other
+//! may be the machine's fault: the drill is retried alone at the end, and reported as flaky if it
+//! then passes.
 
 mod background_load;
 pub(crate) mod built;

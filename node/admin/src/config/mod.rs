@@ -216,7 +216,7 @@ impl PolicyCall<'_> {
         if !is_unchanged && terms.confirm_within.is_none() && trial::deadline_ms(node).is_some() {
             warnings.push("warning: this change also confirms the one before it".to_owned());
         }
-        // The SAs are read first, since those that lose their access are gone soon after the change.
+        // The SAs are read first: those that lose their access are gone soon after the change.
         let sas = match is_unchanged || applied.is_err() {
             true => Vec::new(),
             false => crate::walk::all_sas(node).await,
