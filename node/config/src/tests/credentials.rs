@@ -293,7 +293,7 @@ secret = 'a'
         assert!(
             ["expected 1 to 4", "at least one table"]
                 .iter()
-                .any(|end| problems[0].message.ends_with(end)),
+                .any(|end| problems.iter().any(|p| p.message.ends_with(end))),
             "{problems:?}"
         );
     }

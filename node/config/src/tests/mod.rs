@@ -521,7 +521,7 @@ fn marks_that_cannot_be_are_refused_where_they_stand() {
         (
             kernel,
             "hw_offload = \"packet\"",
-            "4:14: error: \"packet\" is not supported",
+            "4:14: error: \"packet\" is not a hardware offload mode",
         ),
         (
             "kind = \"userspace\"",

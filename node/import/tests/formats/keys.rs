@@ -2,7 +2,7 @@
 
 use super::Host;
 use evergate_config::{
-    PolicyTable,
+    PolicyTable, changes,
     schema::{Key, KeyRange, Shape},
 };
 
@@ -58,7 +58,12 @@ fn every_key_is_imported_or_listed() {
             } else {
                 policy(&line, "")
             };
-            if imported == plain {
+            let changed = changes::between(&plain, &imported);
+            let changed = changes::keys(&plain, &imported, &changed, usize::MAX).concat();
+            if !changed
+                .iter()
+                .any(|c| c.key.rsplit('.').next() == Some(key.name))
+            {
                 others.push(format!(
                     "{}{}",
                     if is_child { "child." } else { "" },
