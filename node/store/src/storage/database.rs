@@ -275,9 +275,17 @@ fn failed(dir: &Path, error: &sled::Error) -> StoreError {
         },
         e => StoreError::Database {
             path: dir.to_owned(),
-            reason: e.to_string(),
+            reason: without_dump(&e.to_string()).to_owned(),
         },
     }
+}
+
+/// The system's message in an error of sled, which repeats an earlier I/O error in debug format.
+fn without_dump(error: &str) -> &str {
+    let message = error.split_once("message: \"").map(|(_, rest)| rest);
+    message
+        .and_then(|rest| rest.split('"').next())
+        .unwrap_or(error)
 }
 
 fn remove_files(dir: &Path, which: impl Fn(&str) -> bool) -> Result<(), StoreError> {
