@@ -173,6 +173,18 @@ fn errors_name_their_keys() {
         (
             Secrets,
             "psk",
+            update(&["secret"], "secret = 'stored:secrets.psk'"),
+            "secrets.psk.secret: a `stored:` reference replaces the path of a file",
+        ),
+        (
+            Connections,
+            "rounds",
+            update(&["remote[1].id"], ""),
+            "connections.rounds: \"remote[1].id\" is not a key",
+        ),
+        (
+            Secrets,
+            "psk",
             update(&["secret_file"], "secret_file = '/etc/passwd'"),
             "secrets.psk.secret_file: cannot read /etc/passwd: the file was not sent",
         ),

@@ -264,6 +264,11 @@ impl Value for Secret {
 
     fn read(node: &Node<'_>, reader: &mut Reader) -> Option<Self> {
         const EXPECTED: &str = "a text, \"0x\" and hexadecimal digits, or \"0s\" and Base64";
+        // A reference is public text, which would make a guessable key.
+        if node.get_ref().as_str().is_some_and(crate::is_reference) {
+            let why = "a `stored:` reference replaces the path of a file, and is no secret";
+            return reader.refuse(node, why, EXPECTED);
+        }
         match node.get_ref().as_str().map(parse_secret) {
             Some(Ok(secret)) => Some(secret),
             Some(Err(why)) => reader.refuse(node, why, EXPECTED),
