@@ -89,7 +89,7 @@ fn wrong_changes_change_nothing(member: &Member) -> Result<()> {
         ("ctl set pool p0 dsn=::1", "pools.p0.dsn: unknown key `dsn`"),
         (
             "ctl delete pool p1",
-            "connections.spare.pools: there is no pool",
+            "connections.spare.pools: needs the pool \"p1\"",
         ),
         ("VISUAL='echo x=1 >>' ctl edit pool p0", "your edit is in"),
         ("ctl config confirm", "does not await a confirmation"),

@@ -108,7 +108,7 @@ impl EntryEdit {
             let errors = problems
                 .into_iter()
                 .filter(|p| p.severity == Severity::Error);
-            EditError::Invalid(errors.map(located).collect())
+            EditError::Invalid(errors.map(located).map(|e| self.explained(e)).collect())
         })?;
         let own = self.path(&[]);
         let warnings = config.warnings.into_iter();
@@ -116,11 +116,27 @@ impl EntryEdit {
         let mut warnings: Vec<String> = warnings.map(|w| located(w).to_string()).collect();
         let earlier = review::policy(present, now);
         let concerns = review::policy(&config.policy, now).into_iter();
-        warnings.extend(concerns.filter(|c| !earlier.contains(c)).map(|c| c.text));
+        let concerns: Vec<_> = concerns.filter(|c| !earlier.contains(c)).collect();
+        // A secret that is in use may be deleted, because that is how access is withdrawn.
+        if let (PolicyTable::Radius, Edit::Delete) = (self.table, &self.edit)
+            && let Some(used) = concerns.iter().find(|c| c.severity == Severity::Error)
+        {
+            return Err(self.invalid(&[], format!("in use; without the group, {}", used.text)));
+        }
+        warnings.extend(concerns.into_iter().map(|c| c.text));
         Ok(Edited {
             policy: config.policy,
             warnings,
         })
+    }
+
+    /// Says of an error that a deletion causes in another entry that the deletion is the cause.
+    fn explained(&self, mut error: FieldError) -> FieldError {
+        if matches!(self.edit, Edit::Delete) {
+            let (noun, name) = (self.table.noun(), &self.name);
+            error.message = format!("needs the {noun} {name:?}; without it, {}", error.message);
+        }
+        error
     }
 
     /// The keys from the top of the policy to these keys of the entry.
