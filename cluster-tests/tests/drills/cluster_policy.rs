@@ -92,6 +92,15 @@ fn wrong_changes_change_nothing(member: &Member) -> Result<()> {
             "connections.spare.pools: needs the pool \"p1\"",
         ),
         ("VISUAL='echo x=1 >>' ctl edit pool p0", "your edit is in"),
+        ("true | ctl set pool p0 --file -", "is empty"),
+        (
+            "ctl get pool p0 --json | ctl set pool p0 --file -",
+            "is JSON",
+        ),
+        (
+            "ctl config show --json | ctl config apply -",
+            "this is JSON",
+        ),
         ("ctl config confirm", "does not await a confirmation"),
     ] {
         refuses(member, line, words)?;

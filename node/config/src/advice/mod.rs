@@ -22,6 +22,9 @@ pub(crate) fn for_syntax(line: &str) -> Option<String> {
     if line.starts_with("conn ") || line == "config setup" {
         return Some(import("ipsec.conf"));
     }
+    if line.starts_with('{') {
+        return Some("this is JSON, expected TOML".to_owned());
+    }
     if line.starts_with("include ") && !line.contains('=') {
         return Some("write it as a list: include = [\"conf.d/*.toml\"]".to_owned());
     }

@@ -17,7 +17,7 @@ pub(super) enum CtlError {
     TimedOut { seconds: u64 },
     #[error("{0}")]
     Refused(String),
-    #[error("{name} is not applied\n{}", lines.join("\n"))]
+    #[error("{name} has errors, and nothing was changed\n{}", lines.join("\n"))]
     InvalidDocument { name: String, lines: Vec<String> },
     #[error("cannot {verb} {name}: {cause}")]
     File {

@@ -246,10 +246,16 @@ fn read(path: &Path) -> Result<Vec<u8>, CtlError> {
 }
 
 fn read_settings(path: &Path) -> Result<Table, CtlError> {
-    parse(
-        &String::from_utf8_lossy(&read(path)?),
-        &path.display().to_string(),
-    )
+    let (bytes, name) = (read(path)?, path.display().to_string());
+    // A failed command at the start of a pipe gives no input, which would reset every key.
+    let problem = match bytes.trim_ascii_start().first() {
+        None => "is empty, expected the keys of the entry",
+        Some(b'{') => "is JSON, expected TOML as `get` prints it",
+        Some(_) => return parse(&String::from_utf8_lossy(&bytes), &name),
+    };
+    Err(CtlError::Refused(format!(
+        "{name} {problem}; nothing was changed"
+    )))
 }
 
 /// Settings for a request, with the files that they name. Relative paths start from `directory`.
@@ -275,7 +281,7 @@ fn with_files(
 
 /// Adds `KEY=VALUE` to the settings, and returns the key.
 fn assign<'w>(settings: &mut Table, shape: &Shape, word: &'w str) -> Result<&'w str, CtlError> {
-    const USAGE: &str = "expected each key once, as KEY=VALUE, such as dpd_delay=30s";
+    const USAGE: &str = "expected each key once, as KEY=VALUE, such as dpd_delay=30s; `ctl edit` changes one of several rounds";
     // A quoted name in the key may have an equals sign, as a distinguished name does.
     let mut splits = word
         .match_indices('=')
