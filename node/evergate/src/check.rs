@@ -15,7 +15,7 @@ const TWO_MEMBERS: &str = "two members survive a planned stop of either, but not
 /// Arguments of `evergate check`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
-    /// The configuration file
+    /// The configuration file; - is standard input
     #[arg(default_value = DEFAULT_CONFIG)]
     file: PathBuf,
 }
@@ -25,7 +25,11 @@ pub(crate) fn run(arguments: &CheckArgs) -> ExitCode {
     let mut out = std::io::stdout().lock();
     let path = arguments.file.display().to_string();
     let file = &arguments.file;
-    let parsed = Sources::read(file).and_then(|sources| {
+    let sources = match path == "-" {
+        true => Sources::read_from(std::io::stdin().lock(), file),
+        false => Sources::read(file),
+    };
+    let parsed = sources.and_then(|sources| {
         parse_local(&sources, &file.with_file_name("")).map_err(|problems| {
             let path = path.clone();
             ConfigLoadError::Invalid { path, problems }
