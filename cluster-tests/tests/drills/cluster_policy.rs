@@ -130,8 +130,10 @@ fn entries_are_changed_one_by_one_and_an_unconfirmed_change_is_undone() -> Resul
     )?;
     ensure!(said.contains("  + dns = [\"10.10.2.54\"]\n"), "{said}");
     shows(&trio.members[used], ["pool", "p0"], "10.10.2.54")?;
-    let confirmed = "ctl set pool p0 dns=10.10.2.55 --confirm-within 5m; ctl config confirm";
-    shell(&trio.members[used], confirmed)?;
+    let confirmed = "ctl set pool p0 dns=10.10.2.55 --confirm-within 5m
+                     ctl doctor || true; ctl config confirm";
+    let said = shell(&trio.members[used], confirmed)?;
+    ensure!(said.contains("will be rolled back to version"), "{said}");
     shell(
         &trio.members[used],
         "ctl set pool p0 dns=10.10.2.56 --confirm-within 3s",
@@ -144,6 +146,7 @@ fn entries_are_changed_one_by_one_and_an_unconfirmed_change_is_undone() -> Resul
             .contains("rollback of unconfirmed version"))
     })?;
     shows(survivor, ["pool", "p0"], "10.10.2.55")?;
+    refuses(survivor, "ctl config confirm", "applied by the rollback")?;
     trio.start_again(used)?;
     trio.keeps(G, &before)?;
     trio.finish()?;

@@ -214,7 +214,10 @@ async fn replace(
 ) -> Result<String, ApplyError> {
     check_interfaces(&policy)?;
     let present = replica.read(|state| Arc::clone(state.policy()));
-    let changes = changes::describe(&changes::between(&present, &policy));
+    let mut changes = changes::describe(&changes::between(&present, &policy));
+    if replica.read(|state| state.policy_trial().is_some()) {
+        changes += "; cancels the rollback of the version before it";
+    }
     let mut entry = audit_entry(replica, config, member, version, occasion);
     let set = Command::SetPolicy {
         author: entry.caller.clone(),

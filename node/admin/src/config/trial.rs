@@ -7,7 +7,7 @@ use crate::{AdminError, access::tokens::commit};
 use evergate_catalog::log;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{ConfirmConfigRequest, ConfirmConfigResponse};
-use evergate_state::{Command, Outcome, Refusal, State};
+use evergate_state::{Command, Outcome, Refusal, Revision, State};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -43,8 +43,21 @@ pub(crate) async fn confirm(
 ) -> Result<ConfirmConfigResponse, AdminError> {
     let current = node.replica.read(State::policy_version);
     let version = request.version.unwrap_or(current);
-    commit(node, Command::ConfirmPolicy(version)).await?;
-    Ok(ConfirmConfigResponse { version })
+    match commit(node, Command::ConfirmPolicy(version)).await {
+        // The author tells an operator who comes too late that the change is rolled back.
+        Err(AdminError::Refused(why)) => Err(AdminError::Refused(node.replica.read(|state| {
+            let current = state.revisions().max_by_key(|revision| revision.version);
+            current.map_or(
+                why.clone(),
+                |Revision {
+                     version, author, ..
+                 }| {
+                    format!("{why}; version {version} is in force, and was applied by {author}")
+                },
+            )
+        }))),
+        done => done.map(|()| ConfirmConfigResponse { version }),
+    }
 }
 
 /// Rolls back each version whose deadline passes. Ends with the log.

@@ -1,5 +1,5 @@
-//! Checks of the replicated state: exhausted pools, and addresses that both a peer and a member
-//! have.
+//! Checks of the replicated state: exhausted pools, addresses that both a peer and a member have,
+//! and a policy that awaits its confirmation.
 
 use crate::{pools, subject::Subject};
 use evergate_member::running::RunningMember;
@@ -11,7 +11,26 @@ pub(super) async fn failures(node: &RunningMember) -> Vec<(Subject, String)> {
     let mut of_pools = Vec::from_iter(pools::list(node).await.iter().filter_map(scarce));
     of_pools.extend(node.replica.read(contested));
     let of_pools = of_pools.into_iter();
-    of_pools.map(|text| (Subject::Pool, text)).collect()
+    let of_policy = node
+        .replica
+        .read(unconfirmed)
+        .map(|text| (Subject::Policy, text));
+    of_pools
+        .map(|text| (Subject::Pool, text))
+        .chain(of_policy)
+        .collect()
+}
+
+/// Describes the rollback that is pending.
+fn unconfirmed(state: &State) -> Option<String> {
+    let (version, fallback) = (
+        state.policy_version(),
+        state.policy_trial()?.fallback.version,
+    );
+    Some(format!(
+        "version {version} of the policy will be rolled back to version {fallback} unless \
+         `ctl config confirm` is run; `ctl config history` shows the deadline"
+    ))
 }
 
 /// Describes a pool of which less than a tenth is left.
