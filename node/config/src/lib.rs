@@ -14,7 +14,8 @@
 //! Each table has a module in `tables`. Declare the key in its `table!`, and give the policy's
 //! structure a field. The compiler then asks for the two conversions in the same module.
 //! `EVERGATE_REWRITE=1 cargo test -p evergate-config -p evergate-kubernetes` updates the manual,
-//! the JSON Schema, the Helm schema and the custom resources.
+//! the JSON Schema, the Helm schema and the custom resources. Members of an earlier release cannot
+//! read the new field: see `format_version` in `evergate-state`.
 //!
 //! ```
 //! use evergate_config::{PolicyTable, parse, schema::Defaults};
