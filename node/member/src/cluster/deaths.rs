@@ -58,7 +58,7 @@ pub(super) fn answer(context: &MemberContext) {
         if let (Some(gateways), Some(coordinator)) = (gateways.upgrade(), of.upgrade()) {
             let mut others = gateways.parts.log.read(processes);
             others.remove(&coordinator.me);
-            certified(&coordinator, incarnation, &others);
+            on_fence_proof(&coordinator, incarnation, &others);
         }
     };
     context.coordinator.cluster.on_death(Arc::new(handler));
@@ -75,7 +75,7 @@ fn processes(state: &State) -> BTreeSet<Owner> {
     registered.chain(owners).collect()
 }
 
-fn certified(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Owner>) {
+fn on_fence_proof(coordinator: &Coordinator, incarnation: u128, others: &BTreeSet<Owner>) {
     let Some(dead) = coordinator.deaths.note(incarnation, others) else {
         debug!("a fence proof is forged, repeated or out of date");
         return;
