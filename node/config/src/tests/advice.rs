@@ -64,6 +64,7 @@ const IN_CONNECTION: [(&str, &str); 29] = [
         "children {",
         "this is swanctl.conf, not TOML: `evergate import` translates it",
     ),
+    ("{", "this is JSON, expected TOML"),
     ("include conf.d/*.conf", r#"include = ["conf.d/*.toml"]"#),
     ("inherit = 'x'", "expected [templates.x]"),
 ];

@@ -145,6 +145,7 @@ fn errors_name_their_keys() {
             Edit::Create(toml::Table::new()),
             "the pool \"v4\" exists already",
         ),
+        (Radius, "corp", Edit::Delete, "radius.corp: in use"),
         (Pools, "v5", Edit::Delete, "there is no pool \"v5\""),
         (
             Pools,
