@@ -367,7 +367,7 @@ fn a_member_that_is_alone_is_started_again_with_its_tunnel() -> Result<()> {
         duo.keeps(&spis)?;
     }
     let log = duo.member.log()?;
-    ensure!(log.contains("SIGKILL: it starts again in"), "{log}");
+    ensure!(log.contains("SIGKILL; restarting the member in"), "{log}");
     duo.member.stop()?;
     duo.finish().map(drop)
 }
