@@ -18,7 +18,7 @@ import wire
 from catalogue import Device
 from client import Client, Refused
 
-OPENSSL = Path(__file__).parent / "../forky-openssl"
+OPENSSL = Path(__file__).parent / "../scripts/forky-openssl"
 NAME, BITS = sys.argv[1:]
 END = "-----END CERTIFICATE-----"
 # The AlgorithmIdentifier (draft-ietf-ipsecme-ikev2-pqc-auth appendix B).
