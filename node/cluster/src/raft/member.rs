@@ -598,6 +598,9 @@ async fn observe(raft: Raft, leader: watch::Sender<Option<Leader>>, shared: Arc<
             changed
         });
         if let Some(reason) = failed {
+            // openraft puts a log ID in debug format and the name of a type before our own error.
+            let cause = reason.rsplit("std::io::error::Error: ").next();
+            let reason = cause.unwrap_or(&reason).to_owned();
             log!(RaftFailed, %reason, "raft failed: this member must stop serving");
             shared.failed.set(&reason);
             return;
