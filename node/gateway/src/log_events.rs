@@ -44,8 +44,7 @@ evergate_catalog::events! {
     WARN NegotiationFailed = "negotiation-failed",
     /// A request of the peer collided with one of ours, and was answered with TEMPORARY_FAILURE.
     DEBUG RequestPostponed = "request-postponed",
-    /// One end tried to rekey a Child SA that the other end had already replaced or deleted, and
-    /// got CHILD_SA_NOT_FOUND.
+    /// One end tried to rekey or delete an SA that the other end had already replaced or deleted.
     DEBUG RekeyCollided = "rekey-collided",
     /// Both ends are authenticated. The line says "resumed" if a ticket was used.
     INFO IkeEstablished = "ike-established",

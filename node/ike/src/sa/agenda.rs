@@ -452,11 +452,9 @@ impl EstablishedContext<'_, '_> {
         let live = |c: &&ChildRecord| c.spi_in == spi_in && c.state == ChildState::Live;
         let taken = children.iter().any(|c| c.replaces == Some(spi_in));
         match children.iter().find(live).map(|c| c.name.clone()) {
-            Some(_) if taken => self.fail(Failure::Command(
-                "the peer is replacing this Child SA already",
-            )),
+            Some(_) if taken => self.fail(Failure::CHILD_REPLACED),
             Some(name) => self.start_child(&name, Some(spi_in)),
-            None => self.fail(Failure::Command("there is no such Child SA to rekey")),
+            None => self.fail(Failure::CHILD_GONE),
         }
     }
 

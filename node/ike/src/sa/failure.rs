@@ -231,11 +231,27 @@ impl Failure {
     pub(super) const UNKNOWN_CHILD: Self =
         Self::Invalid("the peer wants to rekey a Child SA that does not exist");
 
-    /// Whether one end rekeyed a Child SA that the other had already replaced or deleted. This is
-    /// an ordinary collision, which both ends resolve by themselves (RFC 7296 §2.25.1).
+    /// A command has reached an IKE SA after its replacement or deletion.
+    pub(super) const SA_CLOSED: Self = Self::Command("the SA is closed");
+
+    /// Our rekey of a Child SA comes after the peer's.
+    pub(super) const CHILD_REPLACED: Self =
+        Self::Command("the peer is replacing this Child SA already");
+
+    /// Our rekey of a Child SA comes after its deletion.
+    pub(super) const CHILD_GONE: Self = Self::Command("there is no such Child SA to rekey");
+
+    /// Whether one end acted on an SA that the other had already replaced or deleted. This is an
+    /// ordinary collision, which both ends resolve by themselves (RFC 7296 §2.25).
     pub fn is_rekey_collision(&self) -> bool {
         matches!(self, Self::PeerRefused(NotifyType::CHILD_SA_NOT_FOUND))
-            || *self == Self::UNKNOWN_CHILD
+            || [
+                Self::UNKNOWN_CHILD,
+                Self::SA_CLOSED,
+                Self::CHILD_REPLACED,
+                Self::CHILD_GONE,
+            ]
+            .contains(self)
     }
 
     /// Whether this is a temporary local problem that affects a legitimate peer. Such requests are

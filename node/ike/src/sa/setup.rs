@@ -231,7 +231,7 @@ impl StepContext<'_, '_> {
                 _,
             ) => {}
             (SaCommand::End(_), Phase::Closed(_)) => {}
-            (_, Phase::Closed(_)) => self.fail(Failure::Command("the SA is closed")),
+            (_, Phase::Closed(_)) => self.fail(Failure::SA_CLOSED),
             (SaCommand::Delete, _) => self.abort(CloseReason::DeletedByUs),
             (SaCommand::End(deadline), _) => self.abort(deadline.reason),
             (SaCommand::CreateChild(name), phase) if phase.first_child().is_some() => {
