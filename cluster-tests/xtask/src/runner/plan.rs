@@ -208,7 +208,7 @@ fn rank(parts: &[&str], name: &str) -> usize {
 /// One process per unit test binary. These are never retried.
 fn units(suites: &[Suite], names: &[String]) -> Result<Vec<Task>> {
     let mut tasks = Vec::new();
-    if names.iter().any(|name| name == DOCTESTS) {
+    if names.is_empty() || names.iter().any(|name| name == DOCTESTS) {
         tasks.push(doctests());
     }
     for suite in suites {
@@ -226,7 +226,9 @@ fn units(suites: &[Suite], names: &[String]) -> Result<Vec<Task>> {
 /// The examples in the comments of all crates. Cargo compiles only the examples, and the library of
 /// the fuzz targets.
 fn doctests() -> Task {
-    let command = [&["cargo", "test", "--doc"][..], &ALL_PACKAGES].concat();
+    // Only the name of a doctest has this text. With `--doc`, cargo would give some libraries
+    // another profile, and compile most of the workspace again.
+    let command = [&["cargo", "test"][..], &ALL_PACKAGES, &["--", "(line"]].concat();
     Task::new(Part::Units, DOCTESTS, &command, top().into())
 }
 
@@ -280,9 +282,5 @@ fn beside() -> Vec<Task> {
         task(Part::Simulation, "200 seeds", &[&xtask, "simulate"]),
         task(Part::Guest, guest::SELF_CHECK, &[&guest, "--self-check"]),
         task(Part::Fuzzing, "all targets", &[&xtask, "fuzz"]),
-        Task {
-            niceness: 19,
-            ..doctests()
-        },
     ]
 }
