@@ -7,7 +7,12 @@ use evergate_config::{
 };
 
 /// The keys that the importer does not take from a setting of the same name in swanctl.conf.
-const NOT_FROM_SWANCTL: &str = "";
+const NOT_FROM_SWANCTL: &str = "
+    rekey_bytes reauth_bytes over_bytes rand_bytes rekey_packets reauth_packets over_packets
+    rand_packets message_id_sync crash_detection window_size strict_eku ppk_intermediate
+    downgrade_prevention return_routability redirect_in_auth max_devices
+    child.iptfs_packet_size child.iptfs_fragmentation child.iptfs_reorder_window
+    child.iptfs_max_queue_size child.wesp child.priority child.max_per_cpu_sas";
 
 /// A valid value other than the default, for the keys that need no other table and no file.
 fn sample(key: &Key) -> Option<String> {
