@@ -3,7 +3,7 @@
 use super::*;
 
 /// Lines of a connection, and the end of the message for each.
-const IN_CONNECTION: [(&str, &str); 29] = [
+const IN_CONNECTION: [(&str, &str); 30] = [
     (
         "pools = 'a, b'",
         r#"expected a list; write pools = ["a", "b"]"#,
