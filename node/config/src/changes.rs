@@ -1,7 +1,11 @@
 //! Differences between two policies, by entry and by key.
 
 use crate::{
-    PolicyTable, exporter::Exporter, policy_tables::Entry, schema::Defaults, stored::is_reference,
+    PolicyTable,
+    exporter::Exporter,
+    policy_tables::Entry,
+    schema::Defaults,
+    stored::{StoredValues, is_reference},
     tree,
 };
 use evergate_ike::{
@@ -97,7 +101,7 @@ pub fn between(before: &Policy, after: &Policy) -> Vec<TableChange> {
 }
 
 /// For each of the `changes` between two policies, the keys that differ. They are listed for the
-/// first `limit` entries that both policies have. No secret is shown.
+/// first `limit` entries that are added or changed. No secret is shown.
 pub fn keys(
     before: &Policy,
     after: &Policy,
@@ -108,38 +112,72 @@ pub fn keys(
     let mut keys_of = |change: &TableChange| {
         let table: PolicyTable = change.table.parse().ok()?;
         detailed.next()?;
-        let side = |policy| Some((policy, table.entry(policy, &change.name)?));
-        Some(differing_keys([side(before)?, side(after)?]))
+        let [old, new] = [before, after].map(|policy| {
+            let entry = table.entry(policy, &change.name);
+            entry.map_or_else(Settings::default, |entry| Settings::of(policy, entry))
+        });
+        Some(differing_keys(&old, &new))
     };
     let all = changes.iter().map(|change| match change.kind {
-        ChangeKind::Changed => keys_of(change).unwrap_or_default(),
-        ChangeKind::Added | ChangeKind::Removed => Vec::new(),
+        ChangeKind::Added | ChangeKind::Changed => keys_of(change).unwrap_or_default(),
+        ChangeKind::Removed => Vec::new(),
     });
     all.collect()
 }
 
-/// The keys in which two versions of an entry differ, defaults included.
-fn differing_keys(sides: [(&Policy, Entry<'_>); 2]) -> Vec<KeyChange> {
-    let [(old, old_stored), (new, new_stored)] = sides.map(|(policy, entry)| {
+/// The values of one version of an entry, by their dotted keys.
+#[derive(Default)]
+struct Settings {
+    /// All values, defaults included.
+    all: Vec<(String, Value)>,
+    /// The values that a file would have to state.
+    stated: Vec<(String, Value)>,
+    stored: StoredValues,
+}
+
+impl Settings {
+    fn of(policy: &Policy, entry: Entry<'_>) -> Self {
         let mut exporter = Exporter::new(policy, Defaults::Included);
-        let settings = exporter.entry(entry);
-        (flatten(&settings), exporter.stored)
-    });
-    let value_in = |side: &[(String, Value)], key: &str| {
-        side.iter()
+        Self {
+            all: flatten(&exporter.entry(entry)),
+            stated: flatten(&Exporter::new(policy, Defaults::Omitted).entry(entry)),
+            stored: exporter.stored,
+        }
+    }
+
+    fn value(&self, key: &str) -> Option<Value> {
+        let mut values = self.all.iter().chain(&self.stated);
+        values
             .find(|(own, _)| own == key)
             .map(|(_, value)| value.clone())
-    };
-    let gone = old.iter().filter(|(key, _)| value_in(&new, key).is_none());
-    let changes = new.iter().chain(gone).filter_map(|(key, _)| {
-        let (before, after) = (value_in(&old, key), value_in(&new, key));
+    }
+
+    /// The keys worth comparing with `other`. Of a table that `other` lacks, such as a new child,
+    /// these are only the stated keys, or the table itself if it states none.
+    fn keys_against<'s>(&'s self, other: &'s Self) -> impl Iterator<Item = &'s String> {
+        let is_stated = |key: &str| self.stated.iter().any(|(own, _)| own == key);
+        let values = self.all.iter().map(|(key, _)| key);
+        let values = values.filter(move |key| is_stated(key) || other.value(key).is_some());
+        let tables = self.stated.iter().filter(move |(key, value)| {
+            let is_within = |(inner, _): &(String, Value)| inner.starts_with(&format!("{key}."));
+            value.is_table() && self.all.iter().any(is_within) && !other.all.iter().any(is_within)
+        });
+        values.chain(tables.map(|(key, _)| key))
+    }
+}
+
+/// The keys in which two versions of an entry differ.
+fn differing_keys(old: &Settings, new: &Settings) -> Vec<KeyChange> {
+    let gone = old.keys_against(new).filter(|key| new.value(key).is_none());
+    let changes = new.keys_against(old).chain(gone).filter_map(|key| {
+        let (before, after) = (old.value(key), new.value(key));
         let text = |value: Option<Value>| value.map(|v| v.to_string()).unwrap_or_default();
         let reference = after
             .as_ref()
             .and_then(Value::as_str)
             .filter(|text| is_reference(text));
         let has_new_secret =
-            reference.is_some_and(|name| old_stored.get(name) != new_stored.get(name));
+            reference.is_some_and(|name| old.stored.get(name) != new.stored.get(name));
         let (before, after) = match before == after {
             true if has_new_secret => ("(hidden)".to_owned(), "(hidden)".to_owned()),
             true => return None,
@@ -314,6 +352,24 @@ mod tests {
             .collect();
         let many = said(&format!("{BEFORE}{many}"));
         assert!(many.ends_with("connection \"n11\", 8 more"), "{many}");
+    }
+
+    #[test]
+    fn of_a_new_entry_or_child_only_the_stated_keys_are_listed() {
+        let listed = |added: &str| {
+            let (before, after) = (policy(BEFORE), policy(&format!("{BEFORE}{added}")));
+            let all = keys(&before, &after, &between(&before, &after), 9).concat();
+            Vec::from_iter(all.iter().map(|c| format!("{} = {}", c.key, c.after)))
+        };
+        assert_eq!(listed("[connections.a.children.y]"), ["children.y = {}"]);
+        assert_eq!(
+            listed("[connections.a.children.y]\nstart_action = 'trap'"),
+            ["children.y.start_action = \"trap\""]
+        );
+        assert_eq!(
+            listed("[connections.c]\nmobike = false"),
+            ["mobike = false"]
+        );
     }
 
     #[test]
