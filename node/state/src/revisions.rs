@@ -8,7 +8,7 @@ use crate::{
     state::State,
 };
 use evergate_ike::policy::Policy;
-use evergate_model::UnixMillis;
+use evergate_model::{GatewayId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -73,6 +73,14 @@ impl State {
             current, former, ..
         } = &self.body.revisions;
         std::iter::once(current).chain(former)
+    }
+
+    /// The name of a virtual gateway, for logs and errors. Unlike [`Policy::gateway_name`], this
+    /// also knows a gateway that a recent version has removed.
+    pub fn gateway_name(&self, id: GatewayId) -> &str {
+        let mut policies = self.revisions().map(|revision| &revision.policy);
+        let policy = policies.find(|policy| policy.gateway(id).is_some());
+        policy.unwrap_or(self.policy()).gateway_name(id)
     }
 
     /// The trial of the current version, if the version awaits its confirmation.

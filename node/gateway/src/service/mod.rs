@@ -115,6 +115,18 @@ pub struct ServiceParts {
     pub workers: usize,
 }
 
+impl ServiceParts {
+    /// The name of a gateway, for logs and errors. For a gateway that was removed this reads the
+    /// replicated state, so the caller must not be reading it.
+    pub fn gateway_name(&self, id: GatewayId) -> String {
+        let policy = self.policy.load();
+        match policy.gateway_ids().contains(&id) {
+            true => policy.gateway_name(id).to_owned(),
+            false => self.log.read(|state| state.gateway_name(id).to_owned()),
+        }
+    }
+}
+
 /// Serves one virtual gateway in one epoch.
 pub struct GatewayService {
     /// The virtual gateway.
@@ -180,11 +192,7 @@ impl GatewayService {
 
     /// The name of the gateway, for logs and errors.
     pub fn name(&self) -> String {
-        self.parts
-            .policy
-            .load()
-            .gateway_name(self.gateway)
-            .to_owned()
+        self.parts.gateway_name(self.gateway)
     }
 
     /// Changes whenever the log has applied an entry.

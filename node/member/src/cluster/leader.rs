@@ -192,7 +192,7 @@ fn ask_to_move(
         MoveRefusal::Down => CoordinationError::TargetDown(member.to_owned()),
         MoveRefusal::Unfit => CoordinationError::TargetUnfit(member.to_owned()),
     })?;
-    let name = state.policy().gateway_name(gateway);
+    let name = state.gateway_name(gateway);
     log!(
         HandoverRequested,
         gateway = name,
@@ -372,7 +372,7 @@ fn announce(state: &State, action: PlacementAction) -> Option<(GatewayId, u32, O
     match action {
         PlacementAction::Assign { gateway, epoch, to } => {
             let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
-            let name = state.policy().gateway_name(gateway);
+            let name = state.gateway_name(gateway);
             log!(
                 Assigning,
                 gateway = name,
@@ -390,7 +390,7 @@ fn announce(state: &State, action: PlacementAction) -> Option<(GatewayId, u32, O
             from,
             to,
         } => {
-            let name = state.policy().gateway_name(gateway);
+            let name = state.gateway_name(gateway);
             log!(
                 HandoverRequested,
                 gateway = name,
@@ -416,7 +416,7 @@ impl LeaderState {
         let owner = state.gateway(*gateway).and_then(|g| g.owner.as_ref());
         Assignment {
             transition: (*gateway, epoch + 1),
-            gateway_name: state.policy().gateway_name(*gateway).to_owned(),
+            gateway_name: state.gateway_name(*gateway).to_owned(),
             from: owner.map(|owner| (owner.member.clone(), renewed)),
             to: to.member.clone(),
             elected,

@@ -304,11 +304,6 @@ impl GatewaySupervisor {
         });
     }
 
-    fn name_of(&self, gateway: GatewayId) -> String {
-        let policy = self.gateways.parts.policy.load();
-        policy.gateway_name(gateway).to_owned()
-    }
-
     /// Forgets gateways that have fully stopped.
     fn clear(&mut self) {
         self.assigned.retain(|_, assignment| {
@@ -324,7 +319,7 @@ impl GatewaySupervisor {
         }
         let release = Command::ReleaseGateway { gateway, epoch };
         let done = self.gateways.parts.log.propose(release);
-        let name = self.name_of(gateway);
+        let name = self.gateways.parts.gateway_name(gateway);
         tokio::spawn(async move {
             if let Err(e) = done.await {
                 log!(

@@ -58,7 +58,7 @@ impl GatewaySupervisor {
             assignment.service.epoch == epoch && matches!(assignment.stage, GatewayStage::Served)
         });
         if serves {
-            let name = self.name_of(gateway);
+            let name = self.gateways.parts.gateway_name(gateway);
             let relay = Relay::open(&self.coordinator, &to.member, gateway, epoch + 1).await;
             let relay = relay.inspect_err(|e| {
                 log!(
