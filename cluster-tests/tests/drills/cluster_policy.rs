@@ -111,6 +111,9 @@ fn wrong_changes_change_nothing(member: &Member) -> Result<()> {
         let said = shell(member, &format!("{line} | ctl config apply -"))?;
         ensure!(said.contains("unchanged"), "{said}");
     }
+    let check = format!("ctl config show | {:?} check -", binary()?);
+    let said = shell(member, &check)?;
+    ensure!(said.contains("-: good"), "{said}");
     ensure!(version(member)? == before);
     Ok(())
 }
@@ -131,9 +134,10 @@ fn entries_are_changed_one_by_one_and_an_unconfirmed_change_is_undone() -> Resul
     ensure!(said.contains("  + dns = [\"10.10.2.54\"]\n"), "{said}");
     shows(&trio.members[used], ["pool", "p0"], "10.10.2.54")?;
     let confirmed = "ctl set pool p0 dns=10.10.2.55 --confirm-within 5m
-                     ctl doctor || true; ctl config confirm";
+                     ctl doctor || true; ctl status; ctl config confirm";
     let said = shell(&trio.members[used], confirmed)?;
     ensure!(said.contains("will be rolled back to version"), "{said}");
+    ensure!(said.contains("\nrollback    at "), "{said}");
     shell(
         &trio.members[used],
         "ctl set pool p0 dns=10.10.2.56 --confirm-within 3s",

@@ -36,6 +36,7 @@ pub(super) async fn status(node: &RunningMember) -> GetStatusResponse {
         drained_gateways: crate::redirect::drained(node),
         commits: Some(commits(node)),
         listing_holds: latencies(&node.replica.piece_times()),
+        confirm_by_ms: crate::config::trial::deadline_ms(node),
         ..GetStatusResponse::default()
     };
     let cluster = node.replica.cluster();

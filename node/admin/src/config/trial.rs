@@ -30,7 +30,7 @@ pub(super) fn time_limit(seconds: u32) -> Result<Option<Duration>, AdminError> {
 }
 
 /// The time by which the policy in force must be confirmed, by this host's system clock.
-pub(super) fn deadline_ms(node: &RunningMember) -> Option<u64> {
+pub(crate) fn deadline_ms(node: &RunningMember) -> Option<u64> {
     let deadline = node
         .replica
         .read(|state| Some(state.policy_trial()?.deadline));

@@ -107,6 +107,13 @@ pub(super) fn status(s: &GetStatusResponse, as_json: bool) -> String {
             ),
         ),
     ];
+    rows.extend(s.confirm_by_ms.map(|at| {
+        let at = super::listed::moment(at);
+        (
+            "rollback",
+            format!("at {at}, unless `ctl config confirm` keeps the policy"),
+        )
+    }));
     rows.extend(redirect_rows(s));
     for (reason, n) in sorted(&plane.drops) {
         rows.push(("dropped", format!("{n} packets: {reason}")));
@@ -173,6 +180,7 @@ fn status_json(s: &GetStatusResponse) -> Value {
         "without_majority_ms": s.without_majority_ms,
         "gateways": gateways,
         "policy_version": s.policy_version,
+        "confirm_by_ms": s.confirm_by_ms,
         "connections": s.connections,
         "secrets": s.secrets,
         "pools": s.pools,
