@@ -9,7 +9,7 @@ use crate::{
         unknown_spi,
     },
     sweep,
-    takeover::{replay_edges, replay_sync, standby::Preinstalled},
+    takeover::{replay_edges, replay_windows, standby::Preinstalled},
     worker::Worker,
 };
 use evergate_catalog::log;
@@ -143,7 +143,7 @@ impl PreparedGateway {
         later.spawn(terminations::run(Arc::clone(&service), stop.clone()));
         later.spawn(dhcp::run(Arc::clone(&service), stop.clone()));
         later.spawn(reauthorization::run(Arc::clone(&service), stop.clone()));
-        later.spawn(replay_sync::run(Arc::clone(&service), stop.clone()));
+        later.spawn(replay_windows::run(Arc::clone(&service), stop.clone()));
         later.spawn(replay_edges::run(service, stop.clone()));
     }
 }

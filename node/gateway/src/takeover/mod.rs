@@ -2,5 +2,5 @@
 
 pub(crate) mod replay_edges;
 pub(crate) mod replay_state;
-pub(crate) mod replay_sync;
+pub(crate) mod replay_windows;
 pub mod standby;

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     admission::counters::IkeDrop, children, events::SaEvent, lifetimes::terminations,
-    service::GatewayService, takeover::replay_sync,
+    service::GatewayService, takeover::replay_windows,
 };
 use evergate_catalog::log;
 use evergate_dataplane::PlaneError;
@@ -170,7 +170,10 @@ impl Worker {
             }
             Effect::SkipSequenceNumbers { .. } => {} // done before the commit
             Effect::RaiseReplayEdge(edge) => {
-                tokio::spawn(replay_sync::close_window(Arc::clone(&self.service), edge));
+                tokio::spawn(replay_windows::close_window(
+                    Arc::clone(&self.service),
+                    edge,
+                ));
             }
             Effect::AssignAddresses { addresses } => self.assign(id, &addresses),
             Effect::ReleaseAddresses { addresses } => {

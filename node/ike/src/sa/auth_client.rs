@@ -347,7 +347,7 @@ impl<'e> StepContext<'_, 'e> {
         payloads.extend(window_size(config));
         payloads.extend(config.session_resumption.then(ticket_request));
         if config.message_id_sync {
-            payloads.extend(super::sync::announce(true, true));
+            payloads.extend(super::message_id_sync::announce(true, true));
         }
         payloads
     }

@@ -40,6 +40,7 @@ mod init;
 mod init_client;
 mod intermediate;
 mod labels;
+mod message_id_sync;
 mod mobike;
 mod nat;
 mod next_address;
@@ -58,7 +59,6 @@ mod resumption;
 mod retry;
 mod runtime;
 mod setup;
-mod sync;
 mod tcp;
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 
 use super::{
     Env, Failure, Input, SaCommand, Step, Timer, auth::PendingAuth, context::StepContext,
-    fragments::Reassembly, sync::ProbeDelivery,
+    fragments::Reassembly, message_id_sync::ProbeDelivery,
 };
 use crate::{
     eap::SharedTls,
@@ -277,7 +277,7 @@ impl IkeSa {
                 blocked_until: None,
                 // The predecessor may have sent an empty request if it was allowed to.
                 uncertain: (established && record.outbound.admits(&RequestScope::Empty))
-                    || super::sync::was_interrupted(&record),
+                    || super::message_id_sync::was_interrupted(&record),
                 optional_probe: None,
                 probe_delivery: ProbeDelivery::default(),
                 synced: !established,

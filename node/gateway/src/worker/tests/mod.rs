@@ -6,7 +6,7 @@ mod net;
 mod people;
 mod plane;
 mod qcd;
-mod replay_sync;
+mod replay_windows;
 mod resumption;
 mod standby;
 mod sweep;

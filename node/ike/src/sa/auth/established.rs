@@ -13,8 +13,8 @@ use crate::{
         context::{
             EstablishedContext, Refused, StepContext, at_most_one, find_error, find_notify, notify,
         },
+        message_id_sync,
         request_window::window_size,
-        sync,
     },
     wire::{self, ExchangeType, NotifyType, Payload},
 };
@@ -240,7 +240,10 @@ impl<'e> EstablishedContext<'_, 'e> {
         self.note_window_size(payloads);
         answer.extend(window_size(connection));
         let est = self.established();
-        answer.extend(sync::announce(est.message_id_sync, est.replay_counter_sync));
+        answer.extend(message_id_sync::announce(
+            est.message_id_sync,
+            est.replay_counter_sync,
+        ));
         answer.extend(self.answer_ticket_request(payloads));
         self.respond(ExchangeType::IKE_AUTH, request.id, &answer);
         self.follow_authenticated(connection, request.local, request.remote);

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     children::reservations::skip,
-    takeover::replay_sync::{LOOK, SETTLE, close_window},
+    takeover::replay_windows::{LOOK, SETTLE, close_window},
 };
 use evergate_dataplane::PlaneError;
 use evergate_ike::{record::ReplayEdge, sa::SaCommand};
