@@ -593,6 +593,9 @@ pub struct GetStatusResponse {
     /// commit is applied meanwhile.
     #[prost(message, repeated, tag = "40")]
     pub listing_holds: ::prost::alloc::vec::Vec<Latency>,
+    /// Time at which the policy is rolled back unless it is confirmed, in milliseconds since 1970.
+    #[prost(uint64, optional, tag = "41")]
+    pub confirm_by_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {}
