@@ -216,7 +216,7 @@ fn coverage_tables_name_what_exists() -> Result<()> {
 #[test]
 fn what_bounds_a_threat_is_shown_by_a_test() -> Result<()> {
     let mut source = Source::default();
-    let text = read("docs/threats.md")?;
+    let text = read("docs/reference/threats.md")?;
     let rows = rows(&text, &["at worst", "what bounds it", "shown by"]);
     ensure!(rows.len() > 10, "only {} rows were found", rows.len());
     let mut complaints = Vec::new();
@@ -297,7 +297,7 @@ fn configuration_examples_are_good() -> Result<()> {
 
 #[test]
 fn wrong_examples_are_refused_as_they_say() -> Result<()> {
-    let text = read("docs/configuration.md")?;
+    let text = read("docs/reference/configuration.md")?;
     let blocks = blocks(&text);
     let mut complaints = Vec::new();
     let mut count = 0;

@@ -1,4 +1,4 @@
-# The guide to these values is docs/kubernetes.md. Only `image.repository` and `gateways` must be
+# The guide to these values is docs/how-to/kubernetes.md. Only `image.repository` and `gateways` must be
 # set.
 
 image:
@@ -34,14 +34,14 @@ gateways: {}
 #    # derived from the name.
 #    portOffset: 0
 
-# Connections, pools and the like in TOML, as in docs/configuration.md. The path secrets/NAME/KEY
+# Connections, pools and the like in TOML, as in docs/reference/configuration.md. The path secrets/NAME/KEY
 # means a key of a Secret in the release's namespace. Changes are applied without a restart.
 policy: ""
 
 # Whether VpnConnection, VpnPool and VpnUser objects become part of the policy.
 customResources: true
 
-# The local tables of each member's configuration, as in docs/configuration.md. The chart sets
+# The local tables of each member's configuration, as in docs/reference/configuration.md. The chart sets
 # names, paths and listeners. A change restarts the members one by one.
 config:
   member:
@@ -167,7 +167,7 @@ controller:
 realtimeCapabilities: false
 
 # A container that tells the other members at once when the member's dies. Without it, they wait for
-# its lease. See docs/operations/fencer.md.
+# its lease. See docs/how-to/fencer.md.
 fencer:
   enabled: true
   resources:

@@ -133,7 +133,7 @@ fn content(pair: &Pair, bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// Returns the configurations from the manual and from the setups.
 fn documents(root: &Path) -> io::Result<Vec<Vec<u8>>> {
-    let manual = fs::read_to_string(root.join("../../docs/configuration.md"))?;
+    let manual = fs::read_to_string(root.join("../../docs/reference/configuration.md"))?;
     let blocks = manual
         .split("```toml\n")
         .skip(1)

@@ -9,32 +9,42 @@ use std::{collections::BTreeSet, fs};
 /// Kinds of block that are output or source code, or that another test checks.
 const NO_RECIPES: [&str; 5] = ["", "text", "rust", "toml", "toml wrong"];
 
+/// The link to a page from one in `docs/internals`.
+fn link_to(page: &str) -> String {
+    match page.strip_prefix("docs/") {
+        Some(path) => format!("../{path}").replace("../internals/", ""),
+        None => format!("../../{page}"),
+    }
+}
+
 #[test]
 fn every_recipe_is_run_by_a_test_or_marked_as_not_run() -> Result<()> {
     let mut recipes = BTreeSet::new();
     for page in documents()? {
-        let link = page
-            .strip_prefix("docs/")
-            .map_or_else(|| format!("../{page}"), str::to_owned);
+        let link = link_to(&page);
         let blocks = pages::blocks(&page)?.into_iter();
         let blocks = blocks.filter(|block| !NO_RECIPES.contains(&&block.kind[..]));
         recipes.extend(blocks.map(|block| format!("{link}#{}", anchor(&block.heading))));
     }
     ensure!(recipes.len() > 20, "only {recipes:?} were found");
-    accounts_for("docs/recipes.md", ["recipe", "run by", "not run"], recipes)
+    accounts_for(
+        "docs/internals/recipes.md",
+        ["recipe", "run by", "not run"],
+        recipes,
+    )
 }
 
 #[test]
 fn every_promise_is_shown_by_a_test_or_marked_as_not_run() -> Result<()> {
     let mut sections = BTreeSet::new();
-    for page in files("docs/operations", "md")? {
-        let (link, text) = (page.trim_start_matches("docs/"), read(&page)?);
+    for page in files("docs/how-to", "md")? {
+        let (link, text) = (link_to(&page), read(&page)?);
         let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
         sections.extend(headings.map(|heading| format!("{link}#{}", anchor(heading))));
     }
     ensure!(sections.len() > 50, "only {sections:?} were found");
     accounts_for(
-        "docs/promises.md",
+        "docs/internals/promises.md",
         ["promises about", "shown by", "not run"],
         sections,
     )
@@ -151,7 +161,7 @@ fn imported(format: &str, text: &str) -> Result<Vec<String>> {
 
 #[test]
 fn each_line_of_the_migration_is_what_the_import_makes() -> Result<()> {
-    let (text, mut complaints) = (read("docs/migration.md")?, Vec::new());
+    let (text, mut complaints) = (read("docs/how-to/migration.md")?, Vec::new());
     let rows = rows(
         &text,
         &["ipsec.conf of strongSwan", "of Libreswan", "swanctl.conf"],

@@ -1,4 +1,4 @@
-//! Runs the recipes of the documentation as they are written. docs/recipes.md lists them.
+//! Runs the recipes of the documentation as they are written. docs/internals/recipes.md lists them.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::connection::{Auth, Connection, SECRET};
@@ -17,9 +17,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 
-const RUNNING: &str = "docs/operations/running.md";
-const PEERS: &str = "docs/peers.md";
-const CERTIFICATES: &str = "docs/operations/certificates.md";
+const RUNNING: &str = "docs/how-to/running.md";
+const PEERS: &str = "docs/how-to/site-to-site.md";
+const CERTIFICATES: &str = "docs/how-to/certificates.md";
 
 /// The placeholder for the pre-shared key in the pages.
 const PLACEHOLDER: &str = "THE-KEY";
@@ -145,7 +145,7 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
     let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
     Flow::start(&shell.lab, ends.0, ends.1, millis(10), 200)?.runs(10, secs(30))?;
 
-    let logging = ("docs/operations/telemetry.md", "Changing what is logged");
+    let logging = ("docs/how-to/telemetry.md", "Changing what is logged");
     let said = shell.follow(logging.0, logging.1, 0)?;
     let shown = section(logging.0, logging.1)?.remove(0).text;
     ensure!(
@@ -153,18 +153,14 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
             .eq(shown.lines().filter(|l| !l.starts_with('#'))),
         "{said}"
     );
-    shell.follow(
-        "docs/operations/terminal.md",
-        "Completions and manual pages",
-        0,
-    )?;
-    shell.follow("docs/operations/cluster.md", "A cluster", 0)?;
+    shell.follow("docs/how-to/terminal.md", "Completions and manual pages", 0)?;
+    shell.follow("docs/how-to/cluster.md", "A cluster", 0)?;
     shell.write("/etc/swanctl/swanctl.conf", &theirs)?;
-    shell.follow("docs/migration.md", "Steps", 0)?;
-    shell.follow("docs/migration.md", "Steps", 1)?;
+    shell.follow("docs/how-to/migration.md", "Steps", 0)?;
+    shell.follow("docs/how-to/migration.md", "Steps", 1)?;
 
     shell.write("site.toml", "[pools.p]\naddrs = '10.99.0.0/24'\n")?;
-    let page = "docs/operations/remote-administration.md";
+    let page = "docs/how-to/remote-administration.md";
     for command in section(page, "The policy and its history")?[0].commands() {
         shell.run(&command.replace(" 6", " 1"))?;
     }
@@ -175,7 +171,7 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
         "The policy as a document",
         "Confirming a change",
     ] {
-        shell.follow("docs/operations/policy.md", heading, 0)?;
+        shell.follow("docs/how-to/policy.md", heading, 0)?;
     }
     shell.follow(RUNNING, "Backups", 0)?;
     shell.member = None;

@@ -72,12 +72,9 @@ fn every_alert_has_a_test_that_passes_a_drill_and_a_runbook() -> Result<()> {
     let alerts = after(ALERTS, "- alert: ")?;
     assert!(alerts.len() > 10, "{alerts:?}");
     assert_eq!(after(tests, "- alertname: ")?, alerts);
-    assert_eq!(after("docs/operations/runbooks.md", "## ")?, alerts);
+    assert_eq!(after("docs/how-to/runbooks.md", "## ")?, alerts);
     let anchors: Vec<String> = alerts.iter().map(|name| name.to_lowercase()).collect();
-    assert_eq!(
-        after(ALERTS, "runbook: docs/operations/runbooks.md#")?,
-        anchors
-    );
+    assert_eq!(after(ALERTS, "runbook: docs/how-to/runbooks.md#")?, anchors);
     let drills = read("cluster-tests/tests/drills/metrics.rs")?
         + &read("cluster-tests/tests/drills/kubernetes_controller.rs")?
         + &read("cluster-tests/tests/drills/radius/logins.rs")?;
@@ -127,7 +124,7 @@ fn metrics_follow_a_tunnel_and_are_as_documented() -> Result<()> {
     fs::write(&file, &metrics)?;
     let file = file.to_str().context("path")?;
     run(&["sh", "-c", "promtool check metrics <\"$0\"", file])?;
-    let page = read("docs/operations/telemetry.md")?;
+    let page = read("docs/how-to/telemetry.md")?;
     let rows: Vec<&str> = page
         .lines()
         .filter(|line| line.starts_with("| `"))

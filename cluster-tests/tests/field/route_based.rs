@@ -244,7 +244,7 @@ fn bgp_with_the_timers_of_bird_follows_a_handover() -> Result<()> {
     trio.up("g1")?;
     let theirs = "protocol static { ipv4; route 10.7.0.0/16 blackhole; }\n\
                   protocol bgp { local 169.254.1.1 as 64512; neighbor 169.254.1.2 as 65001; ipv4 { import all; export all; }; }";
-    let manual = include_str!("../../../docs/operations/route-based.md");
+    let manual = include_str!("../../../docs/how-to/route-based.md");
     let ours = manual
         .split("protocol bgp aws")
         .nth(1)

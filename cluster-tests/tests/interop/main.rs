@@ -1,8 +1,8 @@
 //! Interoperability with strongSwan 5.9 and 6.1: a table of scenarios, each run as one test per
 //! initiator.
 //!
-//! `cargo xtask interop` generates `docs/interop.md` from the results. Every run fails unless the
-//! page shows all cases as passing.
+//! `cargo xtask interop` generates `docs/reference/interop.md` from the results. Every run fails
+//! unless the page shows all cases as passing.
 
 mod algorithms;
 mod authentication;

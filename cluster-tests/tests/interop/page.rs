@@ -1,4 +1,4 @@
-//! `docs/interop.md`.
+//! `docs/reference/interop.md`.
 
 use crate::scenario::Case;
 use anyhow::{Context, ensure};
@@ -30,7 +30,7 @@ pub(crate) fn is_right(table: &[(&'static str, Vec<Line>)]) -> Result<()> {
     let path = path();
     ensure!(
         fs::read_to_string(&path).unwrap_or_default() == page(table, &cells.collect()),
-        "docs/interop.md is not what is played: cargo xtask interop writes it"
+        "docs/reference/interop.md is not what is played: cargo xtask interop writes it"
     );
     Ok(())
 }
@@ -51,7 +51,7 @@ pub(crate) fn write(
 }
 
 fn path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/interop.md")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/interop.md")
 }
 
 /// The text above the tables.

@@ -48,7 +48,8 @@ enum Task {
     Fuzz(fuzz::Args),
     /// Print the line coverage of each crate by the tests that need no root
     Coverage(coverage::Args),
-    /// Run every interoperability scenario with strongSwan 5.9 and 6.1, and write docs/interop.md
+    /// Run every interoperability scenario with strongSwan 5.9 and 6.1, and write
+    /// docs/reference/interop.md
     Interop {
         /// Number of scenarios that run at the same time
         #[arg(long, default_value_t = 4)]
@@ -83,7 +84,7 @@ enum Task {
     /// Compare Evergate with other implementations
     #[command(subcommand)]
     Bench(bench::Task),
-    /// Measure Evergate; docs/performance.md has results
+    /// Measure Evergate; docs/reference/performance.md has results
     #[command(subcommand)]
     Measure(measure::Task),
     /// Compare two versions of Evergate

@@ -1,4 +1,4 @@
-//! The build and start of the simulation (`docs/simulation.md`), and its planted bugs.
+//! The build and start of the simulation (`docs/internals/simulation.md`), and its planted bugs.
 
 use crate::project::{ALL_PACKAGES, cargo, command, exec, run, script, target};
 use anyhow::{Result, ensure};

@@ -1,5 +1,5 @@
 # Prometheus alerting rules. A cluster is what shares the labels namespace and job.
-# docs/operations/runbooks.md has a section for each alert, and cluster-tests/tests/alerts a test.
+# docs/how-to/runbooks.md has a section for each alert, and cluster-tests/tests/alerts a test.
 groups:
   - name: evergate
     rules:
@@ -10,7 +10,7 @@ groups:
           severity: warning
         annotations:
           summary: "Member {{ $labels.instance }} cannot be scraped."
-          runbook: docs/operations/runbooks.md#evergatememberdown
+          runbook: docs/how-to/runbooks.md#evergatememberdown
       - alert: EvergateMemberUnreachable
         expr: min by (namespace, job, member) (evergate_raft_member_reachable) == 0
         for: 2m
@@ -18,7 +18,7 @@ groups:
           severity: warning
         annotations:
           summary: "The leader does not hear from member {{ $labels.member }}."
-          runbook: docs/operations/runbooks.md#evergatememberunreachable
+          runbook: docs/how-to/runbooks.md#evergatememberunreachable
       - alert: EvergateMemberFailed
         expr: evergate_healthy == 0
         for: 1m
@@ -26,7 +26,7 @@ groups:
           severity: critical
         annotations:
           summary: "Member {{ $labels.instance }} has stopped serving."
-          runbook: docs/operations/runbooks.md#evergatememberfailed
+          runbook: docs/how-to/runbooks.md#evergatememberfailed
       - alert: EvergateNoMajority
         expr: max by (namespace, job) (evergate_has_majority) == 0
         for: 30s
@@ -34,7 +34,7 @@ groups:
           severity: critical
         annotations:
           summary: "No member is in touch with a majority, so no tunnel is set up, rekeyed or taken over."
-          runbook: docs/operations/runbooks.md#evergatenomajority
+          runbook: docs/how-to/runbooks.md#evergatenomajority
       - alert: EvergateGatewayNotServed
         expr: max by (namespace, job, gateway) (evergate_gateway_served) == 0
         for: 30s
@@ -42,7 +42,7 @@ groups:
           severity: critical
         annotations:
           summary: "No member serves gateway {{ $labels.gateway }}."
-          runbook: docs/operations/runbooks.md#evergategatewaynotserved
+          runbook: docs/how-to/runbooks.md#evergategatewaynotserved
       - alert: EvergateTunnelDown
         expr: max by (namespace, job, connection, child) (evergate_child_up{start_action="start"}) == 0
         for: 5m
@@ -50,7 +50,7 @@ groups:
           severity: critical
         annotations:
           summary: "Child {{ $labels.child }} of connection {{ $labels.connection }} is down."
-          runbook: docs/operations/runbooks.md#evergatetunneldown
+          runbook: docs/how-to/runbooks.md#evergatetunneldown
       - alert: EvergateHandshakesFailing
         expr: |
           sum by (namespace, job, reason) (
@@ -63,7 +63,7 @@ groups:
           severity: warning
         annotations:
           summary: "More exchanges fail with {{ $labels.reason }} than handshakes succeed."
-          runbook: docs/operations/runbooks.md#evergatehandshakesfailing
+          runbook: docs/how-to/runbooks.md#evergatehandshakesfailing
       - alert: EvergatePoolNearlyExhausted
         expr: min by (namespace, job, pool) (evergate_pool_free_addresses / evergate_pool_addresses) < 0.1
         for: 5m
@@ -71,7 +71,7 @@ groups:
           severity: warning
         annotations:
           summary: "Pool {{ $labels.pool }} has less than a tenth of its addresses left."
-          runbook: docs/operations/runbooks.md#evergatepoolnearlyexhausted
+          runbook: docs/how-to/runbooks.md#evergatepoolnearlyexhausted
       - alert: EvergateCertificateExpiring
         expr: min by (namespace, job, kind, name) (evergate_certificate_overdue_timestamp_seconds) < time()
         for: 10m
@@ -79,7 +79,7 @@ groups:
           severity: warning
         annotations:
           summary: "The {{ $labels.kind }} certificate of {{ $labels.name }} expires soon, and has not been replaced."
-          runbook: docs/operations/runbooks.md#evergatecertificateexpiring
+          runbook: docs/how-to/runbooks.md#evergatecertificateexpiring
       - alert: EvergateRadiusSilent
         expr: max by (namespace, job, server) (evergate_radius_server_silent) == 1
         for: 2m
@@ -87,14 +87,14 @@ groups:
           severity: warning
         annotations:
           summary: "RADIUS server {{ $labels.server }} does not answer."
-          runbook: docs/operations/runbooks.md#evergateradiussilent
+          runbook: docs/how-to/runbooks.md#evergateradiussilent
       - alert: EvergateTakeover
         expr: sum by (namespace, job) (increase(evergate_takeover_phase_duration_seconds_count{phase="lease_expiry"}[10m])) > 0
         labels:
           severity: info
         annotations:
           summary: "A gateway was taken from a member that had fallen silent."
-          runbook: docs/operations/runbooks.md#evergatetakeover
+          runbook: docs/how-to/runbooks.md#evergatetakeover
       - alert: EvergateLeaseHeadroomLow
         expr: |
           avg_over_time(evergate_lease_headroom_seconds[5m])
@@ -105,7 +105,7 @@ groups:
           severity: warning
         annotations:
           summary: "The lease of {{ $labels.instance }} for gateway {{ $labels.gateway }} is renewed late."
-          runbook: docs/operations/runbooks.md#evergateleaseheadroomlow
+          runbook: docs/how-to/runbooks.md#evergateleaseheadroomlow
       - alert: EvergateCommitsSlow
         expr: histogram_quantile(0.99, rate(evergate_commit_duration_seconds_bucket[5m])) > 0.25
         for: 10m
@@ -113,7 +113,7 @@ groups:
           severity: warning
         annotations:
           summary: "One commit in a hundred of {{ $labels.instance }} takes more than 250 ms."
-          runbook: docs/operations/runbooks.md#evergatecommitsslow
+          runbook: docs/how-to/runbooks.md#evergatecommitsslow
       - alert: EvergateReplicationLag
         expr: max by (namespace, job, member) (evergate_raft_replication_lag_entries and evergate_raft_member_reachable == 1) > 1000
         for: 5m
@@ -121,7 +121,7 @@ groups:
           severity: warning
         annotations:
           summary: "Member {{ $labels.member }} is more than 1000 log entries behind."
-          runbook: docs/operations/runbooks.md#evergatereplicationlag
+          runbook: docs/how-to/runbooks.md#evergatereplicationlag
       - alert: EvergatePacketsDropped
         expr: |
           sum by (namespace, job, instance, reason) (
@@ -134,7 +134,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} drops more than one packet in a thousand as {{ $labels.reason }}."
-          runbook: docs/operations/runbooks.md#evergatepacketsdropped
+          runbook: docs/how-to/runbooks.md#evergatepacketsdropped
       - alert: EvergateTracesLost
         expr: rate(evergate_trace_spans_total{result=~"failed|dropped"}[10m]) > 0
         for: 15m
@@ -142,7 +142,7 @@ groups:
           severity: info
         annotations:
           summary: "The collector does not take the traces of {{ $labels.instance }}."
-          runbook: docs/operations/runbooks.md#evergatetraceslost
+          runbook: docs/how-to/runbooks.md#evergatetraceslost
       - alert: EvergateKubernetesApiDown
         expr: min by (namespace, job) (evergate_controller_api_up) == 0
         for: 5m
@@ -150,7 +150,7 @@ groups:
           severity: warning
         annotations:
           summary: "The Kubernetes API does not work for a controller: endpoints, policy and scaling stand still."
-          runbook: docs/operations/runbooks.md#evergatekubernetesapidown
+          runbook: docs/how-to/runbooks.md#evergatekubernetesapidown
       - alert: EvergatePolicyInvalid
         expr: min by (namespace, job) (evergate_controller_policy_valid) == 0
         for: 5m
@@ -158,4 +158,4 @@ groups:
           severity: warning
         annotations:
           summary: "The policy from ConfigMaps and custom resources is refused."
-          runbook: docs/operations/runbooks.md#evergatepolicyinvalid
+          runbook: docs/how-to/runbooks.md#evergatepolicyinvalid

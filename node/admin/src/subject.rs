@@ -26,7 +26,7 @@ macro_rules! subjects {
                 let (symptom, cause) = doc.split_once(". ").expect("a symptom and a cause");
                 table.push([format!("`{label}`"), prose(symptom), prose(cause)]);
             }
-            table.assert_is_in("operations/troubleshooting.md", "findings");
+            table.assert_is_in("how-to/troubleshooting.md", "findings");
         }
     };
 }
@@ -86,27 +86,30 @@ subjects! {
     Firewall = "firewall",
     /// A tunnel is down. The tunnel has been down for 10 s or more; or the peer that a connection
     /// names has failed in the last ten minutes, and has no Child SA. The finding says why the last
-    /// attempt failed: see [the usual causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
+    /// attempt failed: see [the usual
+    /// causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
     Tunnel = "tunnel",
     /// A tunnel is up, but no traffic passes. Packets were dropped in the last few seconds, for the
-    /// given [reason](reference.md#drop-reasons). Check selectors, NAT rules and the firewall.
+    /// given [reason](../reference/events-and-limits.md#drop-reasons). Check selectors, NAT rules
+    /// and the firewall.
     Packets = "packets",
     /// New peers get no answer. A pool of virtual addresses is nearly used up.
     Pool = "pool",
     /// Some peers are refused, or get the wrong connection. The
-    /// [policy](../configuration.md#warnings) has a warning.
+    /// [policy](../reference/configuration.md#warnings) has a warning.
     Policy = "policy",
     /// Peers with certificates are rejected, or revoked ones accepted. A CRL has expired or cannot
     /// be fetched. Or the API has no CRL, cannot read it, or cannot replicate all of it.
     Revocation = "revocation",
-    /// Logins get no answer, or sessions are not accounted. A [RADIUS](radius.md) server does not
-    /// answer this member, or the port for Disconnect and CoA requests is taken.
+    /// Logins get no answer, or sessions are not accounted. A [RADIUS](radius.md) server
+    /// does not answer this member, or the port for Disconnect and CoA requests is taken.
     Radius = "radius",
     /// A firewall or route is not set after a takeover. The program is not on this member, cannot
     /// be run, or [may not be](running.md#what-a-script-may-do).
     Program = "updown",
     /// No symptom. The kernel or the container lacks Landlock or seccomp, so the member is [less
-    /// confined](running.md#privileges). Landlock must be listed in `/sys/kernel/security/lsm`.
+    /// confined](running.md#privileges). Landlock must be listed in
+    /// `/sys/kernel/security/lsm`.
     Privileges = "privileges",
     /// No symptom yet. The configuration file has changed: a restart would fail, or the change is
     /// not in force. In a cluster, use `ctl config apply`.

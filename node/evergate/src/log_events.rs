@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/operations/reference.md.
+//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
 
 evergate_catalog::events! {
     /// The member is serving.
@@ -10,7 +10,7 @@ evergate_catalog::events! {
     ERROR Fatal = "fatal",
     /// An operator has changed what is logged.
     INFO LogFilterChanged = "log-filter-changed",
-    /// The configuration file has a [warning](../configuration.md#warnings), at the location given.
+    /// The configuration file has a [warning](configuration.md#warnings), at the location given.
     /// Remedy: Correct the file, and run `evergate check` on it.
     WARN ConfigWarning = "config-warning",
 }

@@ -95,7 +95,7 @@ mod tests {
     /// This program links all crates that a member runs, so it has all their declarations.
     #[test]
     fn the_reference_of_events_and_limits_is_current() {
-        let page = "operations/reference.md";
+        let page = "reference/events-and-limits.md";
         EventDeclaration::table(&EventDeclaration::all()).assert_is_in(page, "log events");
         LimitDeclaration::table(&LimitDeclaration::all()).assert_is_in(page, "limits");
     }

@@ -1,9 +1,9 @@
-//! The events that this crate logs. They are listed in docs/operations/reference.md.
+//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
 
 evergate_catalog::events! {
-    /// From a [fencer](fencer.md): its member has died, the member's addresses were blocked
-    /// `took_us` later, and `told` other members were sent the fence proof. Remedy: Find out why
-    /// the member died, and start it again.
+    /// From a [fencer](../how-to/fencer.md): its member has died, the member's addresses were
+    /// blocked `took_us` later, and `told` other members were sent the fence proof. Remedy: Find
+    /// out why the member died, and start it again.
     WARN Fenced = "fenced",
     /// From a fencer: its member has died, but the dead-man switch could not be closed. The fencer
     /// still removes the addresses, but notifies no other member, so the takeover waits for the
@@ -14,7 +14,7 @@ evergate_catalog::events! {
     /// Remedy: Start the member again, or remove the address by hand.
     WARN FenceAddressFailed = "fence-address-failed",
     /// From a fencer: the fencer cannot watch its member, so a takeover would wait for the leases.
-    /// Remedy: Correct the cause that the message gives: see [fencer](fencer.md).
+    /// Remedy: Correct the cause that the message gives: see [fencer](../how-to/fencer.md).
     ERROR FencerFailed = "fencer-failed",
     /// With `--restart`: the member has ended, and is started again.
     /// Remedy: Look for the cause in the preceding lines.

@@ -1,8 +1,8 @@
-//! The events that this crate logs. They are listed in docs/operations/reference.md.
+//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
 
 evergate_catalog::events! {
     /// The SAs of a previous process were resumed. `preinstalled` counts the Child SAs that the
-    /// [warm standby](cluster.md#warm-standby) had ready.
+    /// [warm standby](../how-to/cluster.md#warm-standby) had ready.
     INFO Resumed = "resumed",
     /// This process has stopped serving a gateway, because another process may own the gateway or
     /// the log has failed.
@@ -35,12 +35,12 @@ evergate_catalog::events! {
     /// An IKE_SA_INIT request was rejected: there is no connection for its addresses, no algorithm
     /// in common, or the peer speaks IKEv1. Also logged for a refused ticket.
     /// Remedy: Follow the field `advice`, and see [usual
-    /// causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
+    /// causes](../how-to/troubleshooting.md#when-a-tunnel-does-not-come-up).
     WARN InitRefused = "init-refused",
     /// An exchange failed, or was refused by us or by the peer. The line gives the reason,
-    /// [once for each cause](telemetry.md#why-a-tunnel-does-not-come-up).
+    /// [once for each cause](../how-to/telemetry.md#why-a-tunnel-does-not-come-up).
     /// Remedy: Follow the field `advice`, and see
-    /// [usual causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
+    /// [usual causes](../how-to/troubleshooting.md#when-a-tunnel-does-not-come-up).
     WARN NegotiationFailed = "negotiation-failed",
     /// A request of the peer collided with one of ours, and was answered with TEMPORARY_FAILURE.
     DEBUG RequestPostponed = "request-postponed",
@@ -67,7 +67,7 @@ evergate_catalog::events! {
     /// 30 s or more, until the SA expires.
     INFO IkeReauthenticationAsked = "ike-reauthentication-asked",
     /// This IKE SA is closed because the peer has authenticated on a new one: see `unique` in
-    /// [configuration](../configuration.md). Any virtual address moves to the new SA.
+    /// [configuration](configuration.md). Any virtual address moves to the new SA.
     INFO IkeDisplaced = "ike-displaced",
     /// An IKE SA has moved to other addresses, because our addresses or routes changed or the
     /// current path failed.
@@ -106,7 +106,7 @@ evergate_catalog::events! {
     /// Remedy: Look at `ip rule` and table 220.
     ERROR ProtectFailed = "protect-failed",
     /// An IKE SA or a Child SA is ended because it has [lost its
-    /// access](running.md#who-loses-access), for the reason given.
+    /// access](../how-to/running.md#who-loses-access), for the reason given.
     INFO AccessWithdrawn = "access-withdrawn",
     /// All IKE SAs of a gateway were checked against the policy, after a takeover or a change of
     /// the policy, a user or a CRL. The check took `micros` microseconds.
@@ -156,10 +156,10 @@ evergate_catalog::events! {
     /// lost.
     /// Remedy: Check that the cluster has a quorum.
     WARN CommitsUnfinished = "commits-unfinished",
-    /// A line of output of an `updown` [program](running.md#updown-scripts).
+    /// A line of output of an `updown` [program](../how-to/running.md#updown-scripts).
     INFO UpdownOutput = "updown-output",
-    /// An `updown` program could not be run, [may not be run](running.md#what-a-script-may-do),
-    /// failed, or was killed after 30 s.
+    /// An `updown` program could not be run, [may not be
+    /// run](../how-to/running.md#what-a-script-may-do), failed, or was killed after 30 s.
     /// Remedy: Correct the program, and check the firewall rules or routes that it should have
     /// changed.
     WARN UpdownFailed = "updown-failed",

@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/operations/reference.md.
+//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
 
 evergate_catalog::events! {
     /// The controller is running.
@@ -34,7 +34,7 @@ evergate_catalog::events! {
     WARN PreStopFailed = "pre-stop-failed",
     /// ConfigMaps, custom resources or Secrets have changed the policy.
     INFO ObjectsApplied = "objects-applied",
-    /// An object is [invalid](../kubernetes-resources.md#what-ends-a-tunnel), for the reason given.
+    /// An object is [invalid](kubernetes-resources.md#what-ends-a-tunnel), for the reason given.
     /// Remedy: Correct the object.
     WARN ObjectRefused = "object-refused",
     /// The objects cannot be applied, for a reason other than their contents or the API server. The
@@ -61,5 +61,5 @@ fn the_reference_of_events_is_current() {
     let mut events = EventDeclaration::all();
     events.retain(|event| event.file == file!());
     let table = EventDeclaration::table(&events);
-    table.assert_is_in("operations/reference.md", "Kubernetes log events");
+    table.assert_is_in("reference/events-and-limits.md", "Kubernetes log events");
 }

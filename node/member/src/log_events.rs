@@ -1,4 +1,4 @@
-//! The events that this crate logs. They are listed in docs/operations/reference.md.
+//! The events that this crate logs. They are listed in docs/reference/events-and-limits.md.
 
 evergate_catalog::events! {
     /// The member is looking for its cluster. It waits for a majority, or for all members on the
@@ -23,7 +23,8 @@ evergate_catalog::events! {
     /// cause, which is most often a full or failing disk.
     ERROR MemberFailed = "member-failed",
     /// The member cannot commit any more, for the reason given. Its tunnels are in
-    /// [holdover](holdover.md), and the member exits for a restart once its disk can be written.
+    /// [holdover](../how-to/holdover.md), and the member exits for a restart once its disk can be
+    /// written.
     /// Remedy: Free space on the disk, or repair it.
     ERROR LogFailed = "log-failed",
     /// A member that has failed, or is starting, waits until its disk can be written. Remedy: Free
@@ -34,7 +35,7 @@ evergate_catalog::events! {
     /// Remedy: Start those members, or repair the network between the members.
     WARN MajorityAwaited = "majority-awaited",
     /// A majority has been unreachable for longer than an election takes: see [without a
-    /// majority](cluster.md#without-a-majority).
+    /// majority](../how-to/cluster.md#without-a-majority).
     /// Remedy: Start the other members, or repair the network between them.
     ERROR MajorityLost = "majority-lost",
     /// A majority is reachable again, after `lost_ms`.
@@ -87,7 +88,7 @@ evergate_catalog::events! {
     /// Remedy: Check the network between the members.
     WARN RelayFailed = "relay-failed",
     /// The duration of this member's leases was adapted to [round trips and sync
-    /// times](cluster.md#distance-and-slow-disks).
+    /// times](../how-to/cluster.md#distance-and-slow-disks).
     INFO LeaseAdapted = "lease-adapted",
     /// The leader did not answer a lease request, or grants no leases at the moment.
     DEBUG LeaseDenied = "lease-denied",
@@ -96,8 +97,8 @@ evergate_catalog::events! {
     WARN LeaseExpired = "lease-expired",
     /// A gateway whose lease had expired has a lease again, and sends.
     INFO LeaseRestored = "lease-restored",
-    /// A gateway forwards without a lease: see [holdover](holdover.md). New tunnels and rekeys
-    /// wait.
+    /// A gateway forwards without a lease: see [holdover](../how-to/holdover.md). New tunnels and
+    /// rekeys wait.
     /// Remedy: Restore the majority, or this member's connection to it. Do not restart this member
     /// meanwhile.
     WARN Holdover = "holdover",
@@ -108,36 +109,37 @@ evergate_catalog::events! {
     /// works, and that no other program removes the tables named `evergate`.
     WARN SwitchFailed = "switch-failed",
     /// The system refused real-time priority or locked memory, which [short
-    /// leases](cluster.md#choosing-the-lease) need. The member runs without them. Remedy: Grant the
-    /// capability or limit that the line names, or choose a longer lease.
+    /// leases](../how-to/cluster.md#choosing-the-lease) need. The member runs without them. Remedy:
+    /// Grant the capability or limit that the line names, or choose a longer lease.
     WARN RealtimeRefused = "realtime-refused",
-    /// This member has a [fencer](fencer.md).
+    /// This member has a [fencer](../how-to/fencer.md).
     INFO FencerReady = "fencer-ready",
     /// This member has no fencer, for the reason given, so a takeover from it would wait for its
     /// leases. The member retries every second.
-    /// Remedy: Start the [fencer](fencer.md).
+    /// Remedy: Start the [fencer](../how-to/fencer.md).
     WARN FencerLost = "fencer-lost",
     /// The fencer of `member` has proved that `member` has died and is fenced. If that member was
     /// the leader (`led`), an election begins. Remedy: Find out why that member died, and start it
     /// again.
     WARN MemberDead = "member-dead",
     /// This member has a quarter more peers for its weight than another member, and has redirected
-    /// `moved` of them. With `moved=0`, no peer [may move](cluster.md#spreading-the-load) at
-    /// present.
+    /// `moved` of them. With `moved=0`, no peer [may move](../how-to/cluster.md#spreading-the-load)
+    /// at present.
     INFO Rebalancing = "rebalancing",
     /// `zone` and `weight` are not published yet, because not all members support them.
     DEBUG PlacementWaiting = "placement-waiting",
     /// The cluster refused this member's `zone` and `weight`, for the reason given.
     /// Remedy: Correct these keys, and restart the member.
     WARN PlacementRefused = "placement-refused",
-    /// A worker has [taken no input](cluster.md#when-a-member-makes-no-progress) for ten seconds.
+    /// A worker has [taken no input](../how-to/cluster.md#when-a-member-makes-no-progress) for ten
+    /// seconds.
     /// Remedy: Restart the member, and report a bug.
     ERROR WorkersStalled = "workers-stalled",
     /// No worker is stalled any more.
     INFO WorkersRecovered = "workers-recovered",
     /// A link, route or next hop that gateways need has failed on this member: see [when a link
-    /// fails](cluster.md#when-a-link-fails). Remedy: Repair the link, route or next hop that the
-    /// line names.
+    /// fails](../how-to/cluster.md#when-a-link-fails). Remedy: Repair the link, route or next hop
+    /// that the line names.
     WARN UplinkFailed = "uplink-failed",
     /// A link, route or next hop that had failed works again.
     INFO UplinkRecovered = "uplink-recovered",
@@ -146,10 +148,10 @@ evergate_catalog::events! {
     /// The kernel refused to report network changes. Changes go undetected, and kernel state that
     /// other programs remove is not restored. Remedy: Restart the member.
     WARN NetworkWatchFailed = "network-watch-failed",
-    /// `rp_filter` of an interface was set to 2: see [settings](running.md#the-system).
+    /// `rp_filter` of an interface was set to 2: see [settings](../how-to/running.md#the-system).
     INFO RpFilterLoosened = "rp-filter-loosened",
     /// `rp_filter` of an interface could not be set to 2, so the kernel may drop a peer's packets.
-    /// Remedy: Set it by hand: see [settings](running.md#the-system).
+    /// Remedy: Set it by hand: see [settings](../how-to/running.md#the-system).
     WARN RpFilterFailed = "rp-filter-failed",
     /// The member cannot mark its own connections, so its connections to a protected prefix enter
     /// the tunnel. Remedy: Give the member `CAP_NET_ADMIN`.
@@ -173,7 +175,7 @@ evergate_catalog::events! {
     INFO ResolverChanged = "resolver-changed",
     /// The host's resolver could not be configured, or can use none of the servers. A failed
     /// program is run again in 30 s.
-    /// Remedy: Check the [resolver's setup](addresses.md#as-a-client).
+    /// Remedy: Check the [resolver's setup](../how-to/addresses.md#as-a-client).
     WARN ResolverFailed = "resolver-failed",
     /// A policy took effect, from the file or from `ctl config apply`. The line lists the changes.
     INFO PolicyApplied = "policy-applied",
@@ -187,7 +189,7 @@ evergate_catalog::events! {
     /// A child is disabled because the data plane of some member supports none of its proposals,
     /// the WESP that it requires, or its `hw_offload`.
     /// Remedy: Change the child, or that member's [data
-    /// plane](data-planes.md#the-kernels-data-plane).
+    /// plane](../how-to/data-planes.md#the-kernels-data-plane).
     WARN ChildUnsupported = "child-unsupported",
     /// The member's certificate, key and CA were reloaded, for new connections to other members.
     INFO CredentialsReloaded = "credentials-reloaded",
@@ -231,12 +233,13 @@ evergate_catalog::events! {
     /// second.
     /// Remedy: Stop the program that uses the port, or choose another port.
     ERROR DaeListenFailed = "dae-listen-failed",
-    /// The member has given up its [privileges](running.md#privileges). The fields say which
-    /// capabilities it keeps, whether Landlock and seccomp are in force, and how hooks are run.
+    /// The member has given up its [privileges](../how-to/running.md#privileges). The fields say
+    /// which capabilities it keeps, whether Landlock and seccomp are in force, and how hooks are
+    /// run.
     INFO Confined = "confined",
     /// The kernel or the container lacks Landlock or seccomp. The member runs without that
     /// protection. Remedy: Enable the feature that the line names: see
-    /// [privileges](running.md#privileges).
+    /// [privileges](../how-to/running.md#privileges).
     WARN Unconfined = "unconfined",
     /// A packet to a protected prefix had no Child SA, and was dropped. With `trap`, a Child SA is
     /// set up.

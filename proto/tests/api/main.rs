@@ -1,4 +1,5 @@
-//! Keeps the generated code and docs/api.md current, and admin.proto compatible with its clients.
+//! Keeps the generated code and docs/reference/api.md current, and admin.proto compatible with its
+//! clients.
 //!
 //! `EVERGATE_REWRITE=1 cargo test -p evergate-proto --test api` writes the code and the page anew,
 //! and adds what is new to the baseline.

@@ -1,4 +1,4 @@
-//! docs/api.md, from the comments of admin.proto.
+//! docs/reference/api.md, from the comments of admin.proto.
 
 use super::{PACKAGE, REWRITE, Result, admin, committed, short, type_of};
 use prost_types::{FileDescriptorProto, source_code_info::Location};
@@ -6,11 +6,11 @@ use prost_types::{FileDescriptorProto, source_code_info::Location};
 const INTRODUCTION: &str = "\
 # The administration API
 
-This page is generated from the comments of [admin.proto](../proto/admin.proto). After a change,
+This page is generated from the comments of [admin.proto](../../proto/admin.proto). After a change,
 `EVERGATE_REWRITE=1 cargo test -p evergate-proto --test api` writes it anew.
 
-The API only grows: a test refuses any change to what [the baseline](../proto/admin.baseline) lists.
-Clients should expect fields and enum values that they do not know.
+The API only grows: a test refuses any change to what [the baseline](../../proto/admin.baseline)
+lists. Clients should expect fields and enum values that they do not know.
 ";
 
 // Field numbers in descriptor.proto, which make up the paths of comments.
@@ -151,8 +151,8 @@ fn the_page_is_current() -> Result {
     let page = Page::write(&admin()?);
     assert!(page.contains("| `remote_id` | 9 | string | The peer's identity"));
     assert!(
-        committed("../docs/api.md", |_| page.clone())? == page,
-        "docs/api.md is outdated: {REWRITE}"
+        committed("../docs/reference/api.md", |_| page.clone())? == page,
+        "docs/reference/api.md is outdated: {REWRITE}"
     );
     Ok(())
 }

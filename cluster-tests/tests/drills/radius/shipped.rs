@@ -11,7 +11,7 @@ use evergate_cluster_tests::logins::script;
 use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::sa::Endpoint;
 
-const MANUAL: &str = include_str!("../../../../docs/operations/radius.md");
+const MANUAL: &str = include_str!("../../../../docs/how-to/radius.md");
 
 const USERS: &str = r#"
 boss Cleartext-Password := "of the boss"

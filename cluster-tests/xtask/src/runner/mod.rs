@@ -25,8 +25,8 @@ use std::{path::PathBuf, process::ExitCode};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Run only tests whose name contains one of these. Three names are special: `everything` adds
-    /// the other half of docs/interop.md to all tests, `plants` runs the drills with planted bugs,
-    /// and `doctests` the examples in comments
+    /// the other half of docs/reference/interop.md to all tests, `plants` runs the drills with
+    /// planted bugs, and `doctests` the examples in comments
     names: Vec<String>,
 }
 

@@ -27,7 +27,7 @@ pub(crate) enum Part {
     Planted,
     /// Real processes in network namespaces.
     Drills,
-    /// The table of `docs/interop.md`.
+    /// The table of `docs/reference/interop.md`.
     Interop,
     /// Drills under another kernel.
     Guest,

@@ -115,7 +115,7 @@ pub struct Key {
     pub name: &'static str,
     /// The type of its value.
     pub shape: Shape,
-    /// The meaning, in Markdown with links from docs/configuration.md.
+    /// The meaning, in Markdown with links from docs/reference/configuration.md.
     pub meaning: &'static str,
     /// Whether a table without this key is an error.
     pub is_required: bool,

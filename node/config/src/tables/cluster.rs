@@ -37,15 +37,15 @@ table! {
         /// The private key of `cert`.
         key: Spanned<PathBuf>,
         /// CRLs in PEM, or one in DER, with [revoked certificates of
-        /// members](operations/cluster.md#revoking-a-certificate) and of callers of the API.
+        /// members](../how-to/cluster.md#revoking-a-certificate) and of callers of the API.
         crl: Option<Spanned<PathBuf>>,
         /// The founding members, including this one, at most seven: see below. One is enough, as
         /// others can join it. Set either this or `join`.
         members: Vec<ClusterMemberTable>,
         /// Hosts and ports of any members of an existing cluster to join: see
-        /// [operations](operations/cluster.md#adding-and-removing-members).
+        /// [operations](../how-to/cluster.md#adding-and-removing-members).
         join: Vec<String>,
-        /// Makes this member an [arbiter](operations/cluster.md#two-members-and-an-arbiter). It
+        /// Makes this member an [arbiter](../how-to/cluster.md#two-members-and-an-arbiter). It
         /// then uses only this table, and `name` and `state_dir` of `[member]`.
         arbiter: bool,
         /// File with the join token, mode 0600; `evergate run --join-token-file` takes precedence.
@@ -71,12 +71,12 @@ table! {
         #[absent(scaled_with(ElectionTiming::default().election_max, "lease"))]
         election_max: Option<Duration>,
         /// Whether the threads that keep leases have real-time priority. `true` also locks the
-        /// memory, and a [refusal](operations/cluster.md#choosing-the-lease) is reported. The
+        /// memory, and a [refusal](../how-to/cluster.md#choosing-the-lease) is reported. The
         /// member runs in any case.
         #[absent("where permitted; `true` if `lease` is below its default")]
         realtime: Option<bool>,
         /// Whether an owner whose lease has run out goes on forwarding for established tunnels: see
-        /// [holdover](operations/holdover.md).
+        /// [holdover](../how-to/holdover.md).
         #[default(WithoutQuorum::Forward)]
         without_quorum: WithoutQuorum,
         /// The longest time for which an owner forwards without a lease. The default is the usual
@@ -88,7 +88,7 @@ table! {
         #[default(true)]
         rebalance: bool,
         /// Maximum number of other members' Child SAs that this member keeps [ready for a
-        /// takeover](operations/cluster.md#warm-standby). The default takes some tens of megabytes
+        /// takeover](../how-to/cluster.md#warm-standby). The default takes some tens of megabytes
         /// when it is all used. 0 turns warm standby off.
         #[default(16_384)]
         #[range(numbers(0..=MAX_WARM_STANDBY))]
@@ -102,7 +102,7 @@ table! {
         /// The member's name.
         name: String,
         /// Host and port at which other members reach this member, or one for each
-        /// [path](operations/cluster.md#a-second-path), the preferred one first.
+        /// [path](../how-to/cluster.md#a-second-path), the preferred one first.
         #[range(items(1..=MAX_PATHS))]
         address: OneOrMore<String>,
         /// Whether the member is an arbiter. Fewer than half of the founders may be arbiters.

@@ -38,7 +38,7 @@ table! {
         /// Our outer addresses: an address, a network in CIDR notation or `%any`. Names are not
         /// resolved. When we initiate, the one that the kernel would choose comes first; if the
         /// peer does not answer, up to three others are [tried in
-        /// turn](operations/data-planes.md#peers-and-members-that-move).
+        /// turn](../how-to/data-planes.md#peers-and-members-that-move).
         #[absent("any")]
         local_addrs: Vec<OuterNets>,
         /// The peer's outer addresses, in the same forms as `local_addrs`, or host names. When we
@@ -129,7 +129,7 @@ table! {
         #[default(true)]
         message_id_sync: bool,
         /// Exchange tokens with which an end that has lost the SA can [prove it at
-        /// once](operations/cluster.md#when-peers-have-sas-that-are-gone) (RFC 6290). After we
+        /// once](../how-to/cluster.md#when-peers-have-sas-that-are-gone) (RFC 6290). After we
         /// rekey the IKE SA or change our address, a new token costs an exchange: `"yes"` spends it
         /// on peers that sent a token themselves, `"always"` on all. No token is sent in the clear
         /// if every connection has `"no"`.
@@ -189,7 +189,7 @@ table! {
         #[range(numbers(1..=u16::MAX))]
         tcp_remote_port: u16,
         /// Allow an IKE SA's outer addresses to change, if the peer agrees (MOBIKE, RFC 4555): see
-        /// [operations](operations/data-planes.md#peers-and-members-that-move). `remote_addrs` and
+        /// [operations](../how-to/data-planes.md#peers-and-members-that-move). `remote_addrs` and
         /// `local_addrs` restrict the new addresses.
         #[default(true)]
         mobike: bool,
@@ -197,7 +197,7 @@ table! {
         /// §3.7).
         #[default(true)]
         return_routability: bool,
-        /// Where new peers are [redirected](operations/redirects.md) to (RFC 5685). `"no"`:
+        /// Where new peers are [redirected](../how-to/redirects.md) to (RFC 5685). `"no"`:
         /// nowhere. `"load"`: to a less loaded gateway. The name of a gateway: there, while it is
         /// available. An address, or a host name with a dot: to another site. Peers that do not
         /// support redirects, or were just redirected, are served where they are.
@@ -218,7 +218,7 @@ table! {
         childless: Childless,
         /// Handling of existing IKE SAs when a peer authenticates again, with the same two
         /// identities on the same virtual gateway (or [on
-        /// another](operations/redirects.md#new-peers), with redirects). The same name in a
+        /// another](../how-to/redirects.md#new-peers), with redirects). The same name in a
         /// connection with different credentials (another CA, other keys) is a different peer, and
         /// gets none of the first one's addresses. `"no"`: keep the old SAs, unless the peer sends
         /// INITIAL_CONTACT, as it does after losing its state; then delete them immediately.
@@ -250,7 +250,7 @@ table! {
         #[range(zero_or(576..=u16::MAX))]
         fragment_size: u16,
         /// Issue, request and use tickets that [resume a
-        /// session](operations/running.md#session-resumption) (RFC 5723).
+        /// session](../how-to/running.md#session-resumption) (RFC 5723).
         session_resumption: bool,
         /// Our identity and authentication. Several tables are
         /// [rounds](#multiple-authentication-rounds).

@@ -32,7 +32,7 @@ table! {
     /// `[dataplane]`: packet processing.
     pub struct DataplaneTable {
         /// Data plane: the member process itself, or the kernel's IPsec. See
-        /// [operations](operations/data-planes.md#the-kernels-data-plane) for the kernel's
+        /// [operations](../how-to/data-planes.md#the-kernels-data-plane) for the kernel's
         /// limitations. Cluster members may differ: they then negotiate only features that all
         /// support, and a handover to or from the kernel drops packets that arrive during it.
         #[default(PlaneKind::Userspace)]
@@ -48,13 +48,13 @@ table! {
         mtu: u16,
         /// User space only: number of threads per direction. Packets are distributed by flow on the
         /// inside and by peer on the outside. See
-        /// [operations](operations/data-planes.md#workers-of-the-data-plane).
+        /// [operations](../how-to/data-planes.md#workers-of-the-data-plane).
         #[absent("one for each CPU, at most 16")]
         #[range(numbers(1..=MAX_PLANE_WORKERS))]
         workers: Option<usize>,
         /// User space only: Ethernet interfaces on which plain ESP uses packet sockets, which needs
         /// much less CPU time. IP firewall rules do not see these packets. See
-        /// [operations](operations/data-planes.md#plain-esp-by-packet-sockets).
+        /// [operations](../how-to/data-planes.md#plain-esp-by-packet-sockets).
         #[range(items(0..=MAX_LINK_DEVICES))]
         link_devices: Vec<String>,
         /// [Firewall mark](#marks) for outer packets, which exempts them from the routes into the
@@ -67,14 +67,14 @@ table! {
         #[default(220)]
         route_table: u32,
         /// Whether protected prefixes stay blocked after a clean shutdown. After a kill they always
-        /// do. See [operations](operations/data-planes.md#routes-and-failing-closed).
+        /// do. See [operations](../how-to/data-planes.md#routes-and-failing-closed).
         #[default(true)]
         keep_closed: bool,
         /// Give packets out of tunnels this host's own address, where the network [has no route
-        /// back](operations/containers.md#masquerading) to the peers' addresses.
+        /// back](../how-to/containers.md#masquerading) to the peers' addresses.
         masquerade: bool,
         /// Sources within tunnels that [may
-        /// reach](operations/data-planes.md#what-peers-cannot-reach) the members' API, metrics and
+        /// reach](../how-to/data-planes.md#what-peers-cannot-reach) the members' API, metrics and
         /// health ports. With any, the answers of the API and the metrics follow the routes into
         /// tunnels. The cluster port stays closed.
         management_from: Vec<IpNet>,

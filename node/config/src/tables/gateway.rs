@@ -24,7 +24,7 @@ table! {
         outer: Spanned<Vec<IpNet>>,
         /// Addresses that the protected network routes to.
         inner: Vec<IpNet>,
-        /// Set if a [load balancer](operations/containers.md#behind-a-load-balancer) has the outer
+        /// Set if a [load balancer](../how-to/containers.md#behind-a-load-balancer) has the outer
         /// addresses, and delivers their UDP ports 500 and 4500 to other ports of the active
         /// member. `outer` is then one /32, one /128 or both.
         forwarded: Option<ForwardedTable>,

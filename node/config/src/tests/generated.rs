@@ -72,7 +72,7 @@ fn row(key: &Key) -> String {
 #[test]
 fn the_manual_has_the_keys_of_every_table() {
     const HEAD: &str = "| key | type | default | meaning |\n| --- | --- | --- | --- |\n";
-    assert_current("docs/configuration.md", |old| {
+    assert_current("docs/reference/configuration.md", |old| {
         let mut page = old.to_owned();
         for (header, table) in file_schema().tables() {
             let heading = page.find(&format!("### `{header}`\n"));
@@ -91,7 +91,9 @@ fn the_manual_has_the_keys_of_every_table() {
 #[test]
 fn the_json_schema_is_current() {
     let schema = serde_json::to_string_pretty(&json_schema()).unwrap();
-    assert_current("docs/configuration.schema.json", |_| schema + "\n");
+    assert_current("docs/reference/configuration.schema.json", |_| {
+        schema + "\n"
+    });
 }
 
 /// The schema of a local table in the chart's values, with a line for each key.

@@ -22,7 +22,7 @@ macro_rules! drop_reasons {
         fn the_reference_of_packet_drops_is_current() {
             let mut table = evergate_catalog::Table::new(["reason", "meaning"]);
             $(table.push([format!("`{}`", $label), evergate_catalog::prose(concat!($($doc),+))]);)*
-            table.assert_is_in("operations/reference.md", "packet drops");
+            table.assert_is_in("reference/events-and-limits.md", "packet drops");
         }
     };
 }
@@ -38,15 +38,16 @@ drop_reasons! {
     TooBig = "too_big",
     /// Outbound: not a whole IP packet.
     MalformedInner = "malformed_inner",
-    /// Outbound: [transport mode](data-planes.md#transport-mode) cannot carry the packet, because
-    /// it has options or extension headers for routers (RFC 4303 §3.1.1).
+    /// Outbound: [transport mode](../how-to/data-planes.md#transport-mode) cannot carry the packet,
+    /// because it has options or extension headers for routers (RFC 4303 §3.1.1).
     NotTransportable = "not_transportable",
-    /// The [fragments](data-planes.md#routes-and-failing-closed) of an inner packet were needed
-    /// together, but some did not arrive in time, or they overlap. Counted when the next fragment
-    /// arrives. Also counts a fragment of [IP-TFS](iptfs.md#loss-and-reordering) that was given up.
+    /// The [fragments](../how-to/data-planes.md#routes-and-failing-closed) of an inner packet were
+    /// needed together, but some did not arrive in time, or they overlap. Counted when the next
+    /// fragment arrives. Also counts a fragment of [IP-TFS](../how-to/iptfs.md#loss-and-reordering)
+    /// that was given up.
     Reassembly = "reassembly",
     /// Outbound: the route to a peer leads into its own
-    /// [interface](route-based.md#what-stays-and-what-leaks).
+    /// [interface](../how-to/route-based.md#what-stays-and-what-leaks).
     Loop = "loop",
     /// Outbound: the kernel rejected the packet.
     SendFailed = "send_failed",
@@ -55,7 +56,7 @@ drop_reasons! {
     /// Outbound: the TCP send queue is full, because the path or the peer is too slow.
     TcpFull = "tcp_full",
     /// Outbound: more traffic is offered than the
-    /// [constant rate](iptfs.md#a-constant-size-and-rate) of the Child SA carries.
+    /// [constant rate](../how-to/iptfs.md#a-constant-size-and-rate) of the Child SA carries.
     IptfsQueueFull = "iptfs_queue_full",
     /// Inbound: the kernel's receive buffer overflowed because a worker is overloaded. The kernel
     /// also counts datagrams with a bad checksum here.
@@ -64,8 +65,8 @@ drop_reasons! {
     UnknownSpi = "unknown_spi",
     /// Inbound: too short for ESP.
     MalformedOuter = "malformed_outer",
-    /// Inbound: a [WESP](wesp.md) header is missing, unexpected, or does not match the packet (RFC
-    /// 5840 §2).
+    /// Inbound: a [WESP](../how-to/wesp.md) header is missing, unexpected, or does not match the
+    /// packet (RFC 5840 §2).
     WespMismatch = "wesp_mismatch",
     /// Inbound: received before, or left of the window.
     Replay = "replay",
@@ -76,7 +77,7 @@ drop_reasons! {
     /// Inbound: not within the selectors of its SA.
     SelectorMismatch = "selector_mismatch",
     /// Inbound: bound for a member's cluster, API, metrics or health port, which [peers cannot
-    /// reach](data-planes.md#what-peers-cannot-reach).
+    /// reach](../how-to/data-planes.md#what-peers-cannot-reach).
     MemberPort = "member_port",
     /// Inbound: bound for a link-local address or a cloud's metadata service.
     LinkLocal = "link_local",

@@ -21,7 +21,7 @@ macro_rules! ike_drops {
         fn the_reference_of_ike_drops_is_current() {
             let mut table = evergate_catalog::Table::new(["reason", "meaning"]);
             $(table.push([format!("`{}`", $label), evergate_catalog::prose(concat!($($doc),+))]);)*
-            table.assert_is_in("operations/reference.md", "IKE drops");
+            table.assert_is_in("reference/events-and-limits.md", "IKE drops");
         }
     };
 }
@@ -43,7 +43,7 @@ ike_drops! {
     UnauthenticatedBusy = "unauthenticated_busy",
     /// Too many inputs were waiting for one SA's commit.
     SaBusy = "sa_busy",
-    /// Too many half-open SAs or failures from that [source](../configuration.md#sources); or the
+    /// Too many half-open SAs or failures from that [source](configuration.md#sources); or the
     /// oldest was evicted at the total limit.
     HalfOpenLimit = "half_open_limit",
     /// A retransmitted IKE_SA_INIT request for an SA that is past that exchange.

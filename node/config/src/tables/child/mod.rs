@@ -61,7 +61,7 @@ table! {
         /// `"transport"`: omit the inner IP header if both ends agree and the Child SA is between
         /// their outer addresses (which is what `dynamic` means without virtual addresses);
         /// otherwise use tunnel mode. See [Transport mode](#transport-mode). `"iptfs"`: a tunnel
-        /// with [IP-TFS](operations/iptfs.md) if the peer agrees. `"pass"`: a bypass policy instead
+        /// with [IP-TFS](../how-to/iptfs.md) if the peer agrees. `"pass"`: a bypass policy instead
         /// of a Child SA. Packets from any source to its `remote_ts` follow the host's own routes,
         /// even if another child's `remote_ts` covers them.
         #[default(Tracked::unset(Mode::Tunnel))]
@@ -136,10 +136,10 @@ table! {
         inactivity: Tracked<Duration>,
         /// `"start"`: initiate. `"trap"`: initiate on the first matching packet; packets are
         /// dropped until the SA is up. In both cases, if the peer narrows the selectors, [further
-        /// Child SAs](operations/peers.md#one-pair-of-networks-for-each-child-sa) follow. Requires
-        /// a single address or a name in `remote_addrs`, except for [a mesh](#a-mesh-of-hosts).
-        /// Failed attempts are retried after 1 s, doubling up to 60 s, with jitter of a quarter
-        /// either way.
+        /// Child SAs](../how-to/peer-compatibility.md#one-pair-of-networks-for-each-child-sa)
+        /// follow. Requires a single address or a name in `remote_addrs`, except for [a
+        /// mesh](#a-mesh-of-hosts). Failed attempts are retried after 1 s, doubling up to 60 s,
+        /// with jitter of a quarter either way.
         #[default(Tracked::unset(StartAction::None))]
         start_action: Tracked<StartAction>,
         /// Action when the peer closes the Child SA or it expires. An SA terminated by an operator
@@ -150,7 +150,7 @@ table! {
         /// when the peer proves that it has lost the SA (`crash_detection`).
         #[absent("as `start_action`")]
         dpd_action: Option<Spanned<DpdAction>>,
-        /// Ask for and grant [Wrapped ESP](operations/wesp.md) (RFC 5840). `"yes"` uses ESP if the
+        /// Ask for and grant [Wrapped ESP](../how-to/wesp.md) (RFC 5840). `"yes"` uses ESP if the
         /// peer declines, or a member has the data plane `xfrm`; with `"require"` there is no Child
         /// SA then.
         #[default(Tracked::unset(Wesp::default()))]
@@ -161,7 +161,7 @@ table! {
         #[default(Tracked::unset(1024))]
         #[range(zero_or(64..=4096))]
         replay_window: Tracked<u32>,
-        /// Makes the child [route-based](operations/route-based.md): it carries what is routed into
+        /// Makes the child [route-based](../how-to/route-based.md): it carries what is routed into
         /// this one of `[interfaces]`, and no routes are made for `remote_ts`.
         interface: Option<Spanned<String>>,
         /// Of the Child SAs with the same selectors that are up, the one with the lowest value
@@ -169,7 +169,7 @@ table! {
         #[default(0)]
         priority: u32,
         /// If the peer agrees, negotiate [a Child SA for each
-        /// CPU](operations/data-planes.md#child-sas-for-each-cpu) (RFC 9611), so that its traffic
+        /// CPU](../how-to/data-planes.md#child-sas-for-each-cpu) (RFC 9611), so that its traffic
         /// can use all of them.
         per_cpu_sas: bool,
         /// Maximum number of per-CPU Child SAs for the same selectors, besides the fallback SA. We
@@ -209,12 +209,12 @@ table! {
         /// Offload encryption and decryption to the NIC that has our outer address. `"auto"`: if
         /// supported. `"crypto"` (or `"yes"`): required, or the Child SA fails (`plane-refused`).
         /// Needs `xfrm`; `"auto"` has no effect in user space. See
-        /// [operations](operations/data-planes.md#the-kernels-data-plane).
+        /// [operations](../how-to/data-planes.md#the-kernels-data-plane).
         #[default(Tracked::unset(HwOffload::default()))]
         hw_offload: Tracked<HwOffload>,
         /// Program to run when a Child SA goes up or down: an absolute path, and arguments. Blanks
         /// separate arguments and quotes protect them, but there is no shell. See
-        /// [operations](operations/running.md#updown-scripts).
+        /// [operations](../how-to/running.md#updown-scripts).
         updown: Option<Spanned<String>>,
     }
 }
