@@ -41,6 +41,9 @@ use std::{
     time::Duration,
 };
 
+/// The name of the virtual gateway with ID 0, which is the one that a standalone member serves.
+pub const DEFAULT_GATEWAY: &str = "default";
+
 /// Everything that is configured about peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
@@ -123,7 +126,7 @@ impl Policy {
     pub fn gateway_name(&self, id: GatewayId) -> &str {
         match self.gateway(id) {
             Some(gateway) => &gateway.name,
-            None if id == GatewayId::default() => "default",
+            None if id == GatewayId::default() => DEFAULT_GATEWAY,
             None => "(removed)",
         }
     }

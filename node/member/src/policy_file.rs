@@ -8,7 +8,7 @@ use crate::{
     policy::{ApplyError, check_interfaces},
     running::RunningMember,
 };
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use aws_lc_rs::digest;
 use evergate_catalog::log;
 use evergate_cluster::Replica;
@@ -18,7 +18,9 @@ use evergate_config::{
     renewal::{declined, renewed},
 };
 use evergate_gateway::clock::calendar;
-use evergate_ike::policy::Policy;
+use evergate_ike::policy::{DEFAULT_GATEWAY, Policy};
+use evergate_model::GatewayId;
+use evergate_provision::files::write_private;
 use evergate_state::{AuditEntry, AuditResult, Command, Outcome, Refusal, State};
 use serde::{Deserialize, Serialize};
 use std::{fs, path::Path, sync::Arc};
@@ -66,8 +68,7 @@ pub fn has_changed(config: &Config, member: &MemberTable) -> bool {
 /// If the state directory cannot be written.
 pub fn note(config: &Config, member: &MemberTable) -> anyhow::Result<()> {
     let path = member.state_dir.join(SEEN);
-    write_private(&path, &serde_json::to_vec(&SeenFile::of(config)?)?)
-        .with_context(|| format!("cannot write {}", path.display()))
+    write_private(&path, &serde_json::to_vec(&SeenFile::of(config)?)?).context("cannot write")
 }
 
 /// The policy that results from the file. A table that was removed from the file of a standalone
@@ -115,11 +116,38 @@ pub(crate) async fn at_start(
             Err(error) => return Err(error).context("cannot apply the policy of the file"),
         }
     }
+    found_cluster(replica, config, member).await?;
     let differs = report_kept(replica, config, member, is_new || has_changed);
     match is_new || !differs {
         true => note(config, member),
         false => Ok(()),
     }
+}
+
+/// Takes the virtual gateways from the file of a standalone member that now founds a cluster.
+async fn found_cluster(
+    replica: &Replica,
+    config: &Config,
+    member: &MemberTable,
+) -> anyhow::Result<()> {
+    let (version, present) = replica.read(|s| (s.policy_version(), Arc::clone(s.policy())));
+    let is_founder = config.cluster.as_ref().is_some_and(|c| c.join.is_empty());
+    if !is_founder || !present.gateways.is_empty() {
+        return Ok(());
+    }
+    let own = GatewayId::default();
+    ensure!(
+        config.policy.gateway(own).is_some() || replica.read(|s| s.established(own)) == 0,
+        "this member has SAs from its time as a standalone member, and no gateway would serve them: give the addresses that its peers use to [gateways.{DEFAULT_GATEWAY}]"
+    );
+    let policy = Policy {
+        gateways: config.policy.gateways.clone(),
+        ..Policy::clone(&present)
+    };
+    let founded = replace(replica, (config, member), (version, policy), "start").await;
+    founded
+        .map(drop)
+        .context("cannot apply the gateways of the file")
 }
 
 /// Logs a warning if the file differs from the policy in force.
@@ -270,22 +298,6 @@ fn audit_entry(
         arguments: format!("file={}", path.display()),
         result: None,
     }
-}
-
-/// Writes a small file atomically.
-fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    use std::{io::Write, os::unix::fs::OpenOptionsExt};
-    let beside = path.with_extension("new");
-    let mut options = fs::OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&beside, path)
 }
 
 #[cfg(test)]

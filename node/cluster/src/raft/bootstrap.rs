@@ -421,7 +421,7 @@ fn is_alone(config: &RaftConfig, own: NodeId, stored: &Membership) -> Result<boo
     let unreachable = stored.nodes().any(|(_, n)| n.address.is_empty());
     if unreachable && (config.members.len() > 1 || config.join.is_some()) {
         return Err(JoinError::Config(format!(
-            "the state in {} belongs to a standalone member, but the configuration is for a cluster: move the directory away",
+            "the state in {} belongs to a standalone member, which can found a cluster alone but not join one: list only this member in `members`, or move the directory away",
             config.storage
         )));
     }

@@ -5,7 +5,7 @@ use crate::{
     schema::{Named, items, table, unplaced},
     validator::Validator,
 };
-use evergate_ike::policy::{ForwardedPorts, GatewayConfig};
+use evergate_ike::policy::{DEFAULT_GATEWAY, ForwardedPorts, GatewayConfig};
 use evergate_model::GatewayId;
 use ipnet::IpNet;
 use std::net::IpAddr;
@@ -95,8 +95,12 @@ fn addresses(gateway: &GatewayConfig) -> impl Iterator<Item = IpAddr> + '_ {
     gateway.outer.iter().chain(&gateway.inner).map(IpNet::addr)
 }
 
-/// A gateway's ID (FNV-1a of its name). Never 0, which is the gateway of a standalone member.
+/// A gateway's ID (FNV-1a of its name). Only `default` has the ID 0 of a standalone member's
+/// gateway, and so keeps the SAs when that member founds a cluster.
 fn id_of(name: &str) -> GatewayId {
+    if name == DEFAULT_GATEWAY {
+        return GatewayId::default();
+    }
     let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
     });
