@@ -2,6 +2,7 @@
 
 use crate::{access::ApiTls, host, subject::Subject};
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
+use evergate_interconnect::TlsError;
 use evergate_member::{ports, reload};
 use evergate_ownership::paths::split;
 use evergate_proto::admin::{Finding, Severity};
@@ -69,6 +70,10 @@ fn source(to: IpAddr) -> Option<IpAddr> {
 
 /// Checks the member's credential files and returns the problem, if any.
 fn credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
+    // The member issues its certificate when it starts.
+    if cluster.ca_key.is_some() && !cluster.cert.exists() {
+        return None;
+    }
     match reload::credentials(cluster) {
         Ok(_) => wrong_credentials(cluster, name),
         Err(error) => Some(format!("{error:#}")),
@@ -81,6 +86,9 @@ pub fn wrong_credentials(cluster: &ClusterConfig, name: &str) -> Option<String> 
     let wrong = credentials
         .check(name, cluster.arbiters.contains(name))
         .err()?;
+    if cluster.ca_key.is_some() && matches!(wrong, TlsError::OutOfDate(_)) {
+        return None;
+    }
     Some(format!(
         "{} cannot be used: {wrong}",
         cluster.cert.display()

@@ -5,7 +5,7 @@ use crate::{
     conflicts::GatewayLinks,
     fencer::ExitWatchSwitch,
     machine::{AddressControl, ConflictDetector, Machine, Plane},
-    marked,
+    marked, own_certificate,
     privileges::Privileges,
     reload,
     translation::Translation,
@@ -16,6 +16,7 @@ use evergate_cluster::raft::InterconnectSource;
 use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FenceOrder, FencerError};
+use evergate_gateway::clock::calendar;
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
 use evergate_interconnect::{FenceProof, TlsCredentials, TlsError};
@@ -176,6 +177,7 @@ pub(crate) fn interconnect(
     config: &ClusterConfig,
     name: &str,
 ) -> anyhow::Result<(InterconnectSource, TlsCredentials)> {
+    own_certificate::renew_if_due(config, name, calendar());
     let credentials = reload::credentials(config)?;
     match credentials.check(name, config.arbiters.contains(name)) {
         // The clock may not be set yet, and a renewed certificate needs no restart.

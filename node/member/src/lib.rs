@@ -27,6 +27,7 @@ pub mod machine;
 pub mod marked;
 mod network;
 mod own_addresses;
+mod own_certificate;
 pub mod policy;
 pub mod policy_file;
 mod pools;

@@ -191,6 +191,12 @@ evergate_catalog::events! {
     /// Remedy: Change the child, or that member's [data
     /// plane](../how-to/data-planes.md#the-kernels-data-plane).
     WARN ChildUnsupported = "child-unsupported",
+    /// The member has `ca_key`, and has issued its own certificate, because that was missing or had
+    /// less than a third of its lifetime left.
+    INFO CertificateIssued = "member-certificate-issued",
+    /// The member has `ca_key`, but cannot issue its own certificate. It tries again in an hour.
+    /// Remedy: Make `ca_key` readable for the member, and put `cert` into `state_dir`.
+    WARN CertificateNotIssued = "member-certificate-not-issued",
     /// The member's certificate, key and CA were reloaded, for new connections to other members.
     INFO CredentialsReloaded = "credentials-reloaded",
     /// The member's new certificate, key or CA is unusable. The previous ones remain in use.

@@ -1,10 +1,11 @@
 //! Reloads files that may change at run time: the cluster keys and the member's TLS credentials.
 
-use crate::{certificate_periods::CertificatePeriods, cluster::Coordinator, keys};
+use crate::{certificate_periods::CertificatePeriods, cluster::Coordinator, keys, own_certificate};
 use anyhow::Context;
 use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_config::{ClusterConfig, MemberTable};
+use evergate_gateway::clock::calendar;
 use evergate_ike::certificate::Certificate;
 use evergate_interconnect::TlsCredentials;
 use evergate_model::UnixMillis;
@@ -28,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Paths of the reloadable files.
 pub(crate) struct ReloadPaths {
+    member: String,
     keys: PathBuf,
     /// Credential paths, if the member is in a cluster.
     credentials: Option<ClusterConfig>,
@@ -37,6 +39,7 @@ impl ReloadPaths {
     /// Takes the paths from the configuration.
     pub(crate) fn new(member: &MemberTable, cluster: Option<&ClusterConfig>) -> Self {
         Self {
+            member: member.name.clone(),
             keys: member.key_file.clone(),
             credentials: cluster.cloned(),
         }
@@ -107,6 +110,7 @@ pub(crate) async fn watch(
     if let (Some(coordinator), Some(config)) = (&coordinator, &files.credentials) {
         note_expiry(coordinator, config);
     }
+    let mut certificate_checked = time::Instant::now();
     loop {
         let asked = tokio::select! {
             _ = look.tick() => false,
@@ -115,6 +119,12 @@ pub(crate) async fn watch(
         };
         if coordinator.is_some() && (keys.has_changed() || asked) {
             keys::reload(&replica, &files.keys);
+        }
+        if let Some(config) = &files.credentials
+            && (asked || certificate_checked.elapsed() >= own_certificate::CHECK_INTERVAL)
+        {
+            certificate_checked = time::Instant::now();
+            own_certificate::renew_if_due(config, &files.member, calendar());
         }
         if let Some(config) = &files.credentials
             && (credentials.has_changed() || asked)

@@ -12,7 +12,8 @@ use crate::{
 };
 use evergate_interconnect::tls::{ARBITER_URI, is_certifiable_name};
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
+    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData, SanType, SubjectPublicKeyInfo,
 };
 use std::{fmt, fs, io, path::Path};
 use zeroize::Zeroizing;
@@ -40,16 +41,21 @@ impl PemPair {
         }
     }
 
+    /// Reads a certificate and its key.
+    ///
+    /// # Errors
+    /// If a file cannot be read.
+    pub fn read(certificate: &Path, key: &Path) -> Result<Self, FileError> {
+        let read = |path: &Path| fs::read_to_string(path).map_err(at(path));
+        Ok(Self {
+            certificate: read(certificate)?,
+            key: read(key)?.into(),
+        })
+    }
+
     /// Reads the CA of a directory.
     fn authority_in(dir: &Path) -> Result<Self, FileError> {
-        let read = |file: &str| {
-            let path = dir.join(file);
-            fs::read_to_string(&path).map_err(at(&path))
-        };
-        Ok(Self {
-            certificate: read(AUTHORITY.0)?,
-            key: read(AUTHORITY.1)?.into(),
-        })
+        Self::read(&dir.join(AUTHORITY.0), &dir.join(AUTHORITY.1))
     }
 
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, rcgen::Error> {
@@ -88,10 +94,44 @@ pub fn issue(authority: &PemPair, name: &str) -> Result<PemPair, AuthorityError>
 /// # Errors
 /// As for [`issue`].
 pub fn issue_arbiter(authority: &PemPair, name: &str) -> Result<PemPair, AuthorityError> {
-    let mut params = member_params(name, MEMBER_DAYS)?;
-    let role = SanType::URI(ARBITER_URI.try_into()?);
-    params.subject_alt_names.push(role);
-    sign(authority, &params)
+    sign(authority, &arbiter_params(name, MEMBER_DAYS)?)
+}
+
+/// Makes a member's certificate, in PEM, for its private key in PEM.
+///
+/// # Errors
+/// As for [`issue`], or if the key cannot be read.
+pub fn certify_member(
+    authority: &PemPair,
+    name: &str,
+    key: &str,
+) -> Result<String, AuthorityError> {
+    let params = member_params(name, MEMBER_DAYS)?;
+    Ok((params.signed_by(&KeyPair::from_pem(key)?, &authority.issuer()?)?).pem())
+}
+
+/// Makes an arbiter's certificate, in PEM, for a SubjectPublicKeyInfo in DER. An arbiter cannot
+/// renew its certificate, so the certificate has the lifetime of a new CA.
+///
+/// # Errors
+/// As for [`issue`], or if the key cannot be read.
+pub fn certify_arbiter(
+    authority: &PemPair,
+    name: &str,
+    public_key: &[u8],
+) -> Result<String, AuthorityError> {
+    let key = SubjectPublicKeyInfo::from_der(public_key)?;
+    let params = arbiter_params(name, AUTHORITY_DAYS)?;
+    Ok(params.signed_by(&key, &authority.issuer()?)?.pem())
+}
+
+/// Generates a member's key. Returns the private key in PEM, and its SubjectPublicKeyInfo in DER.
+///
+/// # Errors
+/// If the cryptography fails.
+pub fn generate_key() -> Result<(Zeroizing<String>, Vec<u8>), AuthorityError> {
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+    Ok((key.serialize_pem().into(), key.subject_public_key_info()))
 }
 
 /// Makes a member's certificate with the lifetime of a new CA, for a CA whose key is not kept.
@@ -100,6 +140,13 @@ pub fn issue_arbiter(authority: &PemPair, name: &str) -> Result<PemPair, Authori
 /// As for [`issue`].
 pub fn issue_lasting(authority: &PemPair, name: &str) -> Result<PemPair, AuthorityError> {
     sign(authority, &member_params(name, AUTHORITY_DAYS)?)
+}
+
+fn arbiter_params(name: &str, days: u16) -> Result<CertificateParams, AuthorityError> {
+    let mut params = member_params(name, days)?;
+    let role = SanType::URI(ARBITER_URI.try_into()?);
+    params.subject_alt_names.push(role);
+    Ok(params)
 }
 
 fn member_params(name: &str, days: u16) -> Result<CertificateParams, AuthorityError> {

@@ -36,6 +36,10 @@ table! {
         cert: Spanned<PathBuf>,
         /// The private key of `cert`.
         key: Spanned<PathBuf>,
+        /// The private key of `ca`. A member that has it lets hosts
+        /// [join](../how-to/cluster.md#adding-and-removing-members) with nothing but a token, and
+        /// issues and renews `cert` itself, which must then be in `state_dir`.
+        ca_key: Option<Spanned<PathBuf>>,
         /// CRLs in PEM, or one in DER, with [revoked certificates of
         /// members](../how-to/cluster.md#revoking-a-certificate) and of callers of the API.
         crl: Option<Spanned<PathBuf>>,
@@ -149,6 +153,8 @@ pub struct ClusterConfig {
     pub cert: PathBuf,
     /// The private key of `cert`.
     pub key: PathBuf,
+    /// The private key of the cluster CA, if this member issues certificates.
+    pub ca_key: Option<PathBuf>,
     /// The CRLs of the cluster CA.
     pub crl: Option<PathBuf>,
     /// The members that form the cluster, in the order of their names.
@@ -236,6 +242,7 @@ impl Validator<'_> {
             ca: self.map.path(&cluster.ca),
             cert: self.map.path(&cluster.cert),
             key: self.private_path(&cluster.key),
+            ca_key: cluster.ca_key.map(|path| self.private_path(&path)),
             crl: cluster.crl.map(|path| self.map.path(&path)),
             members,
             arbiters,
@@ -257,7 +264,8 @@ impl Validator<'_> {
         })
     }
 
-    /// Checks that only arbiters lack gateways, and returns the names of the arbiters.
+    /// Checks that founders have gateways and arbiters have none, and returns the names of the
+    /// arbiters.
     fn roles(
         &mut self,
         cluster: &Spanned<ClusterTable>,
@@ -283,7 +291,11 @@ impl Validator<'_> {
                 "an arbiter has gateways, expected only [member] and [cluster]",
             ),
             (
-                !cluster.arbiter && gateways.is_empty(),
+                cluster.arbiter && cluster.ca_key.is_some(),
+                "an arbiter has ca_key, expected none: that key would give it the rights of a member",
+            ),
+            (
+                !cluster.arbiter && cluster.join.is_empty() && gateways.is_empty(),
                 "there are no gateways, expected a [gateways.NAME] table with addresses that move",
             ),
         ];
