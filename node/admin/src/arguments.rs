@@ -86,7 +86,7 @@ macro_rules! arguments {
 }
 
 arguments! {
-    AddMemberRequest: name, address, learner, valid_for, replaces;
+    AddMemberRequest: name, address, learner, valid_for, replaces, arbiter;
     ApplyConfigRequest: expected_version, force, confirm_within_seconds;
     AddUserRequest: name, groups, addresses;
     BackupRequest: ;

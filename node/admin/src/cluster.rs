@@ -35,11 +35,12 @@ pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
         let own = state.gateways().filter(|(_, g)| has(g));
         own.map(|(id, _)| state.established(id)).sum()
     };
+    let now = node.gateways.parts.local.clock.now();
     let mut members: Vec<Member> = node.replica.read(|state| {
         let all = node.replica.cluster().members();
         let coming = state
             .enrolments()
-            .filter(|(name, _)| all.iter().all(|m| m.name != *name));
+            .filter(|(name, e)| !e.has_expired(now) && all.iter().all(|m| m.name != *name));
         let coming = coming.map(|(name, e)| Member {
             name: name.to_owned(),
             address: e.address.clone(),

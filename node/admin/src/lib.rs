@@ -15,6 +15,7 @@ mod cluster;
 mod config;
 mod connections;
 mod doctor;
+pub mod enrolment;
 mod environment;
 mod error;
 mod events;

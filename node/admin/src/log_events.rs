@@ -35,6 +35,8 @@ evergate_catalog::events! {
     DEBUG ForwardFailed = "forward-failed",
     /// An operator created a join token.
     INFO MemberInvited = "member-invited",
+    /// A host has presented a join token, and was given the credentials of a member or an arbiter.
+    INFO MemberEnrolled = "member-enrolled",
     /// An operator revoked a join token.
     INFO TokenRevoked = "token-revoked",
     /// An operator requested that a learner become a voter.

@@ -3,10 +3,11 @@
 
 use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
+use base16ct::HexDisplay;
 use evergate_catalog::log;
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::is_member_address;
-use evergate_interconnect::{JoinToken, tls::is_certifiable_name};
+use evergate_interconnect::{JoinToken, enrolment::Invitation, tls::is_certifiable_name};
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_ownership::{
@@ -225,10 +226,19 @@ impl MembershipEditor<'_> {
             learner,
             valid_for,
             replaces,
+            arbiter,
         } = request;
         let members = self.members();
         let replaces = Some(replaces).filter(|old| !old.is_empty());
-        check_new_member(&members, &name, &address, replaces.as_deref())?;
+        let authority = self.node.coordinator.cluster.enrolling_authority();
+        let is_open = name.is_empty() && address.is_empty() && replaces.is_none();
+        if !is_open {
+            check_new_member(&members, &name, &address, replaces.as_deref())?;
+        } else if authority.is_none() {
+            return Err(AdminError::Refused(
+                "the leader has no ca_key in [cluster], so a new member needs a certificate from `evergate pki issue` and a token from `ctl member add`".into(),
+            ));
+        }
         let old = members.iter().find(|m| Some(&m.name) == replaces.as_ref());
         let has_stopped = |m: &MemberStatus| self.node.replica.read(|s| s.has_stopped(&m.name));
         // A learner's replacement is a learner too.
@@ -241,7 +251,7 @@ impl MembershipEditor<'_> {
                     "a cluster has at most {MAX_VOTERS} voters: add {name:?} as a learner"
                 )));
             }
-            warnings.extend(even(voters));
+            warnings.extend(even(voters).filter(|_| !is_open));
         }
         let life = match valid_for {
             0 => TOKEN_LIFE,
@@ -253,14 +263,15 @@ impl MembershipEditor<'_> {
             ));
         }
         let token = JoinToken::generate().map_err(|e| AdminError::Internal(e.to_string()))?;
-        let now = self
-            .node
-            .gateways
-            .parts
-            .local
-            .clock
-            .now()
-            .max(self.node.replica.read(State::clock));
+        let token = if arbiter { token.for_arbiter() } else { token };
+        let digest = token.digest();
+        // No certificate has the name of an open token.
+        let name = match is_open {
+            true => format!("token:{:x}", HexDisplay(&digest[..4])),
+            false => name,
+        };
+        let now = self.node.gateways.parts.local.clock.now();
+        let now = now.max(self.node.replica.read(State::clock));
         let life = u64::try_from(life.as_millis()).unwrap_or(u64::MAX);
         log!(
             MemberInvited,
@@ -275,14 +286,23 @@ impl MembershipEditor<'_> {
             learner,
             replaces,
             stage: EnrolmentStage::Invited {
-                digest: token.digest(),
+                digest,
                 until: UnixMillis(now.0.saturating_add(life)),
             },
         };
         let member = name;
         self.commit(Command::Invite { member, enrolment }).await?;
+        let text = match authority {
+            None => token.reveal(),
+            Some(authority_digest) => Invitation {
+                token,
+                authority_digest,
+                addresses: addresses_for_joining(&members),
+            }
+            .reveal(),
+        };
         Ok(AddMemberResponse {
-            token: token.reveal().to_string(),
+            token: text.to_string(),
             warnings,
         })
     }
@@ -291,8 +311,9 @@ impl MembershipEditor<'_> {
     fn voters_to_be(&self, members: &[MemberStatus], but: &str) -> usize {
         let voters = members.iter().filter(|m| m.voter).count();
         let coming = self.node.replica.read(|state| {
-            let comes =
-                |(name, e): &(&str, &Enrolment)| *name != but && !e.learner && e.replaces.is_none();
+            let comes = |(name, e): &(&str, &Enrolment)| {
+                *name != but && !e.learner && e.replaces.is_none() && !e.has_expired(state.clock())
+            };
             state.enrolments().filter(comes).count()
         });
         voters + coming
@@ -456,8 +477,15 @@ impl MembershipEditor<'_> {
     }
 }
 
+/// The addresses at which a new member asks to join: those of the voters that serve gateways.
+pub(crate) fn addresses_for_joining(members: &[MemberStatus]) -> Vec<String> {
+    let serving = members.iter().filter(|m| m.voter && !m.is_arbiter());
+    let addresses = serving.flat_map(|m| split(&m.address));
+    addresses.map(str::to_owned).collect()
+}
+
 /// Validates a new member.
-fn check_new_member(
+pub(crate) fn check_new_member(
     members: &[MemberStatus],
     name: &str,
     address: &str,
@@ -475,7 +503,7 @@ fn check_new_member(
     }
     if members.iter().any(|m| m.name == name) {
         return Err(AdminError::Refused(format!(
-            "{name:?} is a member already: to change its address, replace it under a new name (`ctl member replace {name} NEW ADDRESS`)"
+            "{name:?} is a member already: remove it first (`ctl member remove {name}`), or replace it under a new name (`ctl member replace {name} NEW ADDRESS`)"
         )));
     }
     let shares = |m: &MemberStatus| split(&m.address).any(|a| split(address).any(|b| a == b));

@@ -146,6 +146,7 @@ async fn start_all(
         running = start(config, keys, Arc::clone(&reload.credentials), fencer, &privileges, &decorator) => running?,
         never = waiting::explain(config, explained) => match never {},
     };
+    evergate_admin::enrolment::answer_new_hosts(&running, config);
     drop(starting);
     if let Some(telemetry) = observers.telemetry {
         telemetry.observe(&running, logging::dropped_lines)?;

@@ -65,20 +65,27 @@ pub enum Preamble {
     Tls(u8),
     /// The connection begins with a fence proof, which may match no process at all.
     Death(FenceProof),
+    /// A host asks for [enrolment](crate::enrolment). TLS follows.
+    Enrolment,
 }
 
 impl Preamble {
-    /// Reads only as many bytes as are needed to distinguish TLS from a fence proof.
+    /// Reads only as many bytes as are needed to distinguish the kinds of connection.
     ///
     /// # Errors
-    /// If the connection fails or ends early, or only its first byte is that of a proof.
+    /// If the connection fails or ends early, or only its first byte is that of a label.
     pub async fn read(link: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let first = link.read_u8().await?;
         if first != LABEL[0] {
             return Ok(Self::Tls(first));
         }
         let mut bytes = [first; LEN];
-        link.read_exact(&mut bytes[1..]).await?;
+        let (label, secret) = bytes.split_at_mut(LABEL.len());
+        link.read_exact(&mut label[1..]).await?;
+        if label == crate::enrolment::LABEL {
+            return Ok(Self::Enrolment);
+        }
+        link.read_exact(secret).await?;
         let proof = FenceProof::parse(&bytes).map(Self::Death);
         proof.ok_or_else(|| io::Error::other("neither TLS nor a fence proof"))
     }

@@ -2,10 +2,12 @@
 //!
 //! A member is reached over any byte stream ([`Interconnect`]). Both ends present certificates from
 //! the cluster's own CA ([`tls`]), and handshakes from unknown sources are limited
-//! ([`handshakes`]). New members need a [`JoinToken`]. A fencer needs no credentials to deliver a
-//! [`FenceProof`]. The protocols on top belong to other crates.
+//! ([`handshakes`]). New members need a [`JoinToken`], with which they can get their credentials
+//! ([`enrolment`]). A fencer needs no credentials to deliver a [`FenceProof`]. The protocols on top
+//! belong to other crates.
 
 mod address_book;
+pub mod enrolment;
 mod fence_proof;
 pub mod handshakes;
 mod interconnect;

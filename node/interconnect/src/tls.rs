@@ -68,6 +68,11 @@ pub struct TlsConfigs {
     pub lease_client: Arc<ClientConfig>,
     /// For connecting to a member of unknown name; any name certified by the CA is accepted.
     pub any_member_client: Arc<ClientConfig>,
+    /// For hosts that have no certificate yet. The chain ends with the CA, which they know only by
+    /// its digest.
+    pub(crate) enrolment: Arc<ServerConfig>,
+    /// SHA-256 of the first certificate in `ca`.
+    pub authority_digest: [u8; 32],
     pub(crate) revoked: Revoked,
     pub(crate) path_lengths: PathLengths,
     is_arbiters: bool,
@@ -162,6 +167,7 @@ impl TlsCredentials {
         let mut roots = RootCertStore::empty();
         let anchors = certificates("authority", &self.authority)?;
         let path_lengths = PathLengths::of(&anchors);
+        let authority = anchors.first().cloned().ok_or_else(no_certificate)?;
         for certificate in anchors {
             roots.add(certificate).map_err(|e| tls(&e))?;
         }
@@ -195,6 +201,13 @@ impl TlsCredentials {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key()?)
             .map_err(|e| tls(&e))?;
+        let authority_digest = crate::enrolment::digest_of(&authority);
+        let enrolment = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(|e| tls(&e))?
+            .with_no_client_auth()
+            .with_single_cert([chain.clone(), vec![authority]].concat(), key()?)
+            .map_err(|e| tls(&e))?;
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(|e| tls(&e))?
@@ -223,6 +236,8 @@ impl TlsCredentials {
             server: Arc::new(server),
             client: Arc::new(client),
             any_member_client: Arc::new(any_member_client),
+            enrolment: Arc::new(enrolment),
+            authority_digest,
             revoked,
             path_lengths,
             is_arbiters,
@@ -233,7 +248,7 @@ impl TlsCredentials {
 /// Accepts a certificate from the CA for any name, since a joiner knows only addresses. The server
 /// is then trusted like any member.
 #[derive(Debug)]
-struct AnyMember(Arc<WebPkiServerVerifier>);
+pub(crate) struct AnyMember(pub(crate) Arc<WebPkiServerVerifier>);
 
 impl ServerCertVerifier for AnyMember {
     fn verify_server_cert(

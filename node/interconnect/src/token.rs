@@ -18,11 +18,17 @@ use zeroize::Zeroizing;
 /// Token length in bytes, too long to guess.
 const LEN: usize = 32;
 
+/// The bit of the first byte that marks a token for an arbiter.
+const ARBITER_BIT: u8 = 0x80;
+
 /// Prefix that makes a token's text recognizable.
 const PREFIX: &str = "evergate-join-";
 
 /// A file that is longer than this holds something else.
-const MAX_FILE: u64 = 1024;
+const MAX_FILE: u64 = 16 << 10;
+
+/// Separates a token's text from the description of its cluster.
+pub(crate) const SEPARATOR: char = '.';
 
 /// A single-use join token, valid together with a certificate for the member it was issued to.
 /// Wiped on drop, and shown only by [`JoinToken::reveal`].
@@ -68,7 +74,21 @@ impl JoinToken {
         SystemRandom::new()
             .fill(&mut *bytes)
             .map_err(|_| TokenError::NoEntropy)?;
+        bytes[0] &= !ARBITER_BIT;
         Ok(Self(bytes))
+    }
+
+    /// Turns a new token into one whose bearer is never given the cluster's keys. The bearer cannot
+    /// undo this, because the [digest](Self::digest) covers it.
+    #[must_use]
+    pub fn for_arbiter(mut self) -> Self {
+        self.0[0] |= ARBITER_BIT;
+        self
+    }
+
+    /// Whether the token is [for an arbiter](Self::for_arbiter).
+    pub fn is_for_arbiter(&self) -> bool {
+        self.0[0] & ARBITER_BIT != 0
     }
 
     /// Builds a token from received bytes.
@@ -77,9 +97,9 @@ impl JoinToken {
         Some(Self(bytes))
     }
 
-    /// Parses a token's text form.
+    /// Parses the text of a token, or of an [`Invitation`](crate::enrolment::Invitation).
     pub fn parse(text: &str) -> Option<Self> {
-        let digits = text.trim().strip_prefix(PREFIX)?;
+        let digits = text.trim().strip_prefix(PREFIX)?.split(SEPARATOR).next()?;
         let mut bytes = Zeroizing::new([0; LEN]);
         let read = base16ct::mixed::decode(digits, &mut *bytes).ok()?;
         (read.len() == LEN).then_some(Self(bytes))

@@ -171,6 +171,7 @@ impl State {
             | Command::DeclareLeaseTerms { .. }
             | Command::SetDraining { .. }
             | Command::Invite { .. }
+            | Command::ClaimToken { .. }
             | Command::Admit { .. }
             | Command::Enrol { .. }
             | Command::EndEnrolment { .. }
@@ -251,6 +252,11 @@ impl State {
             } => self.declare_lease_terms(member, *incarnation, *terms),
             Command::SetDraining { member, draining } => self.set_draining(member, *draining),
             Command::Invite { member, enrolment } => self.invite(member, enrolment),
+            Command::ClaimToken {
+                member,
+                address,
+                digest,
+            } => self.claim_token(member, address, digest),
             Command::Admit {
                 member,
                 digest,

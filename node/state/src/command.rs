@@ -424,6 +424,16 @@ pub enum Command {
     ConfirmPolicy(u64),
     /// Replaces this version of the policy by the last confirmed one, unless it was confirmed.
     RevertPolicy(u64),
+    /// A host that has presented a join token gives its name and address. Only that host can then
+    /// be [admitted](Command::Admit) with the token.
+    ClaimToken {
+        /// The new member's name.
+        member: String,
+        /// The new member's `host:port`.
+        address: String,
+        /// SHA-256 of the token.
+        digest: [u8; 32],
+    },
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -567,6 +577,12 @@ pub enum Refusal {
     /// The token was used.
     #[error("the token for member {0} was used already")]
     TokenUsed(String),
+    /// No enrolment has this token.
+    #[error("the token was used already, has expired or was revoked")]
+    UnknownToken,
+    /// The token was made for, or claimed by, the member of this name.
+    #[error("the token belongs to the member {0:?}")]
+    TokenOfOther(String),
     /// Another member's enrolment is in progress.
     #[error("another membership change is in progress: {0} is joining or changing its role")]
     ChangeUnderWay(String),

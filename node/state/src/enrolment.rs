@@ -25,6 +25,17 @@ pub struct Enrolment {
 }
 
 impl Enrolment {
+    /// Whether this is a token that any host may [claim](crate::Command::ClaimToken). Until then
+    /// the enrolment has no address, and a placeholder as its name.
+    pub fn is_open(&self) -> bool {
+        self.address.is_empty()
+    }
+
+    /// Whether this is a token that has expired.
+    pub fn has_expired(&self, now: UnixMillis) -> bool {
+        matches!(self.stage, EnrolmentStage::Invited { until, .. } if until <= now)
+    }
+
     /// Whether this node of the member has yet to get its role.
     pub fn is_pending_for(&self, node: u64) -> bool {
         self.stage == EnrolmentStage::Admitted { node }
@@ -157,6 +168,45 @@ impl State {
         }
     }
 
+    /// The enrolment whose token has this SHA-256, if a member of this name may claim it.
+    ///
+    /// # Errors
+    /// If the token is unknown, has expired, or belongs to another name.
+    pub fn claimable(
+        &self,
+        name: &str,
+        digest: &[u8; 32],
+        now: UnixMillis,
+    ) -> Result<(&str, &Enrolment), Refusal> {
+        let found = self.enrolments().find(|(_, enrolment)| {
+            matches!(&enrolment.stage, EnrolmentStage::Invited { digest: own, .. } if equal(own, digest))
+        });
+        let (holder, enrolment) = found.ok_or(Refusal::UnknownToken)?;
+        if enrolment.has_expired(now) {
+            return Err(Refusal::TokenExpired(name.to_owned()));
+        }
+        if !enrolment.is_open() && holder != name {
+            return Err(Refusal::TokenOfOther(holder.to_owned()));
+        }
+        Ok((holder, enrolment))
+    }
+
+    /// Binds a token to a name and an address. Repeating this changes only the address.
+    pub(crate) fn claim_token(
+        &mut self,
+        name: &str,
+        address: &str,
+        digest: &[u8; 32],
+    ) -> Result<Outcome, Refusal> {
+        let (holder, enrolment) = self.claimable(name, digest, self.body.clock)?;
+        let (holder, mut claimed) = (holder.to_owned(), enrolment.clone());
+        address.clone_into(&mut claimed.address);
+        // The token makes room for its successor, and stays if that is refused.
+        let former = self.body.enrolments.pending.remove_entry(&holder);
+        self.invite(name, &claimed)
+            .inspect_err(|_| self.body.enrolments.pending.extend(former))
+    }
+
     /// Registers a token, replacing any earlier one for the same member.
     pub(crate) fn invite(&mut self, name: &str, wanted: &Enrolment) -> Result<Outcome, Refusal> {
         let now = self.body.clock;
@@ -173,7 +223,7 @@ impl State {
         }
         let all = &mut self.body.enrolments.pending;
         // Drop expired tokens to make room.
-        let is_live = |e: &Enrolment| !matches!(e.stage, EnrolmentStage::Invited { until, .. } if until <= now);
+        let is_live = |e: &Enrolment| !e.has_expired(now);
         let live = all.values().filter(|e| is_live(e)).count();
         match all.get(name).filter(|e| is_live(e)) {
             Some(Enrolment {

@@ -9,7 +9,8 @@ use super::{
     meta::vote_parts,
     reseal,
     transport::{
-        ForwardHandler, LeaseHandler, MemberClients, RelayHandler, Services, StepDownHandler,
+        EnrolmentHandler, ForwardHandler, LeaseHandler, MemberClients, RelayHandler, Services,
+        StepDownHandler,
     },
     types::{NodeId, RaftNode, is_arbiter},
 };
@@ -497,6 +498,17 @@ impl Cluster {
                 .runtime()
                 .spawn(async move { work() });
         }
+    }
+
+    /// Sets the handler for hosts that ask for their credentials.
+    pub fn on_enrolment(&self, handler: EnrolmentHandler) {
+        self.0.services.enrolments.set(handler);
+    }
+
+    /// The SHA-256 by which such hosts know the cluster CA; `None` if there is no such handler.
+    pub fn enrolling_authority(&self) -> Option<[u8; 32]> {
+        self.0.services.enrolments.get()?;
+        Some(self.0.peers.as_ref()?.authority_digest())
     }
 
     /// Sets the handler for other members' [`Cluster::forward`] calls.

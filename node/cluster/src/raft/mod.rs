@@ -73,7 +73,8 @@ pub use log::sealed_proposals;
 pub use measurements::Measured;
 pub use recovery::{NewGeneration, OfflineStore};
 pub use transport::{
-    DeathHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler,
+    DeathHandler, EnrolmentHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler,
+    StepDownHandler,
 };
 pub use types::is_arbiter;
 

@@ -13,7 +13,19 @@ use tonic::Status;
 /// `evergate ctl member`
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum MemberCommand {
-    /// Create a single-use join token for a new member
+    /// Print a single-use token with which any host can run `evergate join`
+    Invite {
+        /// Make the token for an arbiter, which gets none of the cluster's keys
+        #[arg(long)]
+        arbiter: bool,
+        /// Add the member as a non-voting learner
+        #[arg(long, conflicts_with = "arbiter")]
+        learner: bool,
+        /// Token lifetime, such as 30m or 1d; one hour by default
+        #[arg(long, value_parser = duration)]
+        valid_for: Option<Duration>,
+    },
+    /// Create a single-use join token for a new member of this name
     Add {
         /// The member's name, as in its certificate
         name: String,
@@ -68,6 +80,19 @@ async fn member(
     command: &MemberCommand,
 ) -> Result<String, Status> {
     match command {
+        MemberCommand::Invite {
+            arbiter,
+            learner,
+            valid_for,
+        } => {
+            let request = AddMemberRequest {
+                arbiter: *arbiter,
+                learner: *learner,
+                valid_for: valid_for.map_or(0, |d| d.as_secs()),
+                ..AddMemberRequest::default()
+            };
+            add(client, arguments, request).await
+        }
         MemberCommand::Add {
             name,
             address,
@@ -79,7 +104,7 @@ async fn member(
                 address: address.clone(),
                 learner: *learner,
                 valid_for: valid_for.map_or(0, |d| d.as_secs()),
-                replaces: String::new(),
+                ..AddMemberRequest::default()
             };
             add(client, arguments, request).await
         }
@@ -95,6 +120,7 @@ async fn member(
                 learner: false,
                 valid_for: valid_for.map_or(0, |d| d.as_secs()),
                 replaces: old.clone(),
+                arbiter: false,
             };
             add(client, arguments, request).await
         }

@@ -44,6 +44,35 @@ fn admit(member: &str, digest: [u8; 32], node: u64) -> Command {
 }
 
 #[test]
+fn an_open_token_belongs_to_the_first_host_that_claims_it() {
+    let claim = |member: &str, digest| Command::ClaimToken {
+        member: member.into(),
+        address: "198.51.100.4:4510".into(),
+        digest,
+    };
+    let (mut state, mut open) = (State::new(), invite("token:1", 100));
+    if let Command::Invite { enrolment, .. } = &mut open {
+        enrolment.address.clear();
+    }
+    at(&mut state, 1, open).unwrap();
+    let wrong = at(&mut state, 2, claim("m4", [8; 32]));
+    assert_eq!(wrong, Err(Refusal::UnknownToken));
+    let long = at(&mut state, 2, claim(&"m".repeat(999), DIGEST));
+    assert!(long.is_err() && state.enrolment("token:1").is_some());
+    for _ in 0..2 {
+        at(&mut state, 3, claim("m4", DIGEST)).unwrap();
+    }
+    assert!(state.enrolments().map(|(name, _)| name).eq(["m4"]));
+    let second = at(&mut state, 4, claim("m5", DIGEST));
+    assert_eq!(second, Err(Refusal::TokenOfOther("m4".into())));
+    let late = at(&mut state.clone(), 100, claim("m4", DIGEST));
+    assert_eq!(late, Err(Refusal::TokenExpired("m4".into())));
+    at(&mut state, 5, admit("m4", DIGEST, 9)).unwrap();
+    let used = at(&mut state, 6, claim("m4", DIGEST));
+    assert_eq!(used, Err(Refusal::UnknownToken));
+}
+
+#[test]
 fn a_token_is_good_once_for_one_member_and_until_it_expires() {
     let mut state = State::new();
     let none = at(&mut state, 1, admit("m4", DIGEST, 9));

@@ -176,6 +176,11 @@ fn members() -> Vec<Command> {
     vec![
         invite("c"),
         invite("d"),
+        Command::ClaimToken {
+            member: "c".into(),
+            address: "198.51.100.5:4510".into(),
+            digest: [7; 32],
+        },
         Command::Admit {
             member: "c".into(),
             digest: [7; 32],
@@ -412,6 +417,7 @@ fn each_command_of_the_latest_version_is_in_its_file() {
         Command::TryPolicy { .. } => 49,
         Command::ConfirmPolicy(_) => 50,
         Command::RevertPolicy(_) => 51,
+        Command::ClaimToken { .. } => 52,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -420,5 +426,5 @@ fn each_command_of_the_latest_version_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..52).collect::<Vec<_>>());
+    assert_eq!(seen, (0..53).collect::<Vec<_>>());
 }

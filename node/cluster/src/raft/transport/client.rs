@@ -139,6 +139,11 @@ impl MemberClients {
         }
     }
 
+    /// SHA-256 of the certificate of the cluster CA.
+    pub(crate) fn authority_digest(&self) -> [u8; 32] {
+        self.tls.configs().authority_digest
+    }
+
     /// Uses these credentials for new connections.
     pub(crate) fn renew(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
         self.tls.renew(credentials)

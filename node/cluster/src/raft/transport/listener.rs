@@ -7,7 +7,7 @@ use super::{
 };
 use evergate_catalog::log;
 use evergate_interconnect::{
-    BoxStream as Link, Interconnect, Preamble, UntilRevoked,
+    BoxStream as Link, Interconnect, Preamble, UntilRevoked, enrolment,
     handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME},
     tls::{Tls, is_callers},
 };
@@ -78,7 +78,8 @@ pub(crate) async fn serve(
 }
 
 /// Passes a connection to the server once the client has presented a certificate. A fencer presents
-/// no certificate: it delivers a fence proof instead of a handshake.
+/// no certificate: it delivers a fence proof instead of a handshake. Nor does a host that asks for
+/// enrolment.
 async fn accept_tls(
     tls: Tls,
     services: Services,
@@ -95,6 +96,13 @@ async fn accept_tls(
                     handler(proof.incarnation());
                 }
                 Ok(None)
+            }
+            Preamble::Enrolment => {
+                let handler = services.enrolments.get();
+                let handler =
+                    handler.ok_or_else(|| io::Error::other("this member enrols nobody"))?;
+                let answered = enrolment::answer(&tls, link, |request| handler(request)).await;
+                answered.map(|()| None)
             }
         }
     };

@@ -21,7 +21,9 @@ pub(crate) use listener::serve;
 pub(crate) use network::Network;
 pub(crate) use server::RpcHandler;
 pub(crate) use services::Services;
-pub use services::{DeathHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler};
+pub use services::{
+    DeathHandler, EnrolmentHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler,
+};
 
 use super::copy_guard::Unconfirmed;
 use serde::{Serialize, de::DeserializeOwned};

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use evergate_sync::RwLock;
 use futures::{future::BoxFuture, stream::BoxStream};
 use std::sync::Arc;
+use zeroize::Zeroizing;
 
 /// The error of a handler. Its type is up to the handler; the caller receives its message.
 pub type HandlerRefusal = Box<dyn std::error::Error + Send + Sync>;
@@ -33,6 +34,11 @@ pub type StepDownHandler = Arc<dyn Fn(bool) + Send + Sync>;
 /// Handles a fence proof. Receives the incarnation that the proof names. Anybody can send a made-up
 /// proof, but cannot choose the incarnation that results from it.
 pub type DeathHandler = Arc<dyn Fn(u128) + Send + Sync>;
+
+/// Handles a request for [enrolment](evergate_interconnect::enrolment), which anybody can send.
+/// Receives the request, and returns the reply.
+pub type EnrolmentHandler =
+    Arc<dyn Fn(Zeroizing<Vec<u8>>) -> BoxFuture<'static, Zeroizing<Vec<u8>>> + Send + Sync>;
 
 /// A value that is set later and shared between clones.
 pub(crate) struct HandlerSlot<T>(Arc<RwLock<Option<T>>>);
@@ -67,6 +73,7 @@ pub(crate) struct Services {
     /// Handles operator requests forwarded by other members.
     pub(crate) forwarded: HandlerSlot<ForwardHandler>,
     pub(crate) deaths: HandlerSlot<DeathHandler>,
+    pub(crate) enrolments: HandlerSlot<EnrolmentHandler>,
     pub(crate) relays: HandlerSlot<RelayHandler>,
     pub(crate) step_down: HandlerSlot<StepDownHandler>,
     /// On an arbiter, stores the snapshots that leaders send.

@@ -1,0 +1,163 @@
+//! Gives a host that presents a join token the files that it needs as a member (`evergate join`).
+
+use crate::{
+    AdminError,
+    members::{addresses_for_joining, check_new_member},
+};
+use evergate_catalog::log;
+use evergate_config::Config;
+use evergate_interconnect::JoinToken;
+use evergate_member::running::RunningMember;
+use evergate_proto::cluster::{EnrolReply, EnrolRequest};
+use evergate_provision::{
+    files,
+    pki::{self, PemPair},
+};
+use evergate_state::{Command, Outcome, Refusal};
+use futures::FutureExt;
+use prost::{Message, bytes::Bytes};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+use zeroize::Zeroizing;
+
+/// The member's files that a new member gets. They are read for each request, as they may change.
+struct SharedFiles {
+    ca: PathBuf,
+    ca_key: PathBuf,
+    crl: Option<PathBuf>,
+    key_file: PathBuf,
+}
+
+impl SharedFiles {
+    fn of(config: &Config) -> Option<Self> {
+        let cluster = config.cluster.as_ref()?;
+        Some(Self {
+            ca: cluster.ca.clone(),
+            ca_key: cluster.ca_key.clone()?,
+            crl: cluster.crl.clone(),
+            key_file: config.member.as_ref()?.key_file.clone(),
+        })
+    }
+}
+
+/// Answers requests for enrolment from now on, if the member has the key of the cluster CA.
+pub fn answer_new_hosts(node: &Arc<RunningMember>, config: &Config) {
+    let Some(files) = SharedFiles::of(config).map(Arc::new) else {
+        return;
+    };
+    // The cluster outlives the member: the handler must not keep the member alive.
+    let weak = Arc::downgrade(node);
+    (node.coordinator.cluster).on_enrolment(Arc::new(move |request| {
+        let (node, files) = (weak.upgrade(), Arc::clone(&files));
+        async move {
+            let reply = match node {
+                Some(node) if !node.health.has_failed() => enrol(&node, &files, &request).await,
+                _ => Err(AdminError::Unavailable("this member has stopped".into())),
+            };
+            let reply = reply.unwrap_or_else(|error| EnrolReply {
+                refusal: error.to_string(),
+                may_retry: matches!(error, AdminError::Unavailable(_)),
+                ..EnrolReply::default()
+            });
+            Zeroizing::new(reply.encode_to_vec())
+        }
+        .boxed()
+    }));
+}
+
+/// Nothing is revealed or committed before the token is found valid, and no key is given out before
+/// the claim is committed.
+async fn enrol(
+    node: &RunningMember,
+    files: &SharedFiles,
+    request: &[u8],
+) -> Result<EnrolReply, AdminError> {
+    let malformed = || AdminError::Invalid("the request is malformed".into());
+    let request = EnrolRequest::decode(request).map_err(|_| malformed())?;
+    let token = JoinToken::from_slice(&request.token).ok_or_else(malformed)?;
+    let (name, address, digest) = (&request.name, &request.address, token.digest());
+    let now = node.gateways.parts.local.clock.now();
+    let invited = (node.replica).read(|s| s.claimable(name, &digest, now).map(|(_, e)| e.clone()));
+    let invited = invited.map_err(|refusal| refused(&refusal))?;
+    let is_arbiter = !request.arbiter_key.is_empty();
+    if token.is_for_arbiter() && !is_arbiter {
+        return Err(AdminError::Refused("the token is for an arbiter".into()));
+    }
+    let members = node.coordinator.cluster.members();
+    check_new_member(&members, name, address, invited.replaces.as_deref())?;
+    let mut reply = credentials(node, files, &request)?;
+    reply.addresses = addresses_for_joining(&members);
+    if node.coordinator.quorum.lost_for().is_some() {
+        let why = "the cluster has no majority: start its other members";
+        return Err(AdminError::Unavailable(why.into()));
+    }
+    let claim = Command::ClaimToken {
+        member: name.clone(),
+        address: address.clone(),
+        digest,
+    };
+    match node.gateways.parts.log.propose(claim).await {
+        Ok(Outcome::Refused(refusal)) => return Err(refused(&refusal)),
+        Ok(_) => {}
+        Err(error) => return Err(AdminError::Unavailable(error.to_string())),
+    }
+    log!(
+        MemberEnrolled,
+        member = name,
+        address,
+        arbiter = is_arbiter,
+        "{name:?} has presented a join token, and gets its credentials"
+    );
+    Ok(reply)
+}
+
+fn refused(refusal: &Refusal) -> AdminError {
+    let new_token = "run `evergate ctl member invite` on a member for a new token";
+    AdminError::Refused(match refusal {
+        Refusal::TokenOfOther(name) => {
+            format!("{refusal}: if this host is that member, add --name {name}; else {new_token}")
+        }
+        Refusal::ChangeUnderWay(name) => {
+            format!("{name:?} has begun to join before: run `evergate ctl member remove {name}`")
+        }
+        _ => format!("{refusal}: {new_token}"),
+    })
+}
+
+/// The files for a member, or the certificate for an arbiter.
+fn credentials(
+    node: &RunningMember,
+    files: &SharedFiles,
+    request: &EnrolRequest,
+) -> Result<EnrolReply, AdminError> {
+    let unreadable = |error| AdminError::Internal(format!("{} cannot read {error}", node.name));
+    let read = |path: &Path| {
+        let contents = files::read(path).map_err(unreadable)?;
+        Ok::<_, AdminError>(Bytes::from_owner(Zeroizing::new(contents)))
+    };
+    let mut reply = EnrolReply {
+        authority: read(&files.ca)?,
+        crl: files
+            .crl
+            .as_deref()
+            .map(read)
+            .transpose()?
+            .unwrap_or_default(),
+        ..EnrolReply::default()
+    };
+    if request.arbiter_key.is_empty() {
+        reply.authority_key = read(&files.ca_key)?;
+        reply.cluster_keys = read(&files.key_file)?;
+        let policy = node.gateways.parts.policy.load();
+        let on_link = policy.gateways.iter().filter(|g| g.forwarded.is_none());
+        let addresses = on_link.flat_map(|g| g.outer.iter().chain(&g.inner));
+        reply.gateway_addresses = addresses.map(ToString::to_string).collect();
+    } else {
+        let authority = PemPair::read(&files.ca, &files.ca_key).map_err(unreadable)?;
+        let certified = pki::certify_arbiter(&authority, &request.name, &request.arbiter_key);
+        reply.certificate = certified.map_err(|e| AdminError::Invalid(e.to_string()))?;
+    }
+    Ok(reply)
+}
