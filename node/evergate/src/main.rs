@@ -19,6 +19,7 @@ mod pki_user;
 mod recovery;
 mod run;
 mod secrecy;
+mod setup;
 
 use crate::exit::finish;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -34,6 +35,14 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum CliCommand {
+    /// Set this host up as a gateway, and start it
+    Init(setup::init::InitArgs),
+    /// Set this host up as a further member of a cluster, and start it
+    Join(setup::join::JoinArgs),
+    /// Make this standalone gateway the first member of a cluster, and keep its tunnels
+    Grow(setup::init::GrowArgs),
+    /// Stop the member, and delete its configuration, keys and state from this host
+    Reset(setup::reset::ResetArgs),
     /// Run a member
     Run(run::RunArgs),
     /// Watch a member from another container or service, and fence it and notify its cluster when
@@ -69,6 +78,10 @@ enum CliCommand {
 
 fn main() -> ExitCode {
     match Cli::parse().command {
+        CliCommand::Init(arguments) => finish(setup::init::init(arguments)),
+        CliCommand::Join(arguments) => finish(setup::join::join(&arguments)),
+        CliCommand::Grow(arguments) => finish(setup::init::grow(&arguments)),
+        CliCommand::Reset(arguments) => finish(setup::reset::reset(&arguments)),
         CliCommand::Run(arguments) => run::run(&arguments),
         CliCommand::Fencer(arguments) => fencer::run(&arguments),
         CliCommand::Check(arguments) => check::run(&arguments),

@@ -10,7 +10,7 @@ mod balance;
 mod capabilities;
 mod certificate_periods;
 pub mod cluster;
-mod conflicts;
+pub mod conflicts;
 pub mod credentials;
 pub mod decorator;
 mod dispatch;

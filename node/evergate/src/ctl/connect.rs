@@ -36,7 +36,7 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 pub(super) type Client = AdminClient<InterceptedService<Channel, Bearer>>;
 
 /// How to reach a member over TCP.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(next_help_heading = "Over the network")]
 pub(super) struct RemoteArgs {
     /// Members to try in turn, as [NAME=]HOST:PORT; NAME is the one in the certificate, HOST by

@@ -35,6 +35,9 @@ use serde_json::json;
 use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
 use tonic::{Code, Request, Status};
 
+/// The socket of a member that names no other.
+const DEFAULT_SOCKET: &str = "/run/evergate/admin.sock";
+
 /// Arguments of `evergate ctl`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CtlArgs {
@@ -42,7 +45,7 @@ pub(crate) struct CtlArgs {
     #[arg(
         long,
         global = true,
-        default_value = "/run/evergate/admin.sock",
+        default_value = DEFAULT_SOCKET,
         env = "EVERGATE_SOCKET"
     )]
     socket: PathBuf,
@@ -243,6 +246,18 @@ pub(crate) fn run(arguments: &CtlArgs) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Runs `evergate ctl WORDS` at the member of this host, and returns what that would print.
+pub(crate) fn output_of(words: &[&str]) -> anyhow::Result<String> {
+    let line = <CtlArgs as clap::Args>::augment_args(clap::Command::new("ctl"));
+    let matches = line.no_binary_name(true).try_get_matches_from(words)?;
+    let arguments = CtlArgs {
+        socket: DEFAULT_SOCKET.into(),
+        remote: connect::RemoteArgs::default(),
+        ..clap::FromArgMatches::from_arg_matches(&matches)?
+    };
+    Ok(crate::setup::block_on(call(&arguments))??)
 }
 
 async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {

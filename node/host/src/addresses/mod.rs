@@ -99,6 +99,22 @@ impl Addresses {
         self.choose(address, side, &present)
     }
 
+    /// Removes an address whoever has added it, so that it can become a virtual gateway's.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn remove_from_host(&mut self, address: IpAddr) -> Result<(), HostError> {
+        for listed in self
+            .present()?
+            .iter()
+            .filter(|p| p.address.addr() == address)
+        {
+            promote_secondaries(listed.device);
+            self.remove(listed)?;
+        }
+        Ok(())
+    }
+
     /// Sets this process's addresses to exactly `wanted`, removing unwanted ones first. `all` lists
     /// the addresses of all virtual gateways, which count as ours on kernels without marks.
     ///

@@ -1,0 +1,165 @@
+//! The files of a member that was set up by a command.
+
+use crate::run::DEFAULT_CONFIG;
+use anyhow::{Context, bail, ensure};
+use evergate_provision::files::write_private;
+use nix::unistd::{Group, geteuid};
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::{PermissionsExt, chown},
+    path::Path,
+};
+
+/// The directory of the configuration.
+pub(super) const DIRECTORY: &str = "/etc/evergate";
+/// The cluster key.
+pub(super) const CLUSTER_KEY: &str = "/etc/evergate/cluster.key";
+/// The directory of the cluster CA, which also has this member's private key.
+pub(super) const CLUSTER: &str = "/etc/evergate/cluster";
+/// The member's state.
+pub(super) const STATE: &str = "/var/lib/evergate";
+/// The kernel's settings.
+pub(super) const SYSCTL: &str = "/etc/sysctl.d/60-evergate.conf";
+/// The request of a command that has not finished.
+pub(super) const PENDING: &str = "/etc/evergate/setup-pending";
+
+/// The user and group of the service.
+const SERVICE_ACCOUNT: &str = "evergate";
+
+/// What `init` and `join` write, the configuration first.
+pub(super) const WRITTEN: [&str; 4] = [DEFAULT_CONFIG, CLUSTER_KEY, CLUSTER, SYSCTL];
+
+/// The right to change this host's files, and the request that is being carried out.
+pub(super) struct Pending {
+    request: String,
+    /// The request of an earlier command that did not finish.
+    earlier: Option<String>,
+    _lock: File,
+}
+
+impl Pending {
+    /// Excludes other commands. `request` tells this command from others, and holds no secret.
+    pub(super) fn lock(request: String) -> anyhow::Result<Self> {
+        ensure!(
+            geteuid().is_root(),
+            "this command needs root: run it with sudo"
+        );
+        fs::create_dir_all(DIRECTORY).context(DIRECTORY)?;
+        let lock = File::open(DIRECTORY).context(DIRECTORY)?;
+        lock.try_lock()
+            .ok()
+            .context("another command is setting this host up")?;
+        Ok(Self {
+            request,
+            earlier: fs::read_to_string(PENDING).ok(),
+            _lock: lock,
+        })
+    }
+
+    /// Whether the same command was interrupted before.
+    pub(super) fn is_repeated(&self) -> bool {
+        self.earlier.as_ref() == Some(&self.request)
+    }
+
+    /// Whether the same command has written all its files before, so that only the start remains.
+    pub(super) fn is_written(&self) -> bool {
+        self.is_repeated() && Path::new(DEFAULT_CONFIG).exists()
+    }
+
+    /// Checks that this host has no member. The files of an unfinished command do not count, unless
+    /// a member has run with them.
+    pub(super) fn check_unused(&self) -> anyhow::Result<()> {
+        let has_state = fs::read_dir(STATE).is_ok_and(|mut all| all.next().is_some());
+        let written = WRITTEN.into_iter().filter(|_| self.earlier.is_none());
+        let mut found = written.filter(|path| *path != SYSCTL && Path::new(path).exists());
+        if let Some(path) = found.next().or(has_state.then_some(STATE)) {
+            bail!(
+                "this host has been set up before: there is {path}. Nothing was changed. `systemctl enable --now evergate` starts that member, `evergate grow` makes a cluster of a standalone one, and `evergate reset` deletes it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Notes the request, and removes these files, which an unfinished command may have left.
+    pub(super) fn begin(&self, leftovers: &[&str]) -> anyhow::Result<()> {
+        leftovers.iter().try_for_each(|path| remove(path))?;
+        Ok(write_private(Path::new(PENDING), self.request.as_bytes())?)
+    }
+
+    /// Notes that the host is set up.
+    pub(super) fn finish(self) -> anyhow::Result<()> {
+        remove(PENDING)
+    }
+}
+
+/// Writes a file of [`CLUSTER`].
+pub(super) fn write_credential(name: &str, content: &[u8]) -> anyhow::Result<()> {
+    Ok(write_private(&Path::new(CLUSTER).join(name), content)?)
+}
+
+/// Writes the configuration, unless it has errors. The service can then read it and the keys.
+pub(super) fn write_config(text: &str) -> anyhow::Result<()> {
+    for path in [DIRECTORY, CLUSTER_KEY, CLUSTER].map(Path::new) {
+        share(path)?;
+    }
+    for entry in fs::read_dir(CLUSTER).into_iter().flatten() {
+        share(&entry?.path())?;
+    }
+    let draft = Path::new(DEFAULT_CONFIG).with_added_extension("draft");
+    write_private(&draft, text.as_bytes())?;
+    let written = share(&draft).and_then(|()| {
+        evergate_config::load(&draft)?;
+        Ok(fs::rename(&draft, DEFAULT_CONFIG)?)
+    });
+    written.inspect_err(|_| drop(fs::remove_file(&draft)))
+}
+
+/// Lets the service read a file or directory of root's, but not change it.
+fn share(path: &Path) -> anyhow::Result<()> {
+    let (Some(group), true) = (Group::from_name(SERVICE_ACCOUNT)?, path.exists()) else {
+        return Ok(());
+    };
+    let mode = if path.is_dir() { 0o750 } else { 0o640 };
+    chown(path, Some(0), Some(group.gid.as_raw()))
+        .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(mode)))
+        .with_context(|| path.display().to_string())
+}
+
+/// Makes the kernel forward packets, now and after a reboot. IPv6 is left alone unless it is used,
+/// because a host that forwards it ignores router advertisements.
+pub(super) fn enable_forwarding(has_ipv6: bool) -> anyhow::Result<()> {
+    let all = ["net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"];
+    let mut text = "# The gateway forwards between its tunnels and its networks.\n".to_owned();
+    for name in all.iter().take(1 + usize::from(has_ipv6)) {
+        text += &format!("{name} = 1\n");
+        let path = format!("/proc/sys/{}", name.replace('.', "/"));
+        let is_on = fs::read_to_string(&path).is_ok_and(|value| value.trim() == "1");
+        if !is_on && let Err(error) = fs::write(&path, "1") {
+            super::say(&format!("warning: cannot set {name} to 1: {error}"));
+        }
+    }
+    let directory = Path::new(SYSCTL).with_file_name("");
+    (fs::create_dir_all(directory).and_then(|()| fs::write(SYSCTL, text))).context(SYSCTL)
+}
+
+/// Removes a file or a directory, if it exists.
+pub(super) fn remove(path: impl AsRef<Path>) -> anyhow::Result<()> {
+    let path = path.as_ref();
+    let removed = match path.is_dir() {
+        true => fs::remove_dir_all(path),
+        false => fs::remove_file(path),
+    };
+    match removed {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(error).context(format!("cannot remove {}", path.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Empties a directory, which may be a mount point.
+pub(super) fn empty(directory: &Path) -> anyhow::Result<()> {
+    let mut entries = fs::read_dir(directory).into_iter().flatten();
+    entries.try_for_each(|entry| remove(entry?.path()))
+}

@@ -1,0 +1,246 @@
+//! `evergate init` and `evergate grow`: the first member of a cluster, or a standalone one.
+
+use super::{
+    HostArgs,
+    files::{self, CLUSTER, CLUSTER_KEY, Pending, WRITTEN},
+    invite_next_host, member_name,
+    network::{self, CLUSTER_PORT, Networks},
+    say, service, templates,
+};
+use crate::run::DEFAULT_CONFIG;
+use anyhow::{Context, ensure};
+use evergate_host::{Addresses, AddressesConfig};
+use evergate_provision::pki;
+use evergate_store::ClusterKey;
+use ipnet::IpNet;
+use std::{
+    fs,
+    io::{self, IsTerminal, Write},
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
+
+/// Arguments of `evergate init`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct InitArgs {
+    /// The member's name; the host name by default
+    #[arg(long)]
+    name: Option<String>,
+    #[command(flatten)]
+    gateway: GatewayArgs,
+    /// Serve this host's own addresses, without a cluster; `evergate grow` makes one later
+    #[arg(long, conflicts_with_all = ["address", "inner", "listen"])]
+    standalone: bool,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+/// Arguments of `evergate grow`.
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("address", |address| address.required(true)))]
+pub(crate) struct GrowArgs {
+    #[command(flatten)]
+    gateway: GatewayArgs,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+/// The addresses of the cluster's virtual gateway.
+#[derive(Debug, clap::Args)]
+struct GatewayArgs {
+    /// The address that peers connect to, which moves between members; may be repeated
+    #[arg(long, value_delimiter = ',', value_parser = network::address)]
+    address: Vec<IpAddr>,
+    /// The address that the protected network routes to, which moves too; may be repeated
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = network::address)]
+    inner: Vec<IpAddr>,
+}
+
+/// The addresses of a cluster that is about to be founded.
+struct Founding {
+    outer: Vec<IpNet>,
+    inner: Vec<IpNet>,
+    listen: SocketAddr,
+}
+
+impl Founding {
+    /// Places the addresses. Members talk in the inner network by default, which is more private.
+    fn plan(networks: &Networks, gateway: &GatewayArgs, host: &HostArgs) -> anyhow::Result<Self> {
+        let place = |all: &[IpAddr]| -> anyhow::Result<Vec<IpNet>> {
+            all.iter().map(|address| networks.place(*address)).collect()
+        };
+        let first = gateway.inner.iter().chain(&gateway.address).next();
+        let own = networks.beside(*first.context("no address")?)?.1.addr();
+        let founding = Self {
+            outer: place(&gateway.address)?,
+            inner: place(&gateway.inner)?,
+            listen: host.listen.unwrap_or(SocketAddr::new(own, CLUSTER_PORT)),
+        };
+        ensure!(
+            founding
+                .addresses()
+                .all(|net| net.addr() != founding.listen.ip()),
+            "{} would move between members: give --listen with an address that stays",
+            founding.listen.ip()
+        );
+        network::check_listen(founding.listen)?;
+        (founding.addresses()).try_for_each(|address| networks.check_free(address))?;
+        Ok(founding)
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = IpNet> {
+        self.outer.iter().chain(&self.inner).copied()
+    }
+
+    /// Makes the CA and the member's key, and returns the tables for the configuration.
+    fn write(&self, name: &str) -> anyhow::Result<String> {
+        pki::init(Path::new(CLUSTER))?;
+        files::write_credential(templates::OWN_KEY, pki::generate_key()?.0.as_bytes())?;
+        files::enable_forwarding(self.addresses().any(|net| net.addr().is_ipv6()))?;
+        Ok(templates::founder(
+            name,
+            self.listen,
+            &self.outer,
+            &self.inner,
+        ))
+    }
+}
+
+/// Sets up a new gateway, and starts it.
+pub(crate) fn init(mut arguments: InitArgs) -> anyhow::Result<()> {
+    let name = member_name(arguments.name.as_deref())?;
+    let networks = Networks::of_host()?;
+    if !arguments.standalone && arguments.gateway.address.is_empty() {
+        arguments.gateway = ask(&networks, arguments.gateway.inner)?;
+    }
+    let InitArgs { gateway, host, .. } = &arguments;
+    let pending = Pending::lock(format!("init {name} {gateway:?} {:?}", host.listen))?;
+    if host.starts() {
+        service::check_installed()?;
+    }
+    if !pending.is_written() {
+        pending.check_unused()?;
+        network::check_ike_ports()?;
+        let mut moving = gateway.address.iter().chain(&gateway.inner);
+        if let Some(own) = moving.find(|address| networks.has(**address)) {
+            anyhow::bail!(
+                "{own} is this host's own address, and cannot move between members: choose a free address in its network, or --standalone"
+            );
+        }
+        let founding =
+            (!gateway.address.is_empty()).then(|| Founding::plan(&networks, gateway, host));
+        let founding = founding.transpose()?;
+        service::stop()?;
+        pending.begin(&WRITTEN)?;
+        ClusterKey::create_file(Path::new(CLUSTER_KEY))?;
+        let tables = match &founding {
+            Some(founding) => founding.write(&name)?,
+            None => files::enable_forwarding(false).map(|()| String::new())?,
+        };
+        files::write_config(&(templates::member(&name) + &tables))?;
+    }
+    start(pending, &name, gateway, host)
+}
+
+/// Makes the standalone member of this host the first member of a cluster.
+pub(crate) fn grow(GrowArgs { gateway, host }: &GrowArgs) -> anyhow::Result<()> {
+    let pending = Pending::lock(format!("grow {gateway:?} {:?}", host.listen))?;
+    let config = evergate_config::load(Path::new(DEFAULT_CONFIG));
+    let config =
+        config.context("`evergate grow` needs the configuration of a standalone member")?;
+    let member = config
+        .member
+        .context("the configuration has no [member] table")?;
+    if config.cluster.is_some() {
+        ensure!(
+            pending.is_repeated(),
+            "this member is part of a cluster already: `evergate ctl member invite` adds another"
+        );
+        return start(pending, &member.name, gateway, host);
+    }
+    let name = member_name(Some(&member.name)).context("rename the member in its configuration")?;
+    ensure!(
+        pending.is_repeated() || !Path::new(CLUSTER).exists(),
+        "there is {CLUSTER} already: move it away"
+    );
+    if host.starts() {
+        service::check_installed()?;
+    }
+    let networks = Networks::of_host()?;
+    let founding = Founding::plan(&networks, gateway, host)?;
+    pending.begin(&[CLUSTER])?;
+    let text = fs::read_to_string(DEFAULT_CONFIG).context(DEFAULT_CONFIG)?;
+    let text = zeroize::Zeroizing::new(text + &founding.write(&name)?);
+    files::write_config(&text)?;
+    start(pending, &name, gateway, host)
+}
+
+/// Takes the gateway's addresses from a host that has had them as its own.
+fn release_addresses(gateway: &GatewayArgs) -> anyhow::Result<()> {
+    let networks = Networks::of_host()?;
+    let moving = gateway.address.iter().chain(&gateway.inner);
+    for &address in moving.filter(|address| networks.has(**address)) {
+        Addresses::open(AddressesConfig::default())?.remove_from_host(address)?;
+        say(&format!(
+            "{address} now moves between members. Remove it from this host's network configuration, or two hosts will have it after a reboot."
+        ));
+    }
+    Ok(())
+}
+
+/// Starts the member whose files are written, and says what comes next.
+fn start(
+    pending: Pending,
+    name: &str,
+    gateway: &GatewayArgs,
+    host: &HostArgs,
+) -> anyhow::Result<()> {
+    if !host.starts() {
+        service::say_not_started();
+        return pending.finish();
+    }
+    service::stop()?;
+    release_addresses(gateway)?;
+    let started = service::start(service::member_serves);
+    started.context("the member has not started; correct the cause, and run this command again")?;
+    pending.finish()?;
+    let Some(address) = gateway.address.first() else {
+        say(&format!(
+            "{name} serves this host's addresses. `evergate ctl site add` adds a tunnel."
+        ));
+        return Ok(());
+    };
+    say(&format!(
+        "{name} serves {address}. `evergate ctl site add` adds a tunnel."
+    ));
+    invite_next_host()
+}
+
+/// Asks for the gateway's addresses at the terminal.
+fn ask(networks: &Networks, inner: Vec<IpAddr>) -> anyhow::Result<GatewayArgs> {
+    ensure!(
+        io::stdin().is_terminal(),
+        "expected --address with a free address that peers will connect to, or --standalone. This host has {networks}"
+    );
+    say(&format!("This host has {networks}."));
+    say(
+        "A cluster needs a free address in one of these networks, which moves between its members.",
+    );
+    let address = answer("Address that peers connect to (empty: no cluster, use this host's own)")?;
+    let inner = match address.is_empty() || !inner.is_empty() {
+        true => inner,
+        false => answer("Free address in the protected network, for its routes (empty: none)")?,
+    };
+    Ok(GatewayArgs { address, inner })
+}
+
+fn answer(question: &str) -> anyhow::Result<Vec<IpAddr>> {
+    write!(io::stderr(), "{question}: ")?;
+    let line = io::stdin()
+        .lines()
+        .next()
+        .context("no answer; nothing was changed")??;
+    let words = line.split([' ', ',']).filter(|word| !word.is_empty());
+    let parse = |word| network::address(word).with_context(|| format!("{word:?}"));
+    words.map(parse).collect()
+}

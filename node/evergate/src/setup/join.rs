@@ -1,0 +1,238 @@
+//! `evergate join`: a further member or an arbiter, from nothing but a token.
+
+use super::{
+    HostArgs, block_on,
+    files::{self, CLUSTER_KEY, Pending, WRITTEN},
+    invite_next_host, member_name,
+    network::{self, CLUSTER_PORT, Networks},
+    say, service, templates,
+};
+use crate::{ctl, secrecy::keep_secrets};
+use anyhow::{Context, bail, ensure};
+use evergate_interconnect::{connect, enrolment::Invitation};
+use evergate_proto::cluster::{EnrolReply, EnrolRequest};
+use evergate_provision::{files::write_private, pki};
+use ipnet::IpNet;
+use prost::{Message, bytes::Bytes};
+use std::{
+    io::{self, Read},
+    net::SocketAddr,
+    path::Path,
+    time::Duration,
+};
+use tokio::time::timeout;
+use zeroize::Zeroizing;
+
+/// Time for one member to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Bytes of a token on standard input.
+const MAX_TOKEN: u64 = 16 << 10;
+
+/// The least number of voters that tolerates a failure.
+const ENOUGH_VOTERS: usize = 3;
+
+/// Arguments of `evergate join`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct JoinArgs {
+    /// The token from `evergate init` or `evergate ctl member invite`; - reads standard input
+    token: String,
+    /// The member's name; the host name by default
+    #[arg(long)]
+    name: Option<String>,
+    /// Join as an arbiter, which votes, serves no gateway, and gets none of the cluster's keys
+    #[arg(long)]
+    arbiter: bool,
+    #[command(flatten)]
+    host: HostArgs,
+}
+
+/// A host on its way into a cluster.
+struct Applicant<'a> {
+    invitation: Invitation,
+    name: String,
+    is_arbiter: bool,
+    host: &'a HostArgs,
+}
+
+/// Gets this host's files from the cluster, and starts the member.
+pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
+    keep_secrets()?;
+    let invitation = read_invitation(&arguments.token)?;
+    let applicant = Applicant {
+        name: member_name(arguments.name.as_deref())?,
+        is_arbiter: arguments.arbiter || invitation.token.is_for_arbiter(),
+        host: &arguments.host,
+        invitation,
+    };
+    let Applicant {
+        name,
+        is_arbiter,
+        host,
+        ..
+    } = &applicant;
+    let token = applicant.invitation.token.digest();
+    let pending = Pending::lock(format!(
+        "join {name} {is_arbiter} {:?} {token:?}",
+        host.listen
+    ))?;
+    if host.starts() {
+        service::check_installed()?;
+    }
+    if !pending.is_written() {
+        pending.check_unused()?;
+        network::check_ike_ports()?;
+        applicant.write_files(&pending)?;
+    }
+    if !host.starts() {
+        service::say_not_started();
+        return pending.finish();
+    }
+    let started = service::start(match is_arbiter {
+        true => service::arbiter_votes,
+        false => service::member_serves,
+    });
+    started.context(
+        "the member has not joined. The members must be able to connect to it; correct the cause, and run this command again",
+    )?;
+    pending.finish()?;
+    match is_arbiter {
+        true => say(&format!("{name} has joined as an arbiter.")),
+        false => report(name)?,
+    }
+    Ok(())
+}
+
+fn read_invitation(argument: &str) -> anyhow::Result<Invitation> {
+    let mut text = Zeroizing::new(String::new());
+    match argument {
+        "-" => drop(io::stdin().take(MAX_TOKEN).read_to_string(&mut text)?),
+        _ => text.push_str(argument),
+    }
+    Invitation::parse(&text).context(
+        "this is not a whole token from `evergate init` or `evergate ctl member invite`. Nothing was changed",
+    )
+}
+
+/// Says how the cluster stands, and invites the next host if it is still too small.
+fn report(name: &str) -> anyhow::Result<()> {
+    let members = ctl::output_of(&["members", "--json"])?;
+    let members: Vec<serde_json::Value> = serde_json::from_str(&members)?;
+    let voters = members.iter().filter(|m| m["voter"] == true).count();
+    let counted = ctl::counted(voters, "voter");
+    if voters >= ENOUGH_VOTERS {
+        say(&format!(
+            "{name} has joined. With {counted}, the cluster survives the loss of a host."
+        ));
+        return Ok(());
+    }
+    say(&format!(
+        "{name} has joined. With {counted}, no member takes over after a crash: add a third member, or with --arbiter a host that only votes."
+    ));
+    invite_next_host()
+}
+
+impl Applicant<'_> {
+    fn write_files(&self, pending: &Pending) -> anyhow::Result<()> {
+        let (key, public_key) = pki::generate_key()?;
+        let (listen, reply) = block_on(self.ask_members(&public_key))??;
+        let networks = Networks::of_host()?;
+        let mut has_ipv6 = false;
+        for address in &reply.gateway_addresses {
+            let address = address.parse::<IpNet>()?.addr();
+            let own = networks
+                .beside(address)
+                .context("this host could not serve the gateway")?;
+            ensure!(
+                !networks.has(address),
+                "{address} is the address of the cluster's gateway: remove it from {}",
+                own.0
+            );
+            has_ipv6 |= address.is_ipv6();
+        }
+        service::stop()?;
+        pending.begin(&WRITTEN)?;
+        files::write_credential(templates::OWN_KEY, key.as_bytes())?;
+        files::write_credential(
+            templates::JOIN_TOKEN,
+            self.invitation.token.reveal().as_bytes(),
+        )?;
+        files::write_credential("ca.pem", &reply.authority)?;
+        let has_crl = !reply.crl.is_empty();
+        if has_crl {
+            files::write_credential("ca.crl", &reply.crl)?;
+        }
+        if self.is_arbiter {
+            files::write_credential(templates::ARBITER_CERTIFICATE, reply.certificate.as_bytes())?;
+        } else {
+            files::write_credential("ca.key", &reply.authority_key)?;
+            write_private(Path::new(CLUSTER_KEY), &reply.cluster_keys)?;
+            files::enable_forwarding(has_ipv6)?;
+        }
+        let table = templates::joiner(listen, &reply.addresses, self.is_arbiter, has_crl);
+        files::write_config(&(templates::member(&self.name) + &table))
+    }
+
+    /// Asks the members in turn. Returns the address that this host has given, and the first reply
+    /// that is no refusal.
+    async fn ask_members(&self, public_key: &[u8]) -> anyhow::Result<(SocketAddr, EnrolReply)> {
+        let (mut refusal, mut failures) = (None, Vec::new());
+        for address in &self.invitation.addresses {
+            let asked = timeout(ANSWER_TIMEOUT, self.ask(address, public_key)).await;
+            match asked.context("no answer").flatten() {
+                Ok((listen, reply)) if reply.refusal.is_empty() => return Ok((listen, reply)),
+                Ok((_, reply)) if reply.may_retry => {
+                    failures.push(format!("{address}: {}", reply.refusal))
+                }
+                // This member may lag behind the one that has made the token.
+                Ok((_, reply)) => refusal = Some(reply.refusal),
+                Err(error) => failures.push(format!("{address}: {error:#}")),
+            }
+        }
+        match refusal {
+            Some(why) => bail!(
+                "the cluster refuses {}: {why}. Nothing was changed",
+                self.name
+            ),
+            None => bail!(
+                "cannot join; nothing was changed. Check that a member runs, and that firewalls let TCP through to it\n{}",
+                failures.join("\n")
+            ),
+        }
+    }
+
+    async fn ask(
+        &self,
+        address: &str,
+        public_key: &[u8],
+    ) -> anyhow::Result<(SocketAddr, EnrolReply)> {
+        let (host, port) = address.rsplit_once(':').context("no port")?;
+        let link = connect(
+            (host.trim_matches(['[', ']']), port.parse()?),
+            0,
+            |_| Ok(()),
+        )
+        .await?;
+        let own = SocketAddr::new(link.local_addr()?.ip(), CLUSTER_PORT);
+        let listen = self.host.listen.unwrap_or(own);
+        network::check_listen(listen)?;
+        let arbiter_key = if self.is_arbiter { public_key } else { &[] };
+        let request = EnrolRequest {
+            token: Bytes::copy_from_slice(self.invitation.token.expose()),
+            name: self.name.clone(),
+            address: listen.to_string(),
+            arbiter_key: Bytes::copy_from_slice(arbiter_key),
+        };
+        let reply = match self
+            .invitation
+            .ask(Box::new(link), &request.encode_to_vec())
+            .await
+        {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => bail!(
+                "the token is for another cluster than the one there, or this host's clock is wrong ({error})"
+            ),
+            reply => reply.context("the member there is starting, or has no ca_key")?,
+        };
+        Ok((listen, EnrolReply::decode(Bytes::from_owner(reply))?))
+    }
+}

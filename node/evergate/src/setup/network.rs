@@ -1,0 +1,159 @@
+//! The host's networks and ports, from which the addresses of a new member are chosen.
+
+use super::block_on;
+use anyhow::{Context, bail, ensure};
+use evergate_host::AssignedAddress;
+use evergate_member::{conflicts, ports};
+use ipnet::IpNet;
+use nix::{
+    ifaddrs::getifaddrs,
+    net::if_::{InterfaceFlags, if_nametoindex},
+    sys::socket::SockaddrStorage,
+};
+use std::{
+    fmt,
+    net::{AddrParseError, IpAddr, SocketAddr, TcpListener},
+};
+
+/// The port for the traffic between members, unless another is given.
+pub(super) const CLUSTER_PORT: u16 = 4510;
+
+/// The UDP ports of IKE.
+const IKE_PORTS: [u16; 2] = [500, 4500];
+
+/// Parses an address with or without a port.
+pub(super) fn endpoint(text: &str) -> Result<SocketAddr, AddrParseError> {
+    let without_port = |_| Ok(SocketAddr::new(text.parse()?, CLUSTER_PORT));
+    text.parse().or_else(without_port)
+}
+
+/// Parses an address. A prefix length is accepted, though that of the host's network counts.
+pub(super) fn address(text: &str) -> Result<IpAddr, AddrParseError> {
+    text.parse()
+        .map(|net: IpNet| net.addr())
+        .or_else(|_| text.parse())
+}
+
+/// The host's addresses that other hosts can reach, with their interfaces.
+pub(super) struct Networks(Vec<(String, IpNet)>);
+
+impl Networks {
+    pub(super) fn of_host() -> anyhow::Result<Self> {
+        let ip = |storage: SockaddrStorage| {
+            let v4 = storage.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));
+            v4.or(storage.as_sockaddr_in6().map(|a| a.ip().into()))
+        };
+        let all = getifaddrs().context("cannot list the host's addresses")?;
+        let usable = all.filter_map(|entry| {
+            let net = IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?;
+            let is_link_local = matches!(net.addr(), IpAddr::V6(a) if a.is_unicast_link_local());
+            let is_local = is_link_local || entry.flags.contains(InterfaceFlags::IFF_LOOPBACK);
+            let is_up = entry.flags.contains(InterfaceFlags::IFF_UP);
+            (is_up && !is_local).then_some((entry.interface_name, net))
+        });
+        Ok(Self(usable.collect()))
+    }
+
+    pub(super) fn has(&self, address: IpAddr) -> bool {
+        self.0.iter().any(|(_, net)| net.addr() == address)
+    }
+
+    /// Another address of this host in the same network, with its interface.
+    pub(super) fn beside(&self, address: IpAddr) -> anyhow::Result<&(String, IpNet)> {
+        let others = self.0.iter().filter(|(_, net)| net.addr() != address);
+        let containing = others.filter(|(_, net)| net.contains(&address));
+        containing.max_by_key(|(_, net)| net.prefix_len()).with_context(|| {
+            format!(
+                "this host needs an address of its own in the network of {address}, which moves between members. It has {self}"
+            )
+        })
+    }
+
+    /// Gives a virtual gateway's address the prefix length of its network.
+    pub(super) fn place(&self, address: IpAddr) -> anyhow::Result<IpNet> {
+        let own = self.beside(address)?.1;
+        let is_reserved = own.max_prefix_len() - own.prefix_len() > 1
+            && [own.network(), own.broadcast()].contains(&address);
+        ensure!(
+            !is_reserved,
+            "{address} is the first or last address of {}, expected that of a host",
+            own.trunc()
+        );
+        Ok(IpNet::new(address, own.prefix_len())?)
+    }
+
+    /// Checks that no other host has this address.
+    pub(super) fn check_free(&self, address: IpNet) -> anyhow::Result<()> {
+        let interface = &self.beside(address.addr())?.0;
+        let device = if_nametoindex(interface.as_str())?;
+        let is_in_use = block_on(conflicts::is_in_use(AssignedAddress { address, device }))?;
+        ensure!(
+            !is_in_use.with_context(|| format!("cannot probe for {address} on {interface}"))?,
+            "another host on {interface} has {}: choose an address that is free. If a cluster has it, run `evergate ctl member invite` there, and `evergate join` here",
+            address.addr()
+        );
+        Ok(())
+    }
+}
+
+impl fmt::Display for Networks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let each = self
+            .0
+            .iter()
+            .map(|(interface, net)| format!("{net} on {interface}"));
+        match each.collect::<Vec<_>>().join(", ") {
+            all if all.is_empty() => f.write_str("no address"),
+            all => f.write_str(&all),
+        }
+    }
+}
+
+/// Checks that no other IKE daemon runs. Starting the service would stop that daemon.
+pub(super) fn check_ike_ports() -> anyhow::Result<()> {
+    if let Some(taken) = ports::taken(&IKE_PORTS).first() {
+        bail!(
+            "{taken}. Nothing was changed. Stop and disable that service, as by `systemctl disable --now strongswan`; `evergate import` translates its configuration"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that the member can listen for other members there.
+pub(super) fn check_listen(listen: SocketAddr) -> anyhow::Result<()> {
+    let is_reachable = !listen.ip().is_unspecified() && !listen.ip().is_loopback();
+    ensure!(
+        is_reachable && listen.port() != 0,
+        "other members cannot connect to {listen}: give --listen with one of this host's addresses"
+    );
+    let bound = TcpListener::bind(listen).map(drop);
+    bound.with_context(|| format!("cannot listen for other members on {listen}, see --listen"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateways_address_needs_a_network_in_which_the_host_has_another() {
+        let own = [
+            ("wan", "192.0.2.11/24"),
+            ("lan", "10.0.0.11/8"),
+            ("dmz", "10.1.0.11/16"),
+        ];
+        let networks = Networks(
+            own.map(|(name, net)| (name.into(), net.parse().unwrap()))
+                .into(),
+        );
+        let place = |text| {
+            let placed = networks.place(address(text).unwrap());
+            placed.map_or_else(|error| error.to_string(), |net| net.to_string())
+        };
+        assert_eq!(place("192.0.2.2"), "192.0.2.2/24");
+        assert_eq!(place("10.1.0.1/24"), "10.1.0.1/16");
+        assert!(place("192.0.2.255").contains("last address of 192.0.2.0/24"));
+        for alone in ["192.0.2.11", "2001:db8::2"] {
+            assert!(place(alone).contains("It has 192.0.2.11/24 on wan, "));
+        }
+    }
+}

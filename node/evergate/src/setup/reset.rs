@@ -1,0 +1,45 @@
+//! `evergate reset`: makes a host ready for `evergate init` or `evergate join` again.
+
+use super::{
+    files::{self, PENDING, Pending, STATE, WRITTEN},
+    say, service,
+};
+use crate::ctl;
+use anyhow::{bail, ensure};
+use std::path::Path;
+
+/// Arguments of `evergate reset`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ResetArgs {
+    /// Confirm the deletion. Without this flag, only show what would be deleted
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Stops the member, and deletes what `init` or `join` has written and the member has stored.
+pub(crate) fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
+    let _lock = Pending::lock("reset".to_owned())?;
+    let has_state = std::fs::read_dir(STATE).is_ok_and(|mut all| all.next().is_some());
+    let written = WRITTEN.into_iter().chain([PENDING]);
+    let written: Vec<&str> = written.filter(|path| Path::new(path).exists()).collect();
+    let all = [&written[..], has_state.then_some(STATE).as_slice()].concat();
+    if all.is_empty() {
+        say("This host has no member.");
+        return Ok(());
+    }
+    let all = all.join(", ");
+    if !arguments.yes {
+        bail!(
+            "nothing was changed. With --yes, the member is stopped, and these are deleted: {all}. Backups need the cluster key. If the cluster lives on, first run `evergate ctl member remove NAME` there"
+        );
+    }
+    service::stop()?;
+    ensure!(
+        ctl::output_of(&["status"]).is_err(),
+        "the member still runs: stop it first"
+    );
+    files::empty(Path::new(STATE))?;
+    written.into_iter().try_for_each(files::remove)?;
+    say(&format!("Deleted {all}."));
+    Ok(())
+}

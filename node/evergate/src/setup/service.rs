@@ -1,0 +1,102 @@
+//! Starts and stops the member's systemd service.
+
+use super::say;
+use crate::ctl;
+use anyhow::{Context, anyhow, ensure};
+use std::{
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+const UNIT: &str = "evergate.service";
+
+/// Time that a new member gets to catch up with its cluster.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Whether systemd manages this host.
+pub(super) fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
+    let done = Command::new("systemctl").args(arguments).arg(UNIT).output();
+    let done = done.context("cannot run systemctl")?;
+    let said = String::from_utf8_lossy(&done.stderr);
+    ensure!(
+        done.status.success(),
+        "systemctl {}: {}",
+        arguments[0],
+        said.trim()
+    );
+    Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
+}
+
+/// A property of the unit.
+pub(super) fn property(name: &str) -> anyhow::Result<String> {
+    systemctl(&["show", "--value", "--property", name])
+}
+
+/// Checks that there is a service to start.
+pub(super) fn check_installed() -> anyhow::Result<()> {
+    ensure!(
+        property("LoadState")? == "loaded",
+        "{UNIT} is not installed, or is masked: install the package, or add --no-start"
+    );
+    Ok(())
+}
+
+/// Stops the member, if there is a service.
+pub(super) fn stop() -> anyhow::Result<()> {
+    match has_systemd() && check_installed().is_ok() {
+        true => systemctl(&["disable", "--now"]).map(drop),
+        false => Ok(()),
+    }
+}
+
+/// Starts the member, now and at every boot, and repeats `is_ready` until it succeeds. Each call of
+/// `is_ready` must take a moment. An error has the end of the member's log.
+pub(super) fn start(is_ready: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let began = Instant::now();
+    let started = || {
+        systemctl(&["enable", "--now"])?;
+        loop {
+            let Err(error) = is_ready() else {
+                return Ok(());
+            };
+            ensure!(property("SubState")? == "running", "the member has stopped");
+            if began.elapsed() > START_TIMEOUT {
+                return Err(error);
+            }
+        }
+    };
+    started().map_err(|error| anyhow!("{error:#}\n{}", last_lines()))
+}
+
+/// Waits a moment for a member that has the API.
+pub(super) fn member_serves() -> anyhow::Result<()> {
+    ctl::output_of(&["wait", "--timeout", "2"]).map(drop)
+}
+
+/// Says how to start a member whose files were only written.
+pub(super) fn say_not_started() {
+    say(
+        "The files are written. Start the member with `systemctl enable --now evergate`, or with `evergate run`.",
+    );
+}
+
+fn last_lines() -> String {
+    let arguments = [
+        "--unit",
+        UNIT,
+        "--lines",
+        "8",
+        "--output",
+        "cat",
+        "--no-pager",
+    ];
+    let journal = Command::new("journalctl").args(arguments).output();
+    let lines = journal.map(|done| done.stdout).unwrap_or_default();
+    let lines = String::from_utf8_lossy(&lines);
+    format!("The log of {UNIT} ends with:\n{}", lines.trim_end())
+}

@@ -1,0 +1,91 @@
+//! The configurations that the commands write. They have no connections: those are replicated.
+
+use evergate_ike::policy::DEFAULT_GATEWAY;
+use ipnet::IpNet;
+use std::net::SocketAddr;
+
+/// The files in [`CLUSTER`](super::files::CLUSTER), beside those of `evergate pki init`.
+pub(super) const OWN_KEY: &str = "member.key";
+pub(super) const ARBITER_CERTIFICATE: &str = "arbiter.pem";
+pub(super) const JOIN_TOKEN: &str = "join-token";
+
+fn list(items: &[impl ToString]) -> toml::Value {
+    Vec::from_iter(items.iter().map(ToString::to_string)).into()
+}
+
+/// The beginning of every file.
+pub(super) fn member(name: &str) -> String {
+    format!(
+        "# The settings of this host. `evergate ctl` changes connections, users and pools, and\n\
+         # `evergate ctl config show` prints them.\n\n\
+         [member]\nname = \"{name}\"\n"
+    )
+}
+
+fn cluster(listen: SocketAddr, is_arbiter: bool, has_crl: bool) -> String {
+    let role = match is_arbiter {
+        true => format!("arbiter = true\ncert = \"cluster/{ARBITER_CERTIFICATE}\""),
+        false => format!(
+            "ca_key = \"cluster/ca.key\"\ncert = \"{}/member.pem\"",
+            super::files::STATE
+        ),
+    };
+    let crl = if has_crl {
+        "crl = \"cluster/ca.crl\"\n"
+    } else {
+        ""
+    };
+    format!(
+        "\n[cluster]\nlisten = \"{listen}\"\nca = \"cluster/ca.pem\"\n{crl}{role}\n\
+         key = \"cluster/{OWN_KEY}\"\n"
+    )
+}
+
+/// The tables with which a member founds a cluster.
+pub(super) fn founder(name: &str, listen: SocketAddr, outer: &[IpNet], inner: &[IpNet]) -> String {
+    format!(
+        "{}members = [{{ name = \"{name}\", address = \"{listen}\" }}]\n\n\
+         # Read at the first start only; `evergate ctl set gateway` changes it later.\n\
+         [gateways.{DEFAULT_GATEWAY}]\nouter = {}\ninner = {}\n",
+        cluster(listen, false, true),
+        list(outer),
+        list(inner)
+    )
+}
+
+/// The table with which a member joins the members at these addresses.
+pub(super) fn joiner(
+    listen: SocketAddr,
+    members: &[String],
+    is_arbiter: bool,
+    has_crl: bool,
+) -> String {
+    format!(
+        "{}join = {}\njoin_token_file = \"cluster/{JOIN_TOKEN}\"\n",
+        cluster(listen, is_arbiter, has_crl),
+        list(members)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_of_configuration_is_valid_and_has_no_warning() {
+        let listen = "[2001:db8::11]:4510".parse().unwrap();
+        let (outer, members) = (
+            ["192.0.2.2/24".parse().unwrap()],
+            ["192.0.2.11:4510".into()],
+        );
+        for rest in [
+            String::new(),
+            founder("m1", listen, &outer, &[]),
+            joiner(listen, &members, false, true),
+            joiner(listen, &members, true, false),
+        ] {
+            let config = evergate_config::parse(&(member("m1") + &rest), "/nowhere".as_ref());
+            assert!(config.unwrap().warnings.is_empty(), "{rest}");
+        }
+    }
+}
