@@ -141,6 +141,9 @@ metrics:
     labels: {}
   prometheusRule:
     enabled: false
+    # Where you publish the manual, for the alerts' runbook_url. The project has no public site: the
+    # default is the address of `mdbook serve` on the reader's own machine.
+    manualUrl: http://localhost:3000
     labels: {}
   # A ConfigMap for Grafana's sidecar.
   dashboard:

@@ -20,7 +20,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, instance: a}
             exp_annotations:
               summary: "Member a cannot be scraped."
-              runbook: docs/how-to/runbooks.md#evergatememberdown
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberdown
   - interval: 1m
     input_series:
       - series: 'evergate_raft_member_reachable{job="vpn", instance="a", member="m2"}'
@@ -33,7 +33,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, member: m2}
             exp_annotations:
               summary: "The leader does not hear from member m2."
-              runbook: docs/how-to/runbooks.md#evergatememberunreachable
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberunreachable
   - interval: 1m
     input_series:
       - series: 'evergate_healthy{job="vpn", instance="a"}'
@@ -46,7 +46,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn, instance: a}
             exp_annotations:
               summary: "Member a has stopped serving."
-              runbook: docs/how-to/runbooks.md#evergatememberfailed
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberfailed
   - interval: 1m
     input_series:
       - series: 'evergate_has_majority{job="vpn", instance="a"}'
@@ -61,7 +61,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn}
             exp_annotations:
               summary: "No member is in touch with a majority, so no tunnel is set up, rekeyed or taken over."
-              runbook: docs/how-to/runbooks.md#evergatenomajority
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatenomajority
   - interval: 1m
     input_series:
       - series: 'evergate_gateway_served{job="vpn", instance="a", gateway="g1"}'
@@ -76,7 +76,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn, gateway: g1}
             exp_annotations:
               summary: "No member serves gateway g1."
-              runbook: docs/how-to/runbooks.md#evergategatewaynotserved
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergategatewaynotserved
   - interval: 1m
     input_series:
       - series: 'evergate_child_up{job="vpn", instance="a", connection="site", child="net", start_action="start"}'
@@ -91,7 +91,7 @@ tests:
           - exp_labels: {severity: critical, job: vpn, connection: site, child: net}
             exp_annotations:
               summary: "Child net of connection site is down."
-              runbook: docs/how-to/runbooks.md#evergatetunneldown
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetunneldown
   - interval: 1m
     input_series:
       - series: 'evergate_ike_failures_total{job="vpn", instance="a", reason="certificate"}'
@@ -108,7 +108,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, reason: certificate}
             exp_annotations:
               summary: "More exchanges fail with certificate than handshakes succeed."
-              runbook: docs/how-to/runbooks.md#evergatehandshakesfailing
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatehandshakesfailing
   - interval: 1m
     input_series:
       - series: 'evergate_pool_free_addresses{job="vpn", instance="a", pool="staff"}'
@@ -123,7 +123,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, pool: staff}
             exp_annotations:
               summary: "Pool staff has less than a tenth of its addresses left."
-              runbook: docs/how-to/runbooks.md#evergatepoolnearlyexhausted
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepoolnearlyexhausted
   - interval: 1m
     input_series:
       - series: 'evergate_certificate_overdue_timestamp_seconds{job="vpn", instance="a", kind="local", name="site"}'
@@ -136,7 +136,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, kind: local, name: site}
             exp_annotations:
               summary: "The local certificate of site expires soon, and has not been replaced."
-              runbook: docs/how-to/runbooks.md#evergatecertificateexpiring
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatecertificateexpiring
   - interval: 1m
     input_series:
       - series: 'evergate_radius_server_silent{job="vpn", instance="a", server="aaa:1812"}'
@@ -151,7 +151,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, server: "aaa:1812"}
             exp_annotations:
               summary: "RADIUS server aaa:1812 does not answer."
-              runbook: docs/how-to/runbooks.md#evergateradiussilent
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergateradiussilent
   - interval: 1m
     input_series:
       - series: 'evergate_takeover_phase_duration_seconds_count{job="vpn", instance="a", phase="lease_expiry"}'
@@ -166,7 +166,7 @@ tests:
           - exp_labels: {severity: info, job: vpn}
             exp_annotations:
               summary: "A gateway was taken from a member that had fallen silent."
-              runbook: docs/how-to/runbooks.md#evergatetakeover
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetakeover
   - interval: 1m
     input_series:
       - series: 'evergate_lease_headroom_seconds{job="vpn", instance="a", gateway="g1"}'
@@ -181,7 +181,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, instance: a, gateway: g1}
             exp_annotations:
               summary: "The lease of a for gateway g1 is renewed late."
-              runbook: docs/how-to/runbooks.md#evergateleaseheadroomlow
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergateleaseheadroomlow
   - interval: 1m
     input_series:
       - series: 'evergate_commit_duration_seconds_bucket{job="vpn", instance="a", le="0.131072"}'
@@ -198,7 +198,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, instance: a}
             exp_annotations:
               summary: "One commit in a hundred of a takes more than 250 ms."
-              runbook: docs/how-to/runbooks.md#evergatecommitsslow
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatecommitsslow
   - interval: 1m
     input_series:
       - series: 'evergate_raft_replication_lag_entries{job="vpn", instance="a", member="m2"}'
@@ -217,7 +217,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, member: m2}
             exp_annotations:
               summary: "Member m2 is more than 1000 log entries behind."
-              runbook: docs/how-to/runbooks.md#evergatereplicationlag
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatereplicationlag
   - interval: 1m
     input_series:
       - series: 'evergate_packet_drops_total{job="vpn", instance="a", reason="overrun"}'
@@ -234,7 +234,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn, instance: a, reason: overrun}
             exp_annotations:
               summary: "a drops more than one packet in a thousand as overrun."
-              runbook: docs/how-to/runbooks.md#evergatepacketsdropped
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepacketsdropped
   - interval: 1m
     input_series:
       - series: 'evergate_trace_spans_total{job="vpn", instance="a", result="failed"}'
@@ -247,7 +247,7 @@ tests:
           - exp_labels: {severity: info, job: vpn, instance: a, result: failed}
             exp_annotations:
               summary: "The collector does not take the traces of a."
-              runbook: docs/how-to/runbooks.md#evergatetraceslost
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetraceslost
   - interval: 1m
     input_series:
       - series: 'evergate_controller_api_up{job="vpn", instance="a"}'
@@ -262,7 +262,7 @@ tests:
           - exp_labels: {severity: warning, job: vpn}
             exp_annotations:
               summary: "The Kubernetes API does not work for a controller: endpoints, policy and scaling stand still."
-              runbook: docs/how-to/runbooks.md#evergatekubernetesapidown
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatekubernetesapidown
   - interval: 1m
     input_series:
       - series: 'evergate_controller_policy_valid{job="vpn", instance="a"}'
@@ -277,4 +277,4 @@ tests:
           - exp_labels: {severity: warning, job: vpn}
             exp_annotations:
               summary: "The policy from ConfigMaps and custom resources is refused."
-              runbook: docs/how-to/runbooks.md#evergatepolicyinvalid
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepolicyinvalid

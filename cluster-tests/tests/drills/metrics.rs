@@ -74,7 +74,8 @@ fn every_alert_has_a_test_that_passes_a_drill_and_a_runbook() -> Result<()> {
     assert_eq!(after(tests, "- alertname: ")?, alerts);
     assert_eq!(after("docs/how-to/runbooks.md", "## ")?, alerts);
     let anchors: Vec<String> = alerts.iter().map(|name| name.to_lowercase()).collect();
-    assert_eq!(after(ALERTS, "runbook: docs/how-to/runbooks.md#")?, anchors);
+    let url = "runbook_url: http://localhost:3000/how-to/runbooks.html#";
+    assert_eq!(after(ALERTS, url)?, anchors);
     let drills = read("cluster-tests/tests/drills/metrics.rs")?
         + &read("cluster-tests/tests/drills/kubernetes_controller.rs")?
         + &read("cluster-tests/tests/drills/radius/logins.rs")?;
@@ -83,6 +84,23 @@ fn every_alert_has_a_test_that_passes_a_drill_and_a_runbook() -> Result<()> {
         assert!(
             drills.contains(&format!("{short:?}")),
             "no drill fires {alert}"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn every_panel_has_a_description() -> Result<()> {
+    let dashboard: Value = serde_json::from_str(&read(DASHBOARD)?)?;
+    let panels = dashboard["panels"].as_array().context("no panels")?;
+    // A row is only a heading. While it is collapsed, it holds its panels.
+    let held = panels.iter().filter_map(|row| row["panels"].as_array());
+    for panel in held.flatten().chain(panels) {
+        let description = panel["description"].as_str().unwrap_or_default();
+        ensure!(
+            panel["type"] == "row" || description.ends_with('.'),
+            "no sentence describes panel {}",
+            panel["title"]
         );
     }
     Ok(())

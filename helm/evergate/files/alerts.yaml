@@ -1,5 +1,7 @@
 # Prometheus alerting rules. A cluster is what shares the labels namespace and job.
 # docs/how-to/runbooks.md has a section for each alert, and cluster-tests/tests/alerts a test.
+# Each runbook_url begins with the address at which `mdbook serve` shows the manual. Replace it by
+# that of your copy; the chart does so with metrics.prometheusRule.manualUrl.
 groups:
   - name: evergate
     rules:
@@ -10,7 +12,7 @@ groups:
           severity: warning
         annotations:
           summary: "Member {{ $labels.instance }} cannot be scraped."
-          runbook: docs/how-to/runbooks.md#evergatememberdown
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberdown
       - alert: EvergateMemberUnreachable
         expr: min by (namespace, job, member) (evergate_raft_member_reachable) == 0
         for: 2m
@@ -18,7 +20,7 @@ groups:
           severity: warning
         annotations:
           summary: "The leader does not hear from member {{ $labels.member }}."
-          runbook: docs/how-to/runbooks.md#evergatememberunreachable
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberunreachable
       - alert: EvergateMemberFailed
         expr: evergate_healthy == 0
         for: 1m
@@ -26,7 +28,7 @@ groups:
           severity: critical
         annotations:
           summary: "Member {{ $labels.instance }} has stopped serving."
-          runbook: docs/how-to/runbooks.md#evergatememberfailed
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatememberfailed
       - alert: EvergateNoMajority
         expr: max by (namespace, job) (evergate_has_majority) == 0
         for: 30s
@@ -34,7 +36,7 @@ groups:
           severity: critical
         annotations:
           summary: "No member is in touch with a majority, so no tunnel is set up, rekeyed or taken over."
-          runbook: docs/how-to/runbooks.md#evergatenomajority
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatenomajority
       - alert: EvergateGatewayNotServed
         expr: max by (namespace, job, gateway) (evergate_gateway_served) == 0
         for: 30s
@@ -42,7 +44,7 @@ groups:
           severity: critical
         annotations:
           summary: "No member serves gateway {{ $labels.gateway }}."
-          runbook: docs/how-to/runbooks.md#evergategatewaynotserved
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergategatewaynotserved
       - alert: EvergateTunnelDown
         expr: max by (namespace, job, connection, child) (evergate_child_up{start_action="start"}) == 0
         for: 5m
@@ -50,7 +52,7 @@ groups:
           severity: critical
         annotations:
           summary: "Child {{ $labels.child }} of connection {{ $labels.connection }} is down."
-          runbook: docs/how-to/runbooks.md#evergatetunneldown
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetunneldown
       - alert: EvergateHandshakesFailing
         expr: |
           sum by (namespace, job, reason) (
@@ -63,7 +65,7 @@ groups:
           severity: warning
         annotations:
           summary: "More exchanges fail with {{ $labels.reason }} than handshakes succeed."
-          runbook: docs/how-to/runbooks.md#evergatehandshakesfailing
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatehandshakesfailing
       - alert: EvergatePoolNearlyExhausted
         expr: min by (namespace, job, pool) (evergate_pool_free_addresses / evergate_pool_addresses) < 0.1
         for: 5m
@@ -71,7 +73,7 @@ groups:
           severity: warning
         annotations:
           summary: "Pool {{ $labels.pool }} has less than a tenth of its addresses left."
-          runbook: docs/how-to/runbooks.md#evergatepoolnearlyexhausted
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepoolnearlyexhausted
       - alert: EvergateCertificateExpiring
         expr: min by (namespace, job, kind, name) (evergate_certificate_overdue_timestamp_seconds) < time()
         for: 10m
@@ -79,7 +81,7 @@ groups:
           severity: warning
         annotations:
           summary: "The {{ $labels.kind }} certificate of {{ $labels.name }} expires soon, and has not been replaced."
-          runbook: docs/how-to/runbooks.md#evergatecertificateexpiring
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatecertificateexpiring
       - alert: EvergateRadiusSilent
         expr: max by (namespace, job, server) (evergate_radius_server_silent) == 1
         for: 2m
@@ -87,14 +89,14 @@ groups:
           severity: warning
         annotations:
           summary: "RADIUS server {{ $labels.server }} does not answer."
-          runbook: docs/how-to/runbooks.md#evergateradiussilent
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergateradiussilent
       - alert: EvergateTakeover
         expr: sum by (namespace, job) (increase(evergate_takeover_phase_duration_seconds_count{phase="lease_expiry"}[10m])) > 0
         labels:
           severity: info
         annotations:
           summary: "A gateway was taken from a member that had fallen silent."
-          runbook: docs/how-to/runbooks.md#evergatetakeover
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetakeover
       - alert: EvergateLeaseHeadroomLow
         expr: |
           avg_over_time(evergate_lease_headroom_seconds[5m])
@@ -105,7 +107,7 @@ groups:
           severity: warning
         annotations:
           summary: "The lease of {{ $labels.instance }} for gateway {{ $labels.gateway }} is renewed late."
-          runbook: docs/how-to/runbooks.md#evergateleaseheadroomlow
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergateleaseheadroomlow
       - alert: EvergateCommitsSlow
         expr: histogram_quantile(0.99, rate(evergate_commit_duration_seconds_bucket[5m])) > 0.25
         for: 10m
@@ -113,7 +115,7 @@ groups:
           severity: warning
         annotations:
           summary: "One commit in a hundred of {{ $labels.instance }} takes more than 250 ms."
-          runbook: docs/how-to/runbooks.md#evergatecommitsslow
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatecommitsslow
       - alert: EvergateReplicationLag
         expr: max by (namespace, job, member) (evergate_raft_replication_lag_entries and evergate_raft_member_reachable == 1) > 1000
         for: 5m
@@ -121,7 +123,7 @@ groups:
           severity: warning
         annotations:
           summary: "Member {{ $labels.member }} is more than 1000 log entries behind."
-          runbook: docs/how-to/runbooks.md#evergatereplicationlag
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatereplicationlag
       - alert: EvergatePacketsDropped
         expr: |
           sum by (namespace, job, instance, reason) (
@@ -134,7 +136,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} drops more than one packet in a thousand as {{ $labels.reason }}."
-          runbook: docs/how-to/runbooks.md#evergatepacketsdropped
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepacketsdropped
       - alert: EvergateTracesLost
         expr: rate(evergate_trace_spans_total{result=~"failed|dropped"}[10m]) > 0
         for: 15m
@@ -142,7 +144,7 @@ groups:
           severity: info
         annotations:
           summary: "The collector does not take the traces of {{ $labels.instance }}."
-          runbook: docs/how-to/runbooks.md#evergatetraceslost
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetraceslost
       - alert: EvergateKubernetesApiDown
         expr: min by (namespace, job) (evergate_controller_api_up) == 0
         for: 5m
@@ -150,7 +152,7 @@ groups:
           severity: warning
         annotations:
           summary: "The Kubernetes API does not work for a controller: endpoints, policy and scaling stand still."
-          runbook: docs/how-to/runbooks.md#evergatekubernetesapidown
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatekubernetesapidown
       - alert: EvergatePolicyInvalid
         expr: min by (namespace, job) (evergate_controller_policy_valid) == 0
         for: 5m
@@ -158,4 +160,4 @@ groups:
           severity: warning
         annotations:
           summary: "The policy from ConfigMaps and custom resources is refused."
-          runbook: docs/how-to/runbooks.md#evergatepolicyinvalid
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepolicyinvalid

@@ -23,7 +23,8 @@ metadata:
   {{- include "evergate.metadata" (list $ "") | nindent 2 }}
     {{- with .labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
-  {{- $.Files.Get "files/alerts.yaml" | nindent 2 }}
+  {{- $manual := print (trimSuffix "/" .manualUrl) "/" }}
+  {{- $.Files.Get "files/alerts.yaml" | replace "http://localhost:3000/" $manual | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.dashboard }}
