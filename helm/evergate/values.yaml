@@ -38,7 +38,7 @@ gateways: {}
 # means a key of a Secret in the release's namespace. Changes are applied without a restart.
 policy: ""
 
-# Whether VpnConnection, VpnPool and VpnUser objects become part of the policy.
+# Whether VpnConnection, VpnAuthority, VpnPool and VpnUser objects become part of the policy.
 customResources: true
 
 # The local tables of each member's configuration, as in docs/reference/configuration.md. The chart sets

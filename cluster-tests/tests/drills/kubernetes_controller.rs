@@ -134,6 +134,14 @@ fn objects_become_tunnels_and_only_their_deletion_ends_one() -> Result<()> {
     tunnel.lives()?;
     release.start_pod(former)?;
 
+    let ca = json!({ "name": "branch", "key": "psk" });
+    let authority = json!({ "cacert": ca, "crl": ca });
+    release
+        .api
+        .apply(&resource("VpnAuthority", "staff", &authority))?;
+    let why = release.has_condition("vpnauthority/staff", "Accepted", false)?;
+    ensure!(why.contains("authorities.staff"), "{why}");
+
     let thief = json!({ "id": "thief.test", "psk": { "name": "vpn-key", "key": "cluster.key" } });
     release.api.apply(&resource("VpnUser", "thief", &thief))?;
     let why = release.has_condition("vpnuser/thief", "Accepted", false)?;

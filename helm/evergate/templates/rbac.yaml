@@ -31,10 +31,10 @@ rules:
     verbs: [create, patch]
   {{- if .Values.customResources }}
   - apiGroups: [evergate.io]
-    resources: [vpnconnections, vpnpools, vpnusers]
+    resources: [vpnconnections, vpnauthorities, vpnpools, vpnusers]
     verbs: [list, watch]
   - apiGroups: [evergate.io]
-    resources: [vpnconnections/status, vpnpools/status, vpnusers/status]
+    resources: [vpnconnections/status, vpnauthorities/status, vpnpools/status, vpnusers/status]
     verbs: [patch]
   {{- end }}
   {{- if eq .Values.mode "service" }}

@@ -29,7 +29,7 @@ pub(crate) struct ControllerArgs {
     /// Run this program with "announce" or "withdraw" when the member gains or loses a gateway
     #[arg(long, value_name = "PROGRAM")]
     hook: Option<PathBuf>,
-    /// Read VpnConnection, VpnPool and VpnUser objects beside ConfigMaps
+    /// Read custom resources, such as VpnConnection, beside ConfigMaps
     #[arg(long)]
     custom_resources: bool,
     /// Serve Prometheus metrics on this address and port

@@ -1,7 +1,7 @@
 //! The part of the policy that one Kubernetes object contributes.
 
 use crate::resources::{
-    SecretKeyRef, TLS_SECRET, VpnConnectionSpec, VpnPoolSpec, VpnUserSpec,
+    SecretKeyRef, TLS_SECRET, VpnAuthoritySpec, VpnConnectionSpec, VpnPoolSpec, VpnUserSpec,
     settings::{FieldError, to_entry},
 };
 use evergate_config::{PolicyTable, TEMPLATES};
@@ -152,6 +152,14 @@ impl Fragment {
         }
         let connection = to_entry(PolicyTable::Connections, &settings)?;
         fragment.add("connections", name.to_owned(), connection)?;
+        Ok(fragment)
+    }
+
+    /// A CA with its CRL.
+    pub(super) fn authority(name: &str, spec: &VpnAuthoritySpec) -> Result<Self, FragmentError> {
+        let mut fragment = Self::default();
+        let authority = to_entry(PolicyTable::Authorities, &spec.settings)?;
+        fragment.add("authorities", name.to_owned(), authority)?;
         Ok(fragment)
     }
 

@@ -19,7 +19,7 @@ use crate::{
     api::{ApiError, ApiServer},
     files::RunDirectory,
     member::{LocalMember, leads, within},
-    resources::{VpnConnection, VpnPool, VpnUser},
+    resources::{VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
 use document::{Blocked, Merged, Rejection, ValidationContext};
 use evergate_catalog::log;
@@ -119,6 +119,7 @@ impl PolicyReconciler {
             if custom_resources {
                 tokio::join!(
                     api.watch::<VpnConnection>(ours(), changed),
+                    api.watch::<VpnAuthority>(ours(), changed),
                     api.watch::<VpnPool>(ours(), changed),
                     api.watch::<VpnUser>(ours(), changed),
                 );

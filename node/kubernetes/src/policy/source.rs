@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     api::{ApiError, ApiServer, Namespaced},
-    resources::{ResourceStatus, VpnConnection, VpnPool, VpnUser},
+    resources::{ResourceStatus, VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
 use evergate_ike::identity::Identity;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
@@ -25,6 +25,7 @@ pub(super) enum Kind {
     /// This key of a ConfigMap.
     ConfigMap(String),
     Connection,
+    Authority,
     Pool,
     /// A user, with its identity if that is valid.
     User(Option<Identity>),
@@ -159,6 +160,9 @@ pub(super) async fn read(api: &ApiServer, custom_resources: bool) -> Result<Vec<
     if !custom_resources {
         return Ok(sources);
     }
+    let authority = |a| Source::of_resource(a, Kind::Authority, Fragment::authority);
+    let authorities = list::<VpnAuthority>(api).await?;
+    sources.extend(authorities.iter().map(authority));
     let pool = |pool| Source::of_resource(pool, Kind::Pool, Fragment::pool);
     let pools = list::<VpnPool>(api).await?;
     let mut pools: Vec<Source> = pools.iter().map(pool).collect();

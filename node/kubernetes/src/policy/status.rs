@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     api::{ApiError, ApiServer, Namespaced},
-    resources::{ResourceStatus, VpnConnection, VpnPool, VpnUser},
+    resources::{ResourceStatus, VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
 use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
@@ -143,6 +143,7 @@ pub(super) async fn update(
     let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
     match source.kind {
         Kind::Connection => write::<VpnConnection>(api, source.name(), patch).await?,
+        Kind::Authority => write::<VpnAuthority>(api, source.name(), patch).await?,
         Kind::Pool => write::<VpnPool>(api, source.name(), patch).await?,
         Kind::User(_) => write::<VpnUser>(api, source.name(), patch).await?,
         Kind::ConfigMap(_) => return Ok(false),

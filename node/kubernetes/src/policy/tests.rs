@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     files::write_private,
-    resources::{VpnConnection, VpnPool, VpnUser},
+    resources::{VpnAuthority, VpnConnection, VpnPool, VpnUser},
 };
 use evergate_ike::policy::{Connection, EapServer, LocalAuth, RemoteAuth};
 use evergate_provision::pki;
@@ -54,8 +54,10 @@ fn merged(text: &str, sources: &[Source]) -> Result<Merged, Blocked> {
     .unwrap();
     let authority = pki::authority().unwrap();
     let own = pki::issue(&authority, "gw.example").unwrap();
+    let crl = pki::extend_list(&authority, None, &[]).unwrap();
     for (key, pem) in [
         ("ca.crt", &authority.certificate),
+        ("ca.crl", &crl),
         ("tls.crt", &own.certificate),
         ("tls.key", &own.key),
     ] {
@@ -305,6 +307,31 @@ fn certificates_come_from_secrets_of_the_usual_form() {
         );
         assert!(!matches!(auth.remote, RemoteAuth::Psk));
     }
+}
+
+#[test]
+fn an_authority_has_its_crl_in_a_secret() {
+    let authority = |name: &str, crl: &str| {
+        let file = |key: &str| json!({ "name": "tls", "key": key });
+        let spec = json!({ "cacert": file("ca.crt"), "crl": file(crl) });
+        let object: VpnAuthority = object(name, spec, None);
+        Source::of_resource(&object, Kind::Authority, Fragment::authority)
+    };
+    let people = json!({
+        "local": { "auth": "pubkey", "tlsSecret": "tls" },
+        "remote": { "auth": "pubkey" },
+    });
+    let sources = [
+        authority("good", "ca.crl"),
+        authority("bad", "tls.crt"),
+        connection("people", spec(people), None),
+    ];
+    let Merged {
+        policy, rejections, ..
+    } = merged("", &sources).unwrap();
+    assert_eq!(policy.held_crls().len(), 1);
+    assert!(rejections[&2].reason.contains("CRL"), "{rejections:?}");
+    assert_eq!(rejections.len(), 1);
 }
 
 #[test]

@@ -65,7 +65,7 @@ impl Tunnels {
         let usage = match &source.kind {
             Kind::Connection => self.by_connection.get(source.name()),
             Kind::User(id) => id.as_ref().and_then(|id| self.by_peer.get(&user_key(id))),
-            Kind::ConfigMap(_) | Kind::Pool => return None,
+            Kind::ConfigMap(_) | Kind::Authority | Kind::Pool => return None,
         };
         Some(usage.cloned().unwrap_or_default())
     }
