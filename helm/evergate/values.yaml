@@ -2,7 +2,7 @@
 # set.
 
 image:
-  # Where you pushed the image that helm/build-image made.
+  # Where the nodes find the image: see docs/how-to/kubernetes-platforms.md.
   repository: localhost/evergate
   # The chart's appVersion if empty.
   tag: ""
@@ -11,8 +11,18 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Members: 3 to 7. Three outlive one failure, five outlive two. Changing it restarts nobody.
+# Members: 1 to 7. One is for a trial. Two get an arbiter, and outlive one failure, as three do.
+# Five outlive two. Changing it restarts nobody.
 replicas: 3
+
+# With two replicas: a third voter, on a third node. It serves no gateway, so it needs none of the
+# gateways' networks, and the members' nodeSelector, nodeAffinity and tolerations do not apply.
+arbiter:
+  nodeSelector: {}
+  nodeAffinity: {}
+  tolerations: []
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
 
 # How peers reach the member that serves a gateway.
 #   hostNetwork  The member puts the gateway's addresses on its node's interfaces.
@@ -55,6 +65,15 @@ config:
     keep_closed: false
   limits: {}
   telemetry: {}
+
+# The admin API over TLS, on ports.admin and behind the Service NAME-admin. Callers need a token.
+# A change of `enabled` restarts the members one by one.
+admin:
+  enabled: false
+  service:
+    type: ClusterIP
+    loadBalancerSourceRanges: []
+    annotations: {}
 
 log:
   # A level, or a filter such as info,evergate=debug.
@@ -122,11 +141,14 @@ priorityClass:
 podDisruptionBudget:
   enabled: true
 
-# Only with mode service: policies do not apply to pods on the host's network.
+# For the arbiter, and for members with mode service: policies do not apply to the host's network.
 networkPolicy:
   enabled: true
   # Who may read metrics, as NetworkPolicy peers.
   metricsFrom:
+    - namespaceSelector: {}
+  # Who may call the admin API, likewise. Callers outside of the cluster need an ipBlock.
+  adminFrom:
     - namespaceSelector: {}
   # Who may send RADIUS Disconnect and CoA requests, likewise, and the dae_port of the policy.
   daeFrom: []
@@ -155,6 +177,7 @@ metrics:
 ports:
   cluster: 4510
   health: 4511
+  admin: 4512
   metrics: 9451
   controllerMetrics: 9452
 

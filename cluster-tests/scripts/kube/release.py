@@ -123,15 +123,19 @@ class Release:
 
     def settle(self):
         """Waits until the pods are ready, of the latest revision, and the cluster's voters."""
-        wanted = [f"{NAME}-{n}" for n in range(self.values["replicas"])]
+        sets = {NAME: self.values["replicas"]}
+        if sets[NAME] == 2:
+            sets[f"{NAME}-arbiter"] = 1
+        wanted = [f"{name}-{n}" for name, replicas in sets.items() for n in range(replicas)]
 
         def settled():
             cluster.keep_logs()
-            found = get("statefulset", NAME)
-            status = found["status"]
-            ensure(status.get("observedGeneration") == found["metadata"]["generation"], status)
-            for count in ["replicas", "readyReplicas", "updatedReplicas"]:
-                ensure(status.get(count) == len(wanted), status)
+            for name, replicas in sets.items():
+                found = get("statefulset", name)
+                status = found["status"]
+                ensure(status.get("observedGeneration") == found["metadata"]["generation"], status)
+                for count in ["replicas", "readyReplicas", "updatedReplicas"]:
+                    ensure(status.get(count) == replicas, status)
             for name, pod in self.pods().items():
                 ensure("deletionTimestamp" not in pod["metadata"], f"{name} is being deleted")
             leader = self.ctl(wanted[0], "status")["leader"]

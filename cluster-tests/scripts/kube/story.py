@@ -163,6 +163,34 @@ def play(mode, steps, pace):
         say("  the same SAs lived through all of it, and can be rekeyed")
 
 
+def small(options):
+    say("one member, and two with an arbiter")
+    with contextlib.ExitStack() as stack:
+        release = stack.enter_context(installed("hostNetwork", options.pace, replicas=1))
+        stack.enter_context(outside.strongswan(release.addresses[0], release.psk))
+        first_tunnel(release)
+        spis, pings = outside.peer_spis(), stack.enter_context(outside.pings())
+        arbiter = f"{NAME}-arbiter-0"
+        steps = {
+            "the one pod is deleted": lambda: delete(release, pings),
+            "1 → 2 members": lambda: release.upgrade(replicas=2),
+            cut.__doc__: lambda: cut(release, pings),
+            upgrade.__doc__: lambda: upgrade(release, pings),
+            "the arbiter is removed": lambda: release.ctl(f"{NAME}-0", "member", "remove", arbiter),
+            "2 → 3 members": lambda: release.upgrade(replicas=3),
+            "3 → 2 members": lambda: release.upgrade(replicas=2),
+            "2 → 1 members": lambda: release.upgrade(replicas=1),
+        }
+        for what, step in steps.items():
+            pings.begin()
+            step()
+            pings.flow()
+            release.settle()
+            sent, lost, gap = pings.end()
+            say(f"  {what}: {lost} of {sent} pings lost, gap {gap * 1000:.0f} ms")
+            ensure(outside.peer_spis() == member_spis(release) == spis, "the SAs have changed")
+
+
 def recovery(options):
     say("recovery")
     with installed("hostNetwork", options.pace) as release:

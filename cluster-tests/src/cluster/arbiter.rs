@@ -16,7 +16,8 @@ impl Member {
     /// Whether it is an arbiter, which has no administration API.
     #[must_use]
     pub fn is_arbiter(&self) -> bool {
-        fs::read_to_string(self.dir().join("evergate.toml")).is_ok_and(|t| t.contains(ARBITER))
+        let text = fs::read_to_string(self.dir().join("evergate.toml"));
+        text.is_ok_and(|text| text.contains("\narbiter = true\n"))
     }
 }
 

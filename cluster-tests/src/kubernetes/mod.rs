@@ -30,7 +30,7 @@ pub const RELEASE: &str = "vpn";
 /// An installed chart.
 #[derive(Debug)]
 pub struct Release {
-    /// The members by ordinal, whether they run or not.
+    /// The members by ordinal and then the arbiter, whether they run or not.
     pub members: Vec<Member>,
     /// Their controllers.
     pub controllers: Vec<Option<Process>>,
@@ -45,8 +45,11 @@ pub struct Release {
 }
 
 impl Release {
-    /// Installs the chart with these values on a lab for `hosts` members, and starts three.
-    pub fn install(hosts: usize, mut values: Value) -> Result<Self> {
+    /// Installs the chart with these values on a lab for so many members and an arbiter, and starts
+    /// the members that `replicas` asks for.
+    pub fn install(members: usize, mut values: Value) -> Result<Self> {
+        let hosts = members + 1;
+        let replicas = usize::try_from(values["replicas"].as_u64().unwrap_or(3))?;
         let mut lab = Lab::new(1500)?;
         lab.add_peer(1)?;
         wire(&mut lab, hosts)?;
@@ -78,9 +81,22 @@ impl Release {
         };
         release.create_credentials()?;
         release.mount()?;
-        (0..3).try_for_each(|n| release.start_pod(n))?;
-        release.has_members(3)?;
+        (0..replicas).try_for_each(|n| release.start_pod(n))?;
+        release.has_members(replicas)?;
         Ok(release)
+    }
+
+    /// The number of the arbiter's pod.
+    #[must_use]
+    pub fn arbiter(&self) -> usize {
+        self.members.len() - 1
+    }
+
+    fn pod_name(&self, n: usize) -> String {
+        match n == self.arbiter() {
+            true => format!("{RELEASE}-arbiter-0"),
+            false => format!("{RELEASE}-{n}"),
+        }
     }
 
     /// Runs what the chart's job runs.
@@ -118,7 +134,8 @@ impl Release {
         }
         let mut names = String::new();
         for n in 0..self.members.len() {
-            let name = format!("{RELEASE}-{n}.{RELEASE}-members.default.svc.cluster.local");
+            let pod = self.pod_name(n);
+            let name = format!("{pod}.{RELEASE}-members.default.svc.cluster.local");
             writeln!(names, "{} {name}", pod_address(n))?;
         }
         Ok(fs::write(self.lab.dir().join("hosts"), names)?)
@@ -134,7 +151,7 @@ impl Release {
             format!("EVERGATE_CLUSTER={RELEASE}"),
             "EVERGATE_LOG=info,evergate_kubernetes=debug".to_owned(),
             "POD_NAMESPACE=default".to_owned(),
-            format!("POD_NAME={RELEASE}-{n}"),
+            format!("POD_NAME={}", self.pod_name(n)),
             format!("POD_UID=uid-{n}"),
             format!("POD_IPS={}", pod_address(n)),
             format!("NODE_NAME=node-{n}"),
@@ -153,6 +170,37 @@ impl Release {
         Process::start(&borrowed(&command), &[], &log)
     }
 
+    /// Starts `evergate-kubernetes arbiter` with the rights of the arbiter's service account.
+    fn in_arbiter(&self, subcommand: &str, more: &[&str]) -> Result<Process> {
+        let n = self.arbiter();
+        let dir = self.members[n].dir();
+        let paths = [
+            format!("--mounts={}", text(&self.mounts_of(n)?)),
+            format!("--volume={}", text(dir)),
+            format!("--run-dir={}", text(dir)),
+        ];
+        let arguments = [&["arbiter", subcommand][..], &borrowed(&paths), more].concat();
+        let account = self.api.kubeconfig_of(&format!("{RELEASE}-arbiter"))?;
+        let command = self.command(n, &account, &arguments)?;
+        let log = dir.join(format!("{subcommand}.log"));
+        Process::start(&borrowed(&command), &[], &log)
+    }
+
+    /// Starts the arbiter's container. Its command runs beside the API server, so there it only
+    /// shows that its copy of `evergate` works. That copy then runs on the arbiter's host.
+    pub fn start_arbiter(&mut self) -> Result<()> {
+        succeeds(self.in_arbiter("start", &["--", "--version"])?)?;
+        let n = self.arbiter();
+        let copy = text(&self.members[n].dir().join("evergate"));
+        self.members[n].use_program(&copy);
+        self.start_member(n)
+    }
+
+    /// Whether the arbiter's liveness probe succeeds.
+    pub fn arbiter_is_live(&self) -> Result<bool> {
+        Ok(succeeds(self.in_arbiter("probe", &[])?).is_ok())
+    }
+
     /// Makes the directory of a pod's mounts, in which its own key has a name of its own.
     fn mounts_of(&self, n: usize) -> Result<PathBuf> {
         let (all, own) = (
@@ -161,10 +209,11 @@ impl Release {
         );
         if !own.exists() {
             fs::create_dir(&own)?;
-            for name in ["config", "key", "members"] {
+            let cluster_key = (n != self.arbiter()).then_some("key");
+            for name in ["config", "members"].into_iter().chain(cluster_key) {
                 symlink(all.join(name), own.join(name))?;
             }
-            let key = all.join(format!("members/{RELEASE}-{n}.key"));
+            let key = all.join(format!("members/{}.key", self.pod_name(n)));
             symlink(key, own.join("member.key"))?;
         }
         Ok(own)
@@ -192,7 +241,10 @@ impl Release {
 
     /// Starts a pod's `preStop` hook.
     pub fn begin_pre_stop(&self, n: usize) -> Result<Process> {
-        self.container(n, &["stop"])
+        match n == self.arbiter() {
+            true => self.in_arbiter("stop", &[]),
+            false => self.container(n, &["stop"]),
+        }
     }
 
     /// Deletes pods at the same time: `preStop`, then SIGTERM.
@@ -220,10 +272,12 @@ impl Release {
             .map(drop)
     }
 
-    /// Waits until exactly the first `count` pods are members, and each sees all of them vote.
+    /// Waits until exactly the first `count` pods are members, with the arbiter if they are two,
+    /// and each sees all of them vote.
     pub fn has_members(&self, count: usize) -> Result<()> {
         let wanted: Vec<Value> = (0..count)
-            .map(|n| json!([format!("{RELEASE}-{n}"), true, "in"]))
+            .chain((count == 2).then_some(self.arbiter()))
+            .map(|n| json!([self.pod_name(n), true, "in"]))
             .collect();
         self.members[..count].iter().try_for_each(|member| {
             until(secs(90), "the members are those of the StatefulSet", || {

@@ -1,12 +1,13 @@
 //! The controller against a real API server, with the objects and rights that the chart gives it.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{active, leader, serves};
+use evergate_cluster_tests::cluster::{active, host, leader, serves};
 use evergate_cluster_tests::connection::{Connection, SECRET};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::flow::Flow;
 use evergate_cluster_tests::kubernetes::{RELEASE, Release, pod_address};
 use evergate_cluster_tests::lab::{Family, PROTECTED, inside};
+use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
 use evergate_cluster_tests::{Result, millis, secs, until};
@@ -174,9 +175,8 @@ fn objects_become_tunnels_and_only_their_deletion_ends_one() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
-    let mut values = on_host_network();
+/// Installs a release whose policy is in the chart's values, and sets up a tunnel.
+fn with_tunnel(members: usize, mut values: Value) -> Result<(Release, Tunnel)> {
     values["customResources"] = false.into();
     values["policy"] = format!(
         "[connections.branch.children.net]\nlocal_ts = ['10.10.2.0/24']\nremote_ts = ['{}/32']\n\
@@ -185,13 +185,103 @@ fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
         inside(1)[0]
     )
     .into();
-    let mut release = Release::install(5, values)?;
+    let mut release = Release::install(members, values)?;
     create_key(&release)?;
     until(secs(60), "the ConfigMap is applied", || {
         Ok(connections(&mut release)? == 1)
     })?;
     let tunnel = Tunnel::establish(&mut release)?;
+    Ok((release, tunnel))
+}
 
+/// Calls the first member's API as docs/how-to/kubernetes.md says: by the name of the Service.
+fn a_token_opens_the_admin_api(release: &Release) -> Result<()> {
+    let create = ["token", "create", "robot", "--role", "reader"];
+    let token = release.lab.dir().join("admin.token");
+    fs::write(&token, release.members[0].ctl(&create)?)?;
+    let ca = release.lab.dir().join("mounts/members/ca.crt");
+    let options = [
+        format!("--server=vpn-admin.default.svc={}:4512", pod_address(0)),
+        format!("--ca={}", ca.display()),
+        format!("--token-file={}", token.display()),
+    ];
+    let program = binary()?;
+    let mut command = vec![program.as_str(), "ctl", "whoami"];
+    command.extend(options.iter().map(String::as_str));
+    let said = release.lab.exec(&host(1), &command)?;
+    ensure!(said.contains("token robot"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn one_member_grows_to_two_with_an_arbiter_and_to_three_and_back() -> Result<()> {
+    let mut values = on_host_network();
+    values["replicas"] = 1.into();
+    values["admin"]["enabled"] = true.into();
+    let (mut release, tunnel) = with_tunnel(3, values)?;
+    let arbiter = release.arbiter();
+    a_token_opens_the_admin_api(&release)?;
+    release.stop_pods(&[0])?;
+    release.start_pod(0)?;
+    tunnel.lives()?;
+
+    release.scale(2)?;
+    release.start_pod(1)?;
+    release.start_arbiter()?;
+    release.has_members(2)?;
+    let owner = active(&mut release.members, "main")?;
+    release.kill_pod(owner)?;
+    active(&mut release.members, "main")?;
+    tunnel.lives()?;
+    // No pod is ever reported as ready here, so the arbiter's pod waits until it has no vote.
+    let mut arbiters_hook = release.begin_pre_stop(arbiter)?;
+    release.start_pod(owner)?;
+    release.has_members(2)?;
+    ensure!(arbiters_hook.ended()?.is_none() && release.arbiter_is_live()?);
+
+    // A member's pod does not go while the arbiter is away.
+    release.members[arbiter].kill9()?;
+    until(secs(60), "the arbiter is missed", || {
+        let said = release.members[1].ctl(&["doctor"]);
+        Ok(format!("{said:?}").contains("vpn-arbiter-0: quorum"))
+    })?;
+    let mut hook = release.begin_pre_stop(1)?;
+    until(secs(60), "the pod waits for the arbiter", || {
+        Ok(release.controller_log(1)?.contains("pre-stop-waiting"))
+    })?;
+    release.start_arbiter()?;
+    until(secs(60), "the pod may stop", || Ok(hook.ended()?.is_some()))?;
+    release.stop_pods(&[1])?;
+    release.start_pod(1)?;
+
+    release.scale(3)?;
+    release.start_pod(2)?;
+    release.has_members(3)?;
+    until(secs(60), "the arbiter may stop", || {
+        Ok(arbiters_hook.ended()?.is_some())
+    })?;
+
+    // The removed arbiter still runs, and its probe has it restarted for the new token.
+    release.scale(2)?;
+    release.stop_pods(&[2])?;
+    until(secs(60), "the arbiter's probe fails", || {
+        Ok(!release.arbiter_is_live()?)
+    })?;
+    release.members[arbiter].stop()?;
+    release.start_arbiter()?;
+    release.has_members(2)?;
+
+    release.scale(1)?;
+    release.stop_pods(&[arbiter, 1])?;
+    release.has_members(1)?;
+    tunnel.lives()?;
+    release.lab.passed();
+    Ok(())
+}
+
+#[test]
+fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
+    let (mut release, tunnel) = with_tunnel(5, on_host_network())?;
     release.scale(5)?;
     (3..5).try_for_each(|n| release.start_pod(n))?;
     release.has_members(5)?;

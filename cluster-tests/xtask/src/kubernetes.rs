@@ -11,7 +11,7 @@ use std::{ffi::OsString, path::PathBuf};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// The parts to run
-    #[arg(default_values = ["hostNetwork", "service", "external", "recovery"])]
+    #[arg(default_values = ["hostNetwork", "service", "external", "small", "recovery"])]
     parts: Vec<Part>,
     /// Take evergate and evergate-kubernetes from this directory instead of compiling them
     #[arg(long, value_name = "DIR", value_parser = absolute)]
@@ -46,6 +46,8 @@ enum Part {
     Service,
     /// All steps, with an address that a router sends to the active member
     External,
+    /// Begin with one member, and scale to two with an arbiter, to three, and back
+    Small,
     /// Lose two volumes of three, and start again from the third
     Recovery,
     /// Measure the gap after a kill, with Kubernetes and without

@@ -1,8 +1,8 @@
 {{/* Refuses values that have the right form, which values.schema.json checks, but cannot work. */}}
 {{- define "evergate.check" -}}
 {{- $replicas := int .Values.replicas -}}
-{{- if lt $replicas 3 -}}
-{{- fail (printf "replicas is %d, but a cluster needs a majority of its members, so with fewer than three no pod may fail. Set replicas to 3, 5 or 7." $replicas) -}}
+{{- if lt $replicas 1 -}}
+{{- fail (printf "replicas is %d, but a cluster needs a member. Set replicas to 1 for a trial, to 2 for two members and an arbiter, or to 3, 5 or 7." $replicas) -}}
 {{- else if gt $replicas 7 -}}
 {{- fail (printf "replicas is %d, but a cluster has at most seven voters. Set replicas to 3, 5 or 7, and install a second release for more." $replicas) -}}
 {{- end -}}
@@ -14,6 +14,23 @@
 {{- $full := include "evergate.fullname" . -}}
 {{- if or (gt (len $full) 50) (not (regexMatch "^[a-z][-a-z0-9]*$" $full)) -}}
 {{- fail (printf "The names of pods and Services cannot begin with %q. Choose a release name or fullnameOverride of at most 50 small letters, digits and dashes, with a letter first." $full) -}}
+{{- end -}}
+
+{{- if include "evergate.hasArbiter" . -}}
+{{- if gt (len $full) 44 -}}
+{{- fail (printf "Two replicas get an arbiter, but %s-arbiter is too long for a StatefulSet. Choose a release name or fullnameOverride of at most 44 characters, or set replicas to 3." $full) -}}
+{{- end -}}
+{{- if (.Values.config.cluster).crl -}}
+{{- fail (printf "The arbiter has none of extraVolumes, so it cannot read config.cluster.crl. Put the CRL into the Secret %s-members-crl as ca.crl." $full) -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* The first three pods wait for each other until the roster is written. */ -}}
+{{- if lt $replicas 3 -}}
+{{- $before := lookup "apps/v1" "StatefulSet" .Release.Namespace $full | dig "spec" "replicas" 0 | int -}}
+{{- if and (gt $before $replicas) (not (lookup "v1" "Secret" .Release.Namespace (print $full "-membership")).data) -}}
+{{- fail (printf "The %d members have never formed a cluster, and those that run would go on waiting for the others. Run helm uninstall, and install again with replicas %d." $before $replicas) -}}
+{{- end -}}
 {{- end -}}
 
 {{- if and .Values.recoverFrom (not (regexMatch (printf "^%s-[0-6]$" $full) .Values.recoverFrom)) -}}
@@ -49,6 +66,9 @@
 
 {{- if ne (values .Values.ports | uniq | len) (len .Values.ports) -}}
 {{- fail "Two of ports are the same. Give each its own number." -}}
+{{- end -}}
+{{- if and .Values.config.admin (not .Values.admin.enabled) -}}
+{{- fail "config.admin has settings for an API that is switched off. Set admin.enabled to true." -}}
 {{- end -}}
 {{- if and .Values.metrics.serviceMonitor.enabled (not .Values.metrics.enabled) -}}
 {{- fail "The ServiceMonitor would have nothing to read. Set metrics.enabled to true." -}}
@@ -94,7 +114,7 @@
 {{/* Takes the root, a gateway's name and values, and the gateways so far by address and port. */}}
 {{- define "evergate.checkService" -}}
 {{- $name := index . 1 }}{{ $gateway := index . 2 }}{{ $owners := index . 3 -}}
-{{- if or (eq $name "members") (gt (len (printf "%s-%s" (include "evergate.fullname" (first .)) $name)) 63) -}}
+{{- if or (has $name (list "members" "admin")) (gt (len (printf "%s-%s" (include "evergate.fullname" (first .)) $name)) 63) -}}
 {{- fail (printf "The Service of gateway %s would have a name that is taken or longer than 63 characters. Rename the gateway." $name) -}}
 {{- end -}}
 {{- if or (gt (len $gateway.outer) 1) (not (regexMatch `^[^/]+$|\..*/32$|/128$` (first $gateway.outer))) -}}

@@ -6,6 +6,9 @@
 {{- if .Values.metrics.enabled -}}
 {{- $_ := set $tables "telemetry" (dict "metrics" (printf "0.0.0.0:%d" (int .Values.ports.metrics))) -}}
 {{- end -}}
+{{- if .Values.admin.enabled -}}
+{{- $_ := set $tables "admin" (dict "listen" (printf "0.0.0.0:%d" (int .Values.ports.admin))) -}}
+{{- end -}}
 {{- if ne .Values.mode "hostNetwork" -}}
 {{- $_ := merge $member (dict "outer_interface" "lo" "inner_interface" "lo") -}}
 {{- end -}}

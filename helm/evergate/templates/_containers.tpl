@@ -98,6 +98,9 @@
     {{- end }}
     - {name: cluster, protocol: TCP, containerPort: {{ .Values.ports.cluster }}}
     - {name: health, protocol: TCP, containerPort: {{ .Values.ports.health }}}
+    {{- if .Values.admin.enabled }}
+    - {name: admin, protocol: TCP, containerPort: {{ .Values.ports.admin }}}
+    {{- end }}
     {{- if .Values.metrics.enabled }}
     - {name: metrics, protocol: TCP, containerPort: {{ .Values.ports.metrics }}}
     {{- end }}
@@ -163,6 +166,10 @@
     defaultMode: 288
     sources:
       {{- include "evergate.ofEachMember" (list . "key") | trim | nindent 6 }}
+{{ include "evergate.tokenVolume" . }}
+{{- end }}
+
+{{- define "evergate.tokenVolume" -}}
 - name: token
   projected:
     sources:

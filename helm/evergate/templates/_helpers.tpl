@@ -16,6 +16,27 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: member
 {{- end }}
 
+{{/* Selects the members and the arbiter. */}}
+{{- define "evergate.voterLabels" -}}
+{{ include "evergate.instanceLabels" . }}
+evergate.io/voter: "true"
+{{- end }}
+
+{{- define "evergate.arbiterLabels" -}}
+{{ include "evergate.instanceLabels" . }}
+app.kubernetes.io/component: arbiter
+{{- end }}
+
+{{/* Not empty if the release has an arbiter. The controller goes by the same number. */}}
+{{- define "evergate.hasArbiter" -}}
+{{- if eq (int .Values.replicas) 2 }}true{{ end -}}
+{{- end }}
+
+{{/* The DNS name of the admin API's Service, which every member's certificate has. */}}
+{{- define "evergate.apiName" -}}
+{{ include "evergate.fullname" . }}-admin.{{ .Release.Namespace }}.svc
+{{- end }}
+
 {{- define "evergate.labels" -}}
 {{ include "evergate.instanceLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
@@ -75,7 +96,7 @@ fsGroupChangePolicy: OnRootMismatch
 seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
-{{/* For containers that run evergate-kubernetes. */}}
+{{/* For containers that run evergate-kubernetes, and for the arbiter. */}}
 {{- define "evergate.unprivileged" -}}
 securityContext:
   allowPrivilegeEscalation: false
@@ -102,14 +123,56 @@ securityContext:
 resources: {{ toJson $resources }}
 {{- end }}
 
-{{/* What all pods of the release have in common. */}}
+{{/* What all pods have in common. Takes the root, with `placement` for other nodes than members'. */}}
 {{- define "evergate.pod" -}}
 enableServiceLinks: false
-{{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" }}
-{{- with get $.Values $key }}
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+{{- range $key := list "nodeSelector" "tolerations" }}
+{{- with get ($.placement | default $.Values) $key }}
 {{ $key }}: {{ toJson . }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* Keeps the voters apart. Takes the root as evergate.pod does. */}}
+{{- define "evergate.spread" -}}
+{{- $voters := dict "matchLabels" (include "evergate.voterLabels" . | fromYaml) | toJson -}}
+affinity:
+  {{- with (.placement | default .Values).nodeAffinity }}
+  nodeAffinity: {{ toJson . }}
+  {{- end }}
+  podAntiAffinity:
+    {{- if eq .Values.spread.nodes "required" }}
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: kubernetes.io/hostname
+        labelSelector: {{ $voters }}
+    {{- else }}
+    preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        podAffinityTerm:
+          topologyKey: kubernetes.io/hostname
+          labelSelector: {{ $voters }}
+    {{- end }}
+topologySpreadConstraints:
+  - topologyKey: topology.kubernetes.io/zone
+    maxSkew: 1
+    whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+    labelSelector: {{ $voters }}
+{{- end }}
+
+{{- define "evergate.claims" -}}
+volumeClaimTemplates:
+  - metadata:
+      name: state
+    spec:
+      accessModes: [ReadWriteOnce]
+      {{- with .Values.persistence.storageClass }}
+      storageClassName: {{ quote . }}
+      {{- end }}
+      resources:
+        requests: {storage: {{ .Values.persistence.size | quote }}}
 {{- end }}
 
 {{- define "evergate.releaseEnv" -}}

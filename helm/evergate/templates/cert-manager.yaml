@@ -29,14 +29,20 @@ spec:
   ca: {secretName: {{ $full }}-ca}
 {{- end }}
 {{- /* One for each member that there can be, so that scaling does not change the pods. */}}
-{{- range until 7 }}
+{{- $ends := list "0" "1" "2" "3" "4" "5" "6" }}
+{{- range include "evergate.hasArbiter" . | empty | ternary $ends (append $ends "arbiter") }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  {{- include "evergate.metadata" (list $ (printf "-member-%d" .)) | nindent 2 }}
+  {{- include "evergate.metadata" (list $ (print "-member-" .)) | nindent 2 }}
 spec:
-  dnsNames: [{{ $full }}-{{ . }}]
+  {{- if eq . "arbiter" }}
+  dnsNames: [{{ $full }}-arbiter-0]
+  uris: ["urn:evergate:arbiter"]
+  {{- else }}
+  dnsNames: [{{ $full }}-{{ . }}, {{ include "evergate.apiName" $ }}]
+  {{- end }}
   secretName: {{ $full }}-member-{{ . }}
   # Renewed after two thirds of a year, long before members warn of the end.
   duration: 8760h

@@ -7,7 +7,7 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels:
-      {{- include "evergate.memberLabels" . | nindent 6 }}
+      {{- include "evergate.voterLabels" . | nindent 6 }}
 {{- end }}
 {{- if and .Values.priorityClass.create (not .Values.priorityClass.name) }}
 ---

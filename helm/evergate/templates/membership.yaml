@@ -14,10 +14,11 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true
   selector:
-    {{- include "evergate.memberLabels" . | nindent 4 }}
+    {{- include "evergate.voterLabels" . | nindent 4 }}
   ports:
     - {name: cluster, protocol: TCP, port: {{ .Values.ports.cluster }}}
     {{- if .Values.metrics.enabled }}
-    - {name: metrics, protocol: TCP, port: {{ .Values.ports.metrics }}}
-    - {name: controller, protocol: TCP, port: {{ .Values.ports.controllerMetrics }}}
+    # By name, which leaves the arbiter out.
+    - {name: metrics, protocol: TCP, port: {{ .Values.ports.metrics }}, targetPort: metrics}
+    - {name: controller, protocol: TCP, port: {{ .Values.ports.controllerMetrics }}, targetPort: controller}
     {{- end }}

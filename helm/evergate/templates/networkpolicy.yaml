@@ -21,7 +21,12 @@ spec:
       from:
         - podSelector:
             matchLabels:
-              {{- include "evergate.memberLabels" . | nindent 14 }}
+              {{- include "evergate.voterLabels" . | nindent 14 }}
+    {{- if and .Values.admin.enabled .Values.networkPolicy.adminFrom }}
+    - ports:
+        - {protocol: TCP, port: {{ .Values.ports.admin }}}
+      from: {{ toJson .Values.networkPolicy.adminFrom }}
+    {{- end }}
     {{- with .Values.networkPolicy.daeFrom }}
     - ports:
         - {protocol: UDP, port: {{ $.Values.networkPolicy.daePort }}}
@@ -33,4 +38,26 @@ spec:
         - {protocol: TCP, port: {{ .Values.ports.controllerMetrics }}}
       from: {{ toJson .Values.networkPolicy.metricsFrom }}
     {{- end }}
+{{- end }}
+{{- if and .Values.networkPolicy.enabled (include "evergate.hasArbiter" .) }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  {{- include "evergate.metadata" (list . "-arbiter") | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "evergate.arbiterLabels" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - {protocol: TCP, port: {{ .Values.ports.cluster }}}
+      {{- /* No selector matches members on the host's network. */}}
+      {{- if eq .Values.mode "service" }}
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "evergate.memberLabels" . | nindent 14 }}
+      {{- end }}
 {{- end }}

@@ -54,6 +54,36 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $full }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $full }}, namespace: {{ .Release.Namespace | quote }}}
+---
+# Exists with any number of replicas: the arbiter's pod still needs it after Helm has deleted its
+# StatefulSet.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "evergate.metadata" (list . "-arbiter") | nindent 2 }}
+automountServiceAccountToken: false
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  {{- include "evergate.metadata" (list . "-arbiter") | nindent 2 }}
+rules:
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ $full }}]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ $full }}-membership]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  {{- include "evergate.metadata" (list . "-arbiter") | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $full }}-arbiter}
+subjects:
+  - {kind: ServiceAccount, name: {{ $full }}-arbiter, namespace: {{ .Release.Namespace | quote }}}
 {{- if .Values.spread.readZones }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -12,20 +12,11 @@ spec:
   # No member is ready without a majority, so none may wait for another to be ready.
   podManagementPolicy: Parallel
   selector: {{ $selector }}
-  volumeClaimTemplates:
-    - metadata:
-        name: state
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ .Values.persistence.size | quote }}}
+  {{- include "evergate.claims" . | nindent 2 }}
   template:
     metadata:
       labels:
-        {{- merge (include "evergate.memberLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+        {{- merge (include "evergate.memberLabels" . | fromYaml) (include "evergate.voterLabels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
         kubectl.kubernetes.io/default-container: member
         # Only what members read at their start: replicas, gateways and policy restart nobody.
@@ -51,27 +42,7 @@ spec:
         {{- with .Values.sysctls }}
         sysctls: {{ toJson . }}
         {{- end }}
-      affinity:
-        {{- with .Values.nodeAffinity }}
-        nodeAffinity: {{ toJson . }}
-        {{- end }}
-        podAntiAffinity:
-          {{- if eq .Values.spread.nodes "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector: {{ $selector }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector: {{ $selector }}
-          {{- end }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
-          labelSelector: {{ $selector }}
+      {{- include "evergate.spread" . | nindent 6 }}
       initContainers:
         {{- include "evergate.prepareContainer" . | nindent 8 }}
         {{- range .Values.sidecars }}
@@ -100,3 +71,8 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+{{- /* After the members' StatefulSet: an arbiter that is replaced must see their upgrade. */}}
+{{- if include "evergate.hasArbiter" . }}
+---
+{{ include "evergate.arbiter" . }}
+{{- end }}

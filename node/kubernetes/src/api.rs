@@ -155,12 +155,17 @@ impl ApiServer {
         }
     }
 
-    /// The number of members that the StatefulSet asks for; zero if it is deleted.
-    pub(crate) async fn replicas(&self) -> Result<u32, ApiError> {
+    /// The members' StatefulSet, unless it is deleted.
+    pub(crate) async fn stateful_set(&self) -> Result<Option<StatefulSet>, ApiError> {
         let sets = self.objects::<StatefulSet>();
         let read = sets.get_opt(&self.release.name);
         let set = self.call("read the StatefulSet", read).await?;
-        let set = set.filter(|set| set.metadata.deletion_timestamp.is_none());
+        Ok(set.filter(|set| set.metadata.deletion_timestamp.is_none()))
+    }
+
+    /// The number of members that the StatefulSet asks for; zero if it is deleted.
+    pub(crate) async fn replicas(&self) -> Result<u32, ApiError> {
+        let set = self.stateful_set().await?;
         let replicas = set.and_then(|set| set.spec?.replicas).unwrap_or(0);
         Ok(replicas.try_into().unwrap_or(0))
     }

@@ -112,6 +112,7 @@ fn new_cluster_key() -> anyhow::Result<Data> {
 fn completed(release: &Release, mut data: Data) -> anyhow::Result<Option<Data>> {
     let files = |name: &str| [format!("{name}.crt"), format!("{name}.key")];
     let names = (0..MAX_MEMBERS).map(|ordinal| release.member(ordinal));
+    let names = names.chain([release.arbiter()]);
     let is_lacking = |name: &String| !files(name).iter().all(|file| data.contains_key(file));
     let lacking: Vec<String> = names.filter(is_lacking).collect();
     if lacking.is_empty() && data.contains_key(CRL) {
@@ -120,7 +121,10 @@ fn completed(release: &Release, mut data: Data) -> anyhow::Result<Option<Data>> 
     let (authority, mut revoked) = (pki::authority()?, Vec::new());
     for name in &lacking {
         let [certificate, key] = files(name);
-        let pair = pki::issue_lasting(&authority, name)?;
+        let pair = match *name == release.arbiter() {
+            true => pki::issue_lasting_arbiter(&authority, name)?,
+            false => pki::issue_lasting(&authority, name, &release.api_name())?,
+        };
         revoked.extend(data.remove(&certificate).map(|former| former.0));
         data.extend([entry(certificate, &pair.certificate), entry(key, &pair.key)]);
     }
@@ -150,7 +154,7 @@ mod tests {
         assert!(complete(&first).is_none());
         let last = without(&without(&first, "vpn-1.key"), "vpn-2.key");
         let is_key = |value: &&ByteString| String::from_utf8_lossy(&value.0).contains("PRIVATE");
-        assert_eq!(last.values().filter(is_key).count(), 7);
+        assert_eq!(last.values().filter(is_key).count(), 8);
         let check = |own: &Data, name: &str| {
             let credentials = TlsCredentials {
                 authority: last[AUTHORITIES].0.clone(),
@@ -158,9 +162,10 @@ mod tests {
                 key: own[&format!("{name}.key")].0.clone().into(),
                 crl: Some(last[CRL].0.clone()),
             };
-            credentials.check(name, false)
+            credentials.check(name, name == "vpn-arbiter-0")
         };
         check(&first, "vpn-0").unwrap();
+        check(&first, "vpn-arbiter-0").unwrap();
         for name in ["vpn-1", "vpn-2"] {
             assert!(matches!(check(&first, name), Err(TlsError::Revoked)));
             check(&last, name).unwrap();

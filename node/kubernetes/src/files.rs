@@ -37,6 +37,11 @@ impl RunDirectory {
         self.path.join("join-token")
     }
 
+    /// The arbiter's copy of `evergate`.
+    pub(crate) fn program(&self) -> PathBuf {
+        self.path.join("evergate")
+    }
+
     /// The gateways that the hook has announced.
     pub(crate) fn announced(&self) -> PathBuf {
         self.path.join("announced.json")

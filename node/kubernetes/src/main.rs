@@ -45,6 +45,9 @@ enum Command {
     Controller(controller::ControllerArgs),
     /// Drain this pod's member, or remove it if the cluster shrinks
     Stop(files::RunDirectory),
+    /// Start, probe or stop the arbiter of a release with two replicas
+    #[command(subcommand)]
+    Arbiter(membership::arbiter::ArbiterCommand),
     /// Print the custom resource definitions
     Crds,
 }
@@ -74,6 +77,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         Command::Prepare(arguments) => membership::prepare::run(arguments).await,
         Command::Controller(arguments) => controller::run(arguments).await,
         Command::Stop(directory) => membership::stop::request(&directory).await,
+        Command::Arbiter(command) => membership::arbiter::run(command).await,
         Command::Crds => Ok(io::stdout().write_all(resources::definitions()?.as_bytes())?),
     }
 }

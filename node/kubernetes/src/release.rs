@@ -5,8 +5,11 @@ use std::net::{IpAddr, SocketAddr};
 /// The most members of a release: all vote, and a cluster has at most seven voters.
 pub(crate) const MAX_MEMBERS: u32 = 7;
 
-/// The members with ordinals below this form the cluster. Others join it.
+/// The members with ordinals below this and below `replicas` form the cluster. Others join it.
 pub(crate) const FOUNDERS: u32 = 3;
+
+/// The number of replicas with which a release has an arbiter.
+pub(crate) const PAIR: u32 = 2;
 
 /// One installation of the chart.
 #[derive(Clone, Debug, clap::Args)]
@@ -40,6 +43,24 @@ impl Release {
     pub(crate) fn ordinal(&self, member: &str) -> Option<u32> {
         let ordinal = member.rsplit_once('-')?.1.parse().ok()?;
         (self.member(ordinal) == member).then_some(ordinal)
+    }
+
+    /// The name of the arbiter, which is the one pod of a second StatefulSet.
+    pub(crate) fn arbiter(&self) -> String {
+        self.object("arbiter-0")
+    }
+
+    /// Whether a member is a pod that the release does not have with this number of replicas.
+    pub(crate) fn is_surplus(&self, member: &str, replicas: u32) -> bool {
+        match member == self.arbiter() {
+            true => replicas != PAIR,
+            false => self.ordinal(member) >= Some(replicas),
+        }
+    }
+
+    /// The DNS name of the Service for the admin API.
+    pub(crate) fn api_name(&self) -> String {
+        format!("{}.{}.svc", self.object("admin"), self.namespace)
     }
 
     /// The host and port at which a member is reached, wherever its pod runs.

@@ -134,12 +134,28 @@ pub fn generate_key() -> Result<(Zeroizing<String>, Vec<u8>), AuthorityError> {
     Ok((key.serialize_pem().into(), key.subject_public_key_info()))
 }
 
-/// Makes a member's certificate with the lifetime of a new CA, for a CA whose key is not kept.
+/// Makes a member's certificate with the lifetime of a new CA, for a CA whose key is not kept. Its
+/// second DNS name is `api_name`, under which callers of the API reach any member.
 ///
 /// # Errors
 /// As for [`issue`].
-pub fn issue_lasting(authority: &PemPair, name: &str) -> Result<PemPair, AuthorityError> {
-    sign(authority, &member_params(name, AUTHORITY_DAYS)?)
+pub fn issue_lasting(
+    authority: &PemPair,
+    name: &str,
+    api_name: &str,
+) -> Result<PemPair, AuthorityError> {
+    let mut params = member_params(name, AUTHORITY_DAYS)?;
+    let shared = SanType::DnsName(api_name.try_into()?);
+    params.subject_alt_names.push(shared);
+    sign(authority, &params)
+}
+
+/// Makes an arbiter's certificate with the lifetime of a new CA.
+///
+/// # Errors
+/// As for [`issue`].
+pub fn issue_lasting_arbiter(authority: &PemPair, name: &str) -> Result<PemPair, AuthorityError> {
+    sign(authority, &arbiter_params(name, AUTHORITY_DAYS)?)
 }
 
 fn arbiter_params(name: &str, days: u16) -> Result<CertificateParams, AuthorityError> {

@@ -7,7 +7,7 @@ use crate::{
 use std::{env, fs, path::Path};
 
 /// The local keys that the Helm chart sets by itself.
-const SET_BY_THE_CHART: [(&str, &str); 3] = [
+const SET_BY_THE_CHART: [(&str, &str); 4] = [
     (
         "member",
         "name state_dir key_file admin_socket health_listen zone",
@@ -16,6 +16,7 @@ const SET_BY_THE_CHART: [(&str, &str); 3] = [
         "cluster",
         "listen ca cert key members join arbiter join_token_file",
     ),
+    ("admin", "listen"),
     ("telemetry", "metrics"),
 ];
 

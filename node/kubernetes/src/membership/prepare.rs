@@ -2,12 +2,12 @@
 
 use super::roster::{Roster, RosterSecret};
 use crate::{
-    api::ApiServer,
+    api::{ApiError, ApiServer},
     credentials::{AUTHORITIES, CRL},
     files::{RunDirectory, write_private},
     release::{FOUNDERS, MAX_MEMBERS, Pod, Release},
 };
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, ensure};
 use aws_lc_rs::digest::{SHA256, digest};
 use evergate_catalog::log;
 use std::{
@@ -51,8 +51,8 @@ pub(crate) struct MemberSetup {
 /// The way in which a member starts.
 #[derive(Debug, PartialEq, Eq)]
 enum Start<'a> {
-    /// The member forms the cluster with the other founders, or finds that they have done so.
-    Founder,
+    /// The member is one of so many that form the cluster, or finds that they have done so.
+    Founder(u32),
     /// The member belongs to the cluster, even if it has lost its state.
     Member,
     /// The member joins with this token.
@@ -60,13 +60,19 @@ enum Start<'a> {
 }
 
 impl<'a> Start<'a> {
-    /// Returns `None` while the member has to wait for a token.
-    fn of(name: &str, ordinal: u32, roster: &'a Roster, has_state: bool) -> Option<Self> {
+    /// Returns `None` while the member has to wait for a token. The arbiter has no ordinal.
+    fn of(
+        (name, ordinal): (&str, Option<u32>),
+        replicas: u32,
+        roster: &'a Roster,
+        has_state: bool,
+    ) -> Option<Self> {
         if let Some(invitation) = roster.invitations.get(name) {
             return Some(Self::Invited(&invitation.token));
         }
-        if roster.members.is_empty() && ordinal < FOUNDERS {
-            return Some(Self::Founder);
+        let founders = replicas.min(FOUNDERS);
+        if roster.members.is_empty() && ordinal.is_some_and(|ordinal| ordinal < founders) {
+            return Some(Self::Founder(founders));
         }
         // Founders that lost their volumes together must not form a second cluster.
         let belongs = roster.members.contains(name) || (roster.members.is_empty() && has_state);
@@ -109,20 +115,21 @@ pub(crate) async fn run(arguments: MemberSetup) -> anyhow::Result<()> {
     let api = ApiServer::new(arguments.release.clone()).await?;
     let (release, name) = (&arguments.release, &arguments.pod.name);
     let ordinal = release.ordinal(name).filter(|n| *n < MAX_MEMBERS);
-    let ordinal = ordinal.with_context(|| {
-        let set = &release.name;
-        format!("{name} is none of the first {MAX_MEMBERS} pods of StatefulSet {set}")
-    })?;
+    ensure!(
+        ordinal.is_some() || arguments.is_arbiter(),
+        "{name} is none of the first {MAX_MEMBERS} pods of StatefulSet {}",
+        release.name
+    );
     let has_state = Volume(&arguments.volume).state().exists();
     let mut said = false;
     loop {
-        let roster = match RosterSecret::read(&api).await {
-            Ok(secret) => Some(secret.roster()),
+        let known = match replicas_and_roster(&api).await {
+            Ok(both) => Some(both),
             // A node that reboots while the API server is away must still bring its member back.
-            Err(_) => has_state.then(Roster::default),
+            Err(_) => has_state.then(|| (FOUNDERS, Roster::default())),
         };
-        if let Some(roster) = &roster
-            && let Some(start) = Start::of(name, ordinal, roster, has_state)
+        if let Some((replicas, roster)) = &known
+            && let Some(start) = Start::of((name.as_str(), ordinal), *replicas, roster, has_state)
         {
             return arguments.write(&api, &start, roster).await;
         }
@@ -137,18 +144,31 @@ pub(crate) async fn run(arguments: MemberSetup) -> anyhow::Result<()> {
     }
 }
 
+async fn replicas_and_roster(api: &ApiServer) -> Result<(u32, Roster), ApiError> {
+    let replicas = api.replicas().await?;
+    Ok((replicas, RosterSecret::read(api).await?.roster()))
+}
+
 impl MemberSetup {
     /// Prepares a member that does not run for joining, if the cluster has a new token for it. The
     /// kubelet restarts the container of a member that was refused or removed, but not `prepare`.
     pub(super) async fn accept_invitation(&self, api: &ApiServer) -> anyhow::Result<()> {
         let roster = RosterSecret::read(api).await?.roster();
-        let known = fs::read_to_string(self.directory.join_token()).ok();
-        match roster.invitations.get(&self.pod.name) {
-            Some(new) if known.as_ref() != Some(&new.token) => {
-                self.write(api, &Start::Invited(&new.token), &roster).await
-            }
-            _ => Ok(()),
+        match self.new_token(&roster) {
+            Some(token) => self.write(api, &Start::Invited(token), &roster).await,
+            None => Ok(()),
         }
+    }
+
+    /// The member's token in the roster, unless the member was prepared with it.
+    pub(super) fn new_token<'a>(&self, roster: &'a Roster) -> Option<&'a str> {
+        let token = roster.invitations.get(&self.pod.name)?.token.as_str();
+        let known = fs::read_to_string(self.directory.join_token()).ok();
+        (known.as_deref() != Some(token)).then_some(token)
+    }
+
+    fn is_arbiter(&self) -> bool {
+        self.pod.name == self.release.arbiter()
     }
 
     async fn write(
@@ -184,12 +204,17 @@ impl MemberSetup {
     }
 
     fn shared_settings(&self) -> anyhow::Result<Table> {
-        let mut document = Table::new();
-        for name in ["member.toml", "gateways.toml"] {
+        let read = |name: &str| {
             let path = self.mounts.join("config").join(name);
-            let read = || anyhow::Ok(fs::read_to_string(&path)?.parse::<Table>()?);
-            document.extend(read().with_context(|| format!("cannot read {}", path.display()))?);
+            let parse = || anyhow::Ok(fs::read_to_string(&path)?.parse::<Table>()?);
+            parse().with_context(|| format!("cannot read {}", path.display()))
+        };
+        let mut document = read("member.toml")?;
+        if self.is_arbiter() {
+            let tables = document.into_iter();
+            return Ok(tables.filter(|(name, _)| name == "cluster").collect());
         }
+        document.extend(read("gateways.toml")?);
         for (table, key) in LISTENERS {
             if let Some(value) = document.get_mut(table).and_then(|t| t.get_mut(key))
                 && let Some(address) = value.as_str().and_then(|text| text.parse().ok())
@@ -203,6 +228,12 @@ impl MemberSetup {
     fn member_table(&self, zone: Option<String>) -> Table {
         let name = self.pod.name.as_str();
         let state = path(&Volume(&self.volume).state());
+        if self.is_arbiter() {
+            return toml! {
+                name = name
+                state_dir = state
+            };
+        }
         let key = path(&self.mounts.join("key/cluster.key"));
         let socket = path(&self.directory.admin_socket());
         let mut table = toml! {
@@ -231,9 +262,12 @@ impl MemberSetup {
         // cert-manager makes none.
         let crl = Some(public.join(CRL)).filter(|file| file.exists());
         table.extend(crl.map(|file| ("crl".to_owned(), path(&file))));
-        let founders = (0..FOUNDERS).map(|ordinal| release.member(ordinal));
-        if *start == Start::Founder {
-            let members = founders.map(|name| {
+        if self.is_arbiter() {
+            table.insert("arbiter".to_owned(), true.into());
+        }
+        let first = |count: u32| (0..count).map(move |ordinal| release.member(ordinal));
+        if let Start::Founder(founders) = *start {
+            let members = first(founders).map(|name| {
                 let address = release.address(&name);
                 Value::Table(toml! {
                     name = name
@@ -242,8 +276,12 @@ impl MemberSetup {
             });
             table.insert("members".to_owned(), Value::Array(members.collect()));
         } else {
-            let known: BTreeSet<String> = founders.chain(roster.members.iter().cloned()).collect();
-            let others = known.into_iter().filter(|name| name != own);
+            let known = first(FOUNDERS).chain(roster.members.iter().cloned());
+            let known: BTreeSet<String> = known.collect();
+            let arbiter = release.arbiter();
+            let others = known
+                .into_iter()
+                .filter(|name| name != own && *name != arbiter);
             let join = others.map(|name| Value::from(release.address(&name)));
             table.insert("join".to_owned(), Value::Array(join.collect()));
             let token = path(&self.directory.join_token());
@@ -264,9 +302,14 @@ mod tests {
     #[test]
     fn a_pod_starts_only_as_what_the_cluster_takes_it_for() {
         let none = Roster::default();
-        assert_eq!(Start::of("m-2", 2, &none, false), Some(Start::Founder));
-        assert_eq!(Start::of("m-3", 3, &none, false), None);
-        assert_eq!(Start::of("m-3", 3, &none, true), Some(Start::Member));
+        let first = |ordinal, replicas| Start::of(("m", ordinal), replicas, &none, false);
+        assert_eq!(first(Some(0), 1), Some(Start::Founder(1)));
+        assert_eq!(first(Some(1), 2), Some(Start::Founder(2)));
+        assert_eq!(first(Some(2), 5), Some(Start::Founder(3)));
+        assert_eq!(first(Some(3), 5), None);
+        assert_eq!(first(None, 2), None, "the arbiter always joins");
+        let returning = Start::of(("m-3", Some(3)), 5, &none, true);
+        assert_eq!(returning, Some(Start::Member));
 
         let invitation = Invitation {
             token: "t".to_owned(),
@@ -277,7 +320,10 @@ mod tests {
             invitations: [("m-1".to_owned(), invitation)].into(),
         };
         for has_state in [false, true] {
-            let start = |ordinal| Start::of(&format!("m-{ordinal}"), ordinal, &roster, has_state);
+            let start = |ordinal: u32| {
+                let name = format!("m-{ordinal}");
+                Start::of((name.as_str(), Some(ordinal)), 5, &roster, has_state)
+            };
             assert_eq!(start(0), Some(Start::Member));
             assert_eq!(start(1), Some(Start::Invited("t")));
             assert_eq!(start(2), None);

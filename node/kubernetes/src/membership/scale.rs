@@ -7,12 +7,15 @@ use super::{
 use crate::{
     api::{ApiError, ApiServer},
     member::{LocalMember, leads, within},
-    release::MAX_MEMBERS,
+    release::{MAX_MEMBERS, PAIR, Release},
 };
 use evergate_catalog::log;
 use evergate_proto::admin::{AddMemberRequest, Member, MemberStage, RemoveMemberRequest};
 use k8s_openapi::jiff::Timestamp;
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -24,6 +27,9 @@ const TOKEN_SECONDS: u64 = 3600;
 
 /// The deadline of one change of members, which includes a handover.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(60);
+
+/// The time without an acknowledgement after which a member counts as dead, in milliseconds.
+const DEAD_MS: u64 = 1000;
 
 /// Has a member removed from the cluster, after handing over its gateways. The cluster refuses if
 /// that would cost its majority, or while another member comes or goes.
@@ -103,20 +109,20 @@ impl Scaler {
             invitations: BTreeMap::new(),
         };
         let mut invited = Ok(());
-        for ordinal in 0..replicas {
-            let name = self.api.release.member(ordinal);
-            if !roster.members.contains(&name) {
-                match self.invitation(&name, &members, &before).await {
-                    Ok(invitation) => drop(roster.invitations.insert(name, invitation)),
-                    Err(status) => invited = Err(status),
-                }
+        for name in to_invite(&self.api.release, &roster.members, replicas) {
+            match self.invitation(&name, &members, &before).await {
+                Ok(invitation) => drop(roster.invitations.insert(name, invitation)),
+                Err(status) => invited = Err(status),
             }
         }
         if roster != before {
             secret.replace(&self.api, &roster).await?;
         }
         self.unpublished.clear();
-        self.remove_surplus(&members, replicas).await?;
+        if let Some(name) = to_remove(&self.api.release, &members, replicas) {
+            remove(&self.member, name).await?;
+            log!(Scaling, "removed {name}");
+        }
         Ok(invited?)
     }
 
@@ -151,21 +157,72 @@ impl Scaler {
         self.unpublished.insert(name.to_owned(), invitation.clone());
         Ok(invitation)
     }
+}
 
-    /// Removes one member whose pod is not to exist. Pods do that themselves when they stop, unless
-    /// they are dead; dead members must be removed first, or the rest might not be a quorum.
-    async fn remove_surplus(&self, members: &[Member], replicas: u32) -> Result<(), Status> {
-        let ordinal = |member: &Member| self.api.release.ordinal(&member.name);
-        let surplus = members.iter().filter(|m| ordinal(m) >= Some(replicas));
-        let surplus = surplus.filter(|member| member.stage() != MemberStage::Leaving);
-        let silence = |member: &&Member| match member.leader {
+/// The pods that need a token. The arbiter comes last: with one member, it would be a second voter
+/// that must not fail.
+fn to_invite(release: &Release, admitted: &BTreeSet<String>, replicas: u32) -> Vec<String> {
+    let pods = (0..replicas).map(|ordinal| release.member(ordinal));
+    let mut missing: Vec<String> = pods.filter(|name| !admitted.contains(name)).collect();
+    if replicas == PAIR && missing.is_empty() && !admitted.contains(&release.arbiter()) {
+        missing.push(release.arbiter());
+    }
+    missing
+}
+
+/// The next to remove of the members whose pods are not to exist. Pods with a controller leave by
+/// themselves when they stop, unless they are dead. Dead members go first, or the rest might not be
+/// a quorum. The arbiter goes next, so that it is never left with one member.
+fn to_remove<'a>(release: &Release, members: &'a [Member], replicas: u32) -> Option<&'a str> {
+    let surplus = members
+        .iter()
+        .filter(|m| release.is_surplus(&m.name, replicas));
+    let surplus = surplus.filter(|member| member.stage() != MemberStage::Leaving);
+    let urgency = |member: &&Member| {
+        let silence = match member.leader {
             true => 0,
             false => member.acknowledged_ms.unwrap_or(u64::MAX),
         };
-        if let Some(Member { name, .. }) = surplus.max_by_key(silence) {
-            remove(&self.member, name).await?;
-            log!(Scaling, "removed {name}");
-        }
-        Ok(())
+        (silence >= DEAD_MS, member.arbiter, silence)
+    };
+    surplus.max_by_key(urgency).map(|m| m.name.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ARBITER: &str = "vpn-arbiter-0";
+
+    #[test]
+    fn the_arbiter_is_invited_to_two_members() {
+        let invited = |admitted: &[&str], replicas| {
+            let admitted = admitted.iter().map(|name| (*name).to_owned()).collect();
+            to_invite(&Release::example(), &admitted, replicas).join(" ")
+        };
+        assert_eq!(invited(&["vpn-0"], 1), "");
+        assert_eq!(invited(&["vpn-0"], 2), "vpn-1");
+        assert_eq!(invited(&["vpn-0"], 3), "vpn-1 vpn-2");
+        assert_eq!(invited(&["vpn-0", "vpn-1"], 2), ARBITER);
+        assert_eq!(invited(&["vpn-0", "vpn-1", ARBITER], 2), "");
+        assert_eq!(invited(&["vpn-0", "vpn-1", "vpn-2"], 3), "");
+    }
+
+    #[test]
+    fn the_dead_are_removed_first_and_then_the_arbiter() {
+        let removed = |silence: u64, replicas| {
+            let all = [("vpn-0", 0), ("vpn-1", silence), (ARBITER, 5), ("other", 9)];
+            let members = all.map(|(name, silence)| Member {
+                name: name.to_owned(),
+                arbiter: name == ARBITER,
+                acknowledged_ms: Some(silence),
+                ..Member::default()
+            });
+            to_remove(&Release::example(), &members, replicas).map(str::to_owned)
+        };
+        assert_eq!(removed(20, 2), None);
+        assert_eq!(removed(20, 3).as_deref(), Some(ARBITER));
+        assert_eq!(removed(20, 1).as_deref(), Some(ARBITER));
+        assert_eq!(removed(DEAD_MS, 1).as_deref(), Some("vpn-1"));
     }
 }

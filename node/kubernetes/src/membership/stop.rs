@@ -9,7 +9,7 @@ use crate::{
 };
 use anyhow::{Context, ensure};
 use evergate_catalog::log;
-use evergate_proto::admin::{DiagnoseRequest, DrainMemberRequest, MemberStage};
+use evergate_proto::admin::{DiagnoseRequest, DrainMemberRequest, Member, MemberStage};
 use std::{fs, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -20,7 +20,7 @@ use tonic::{Code, Status};
 
 /// The time that a pod waits for its turn to leave, or for the others to be a majority. The chart's
 /// grace period leaves room for a drain and for SIGTERM after it.
-const LEAVE_DEADLINE: Duration = Duration::from_secs(90);
+pub(super) const LEAVE_DEADLINE: Duration = Duration::from_secs(90);
 
 /// The time for handing gateways over.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(15);
@@ -87,22 +87,22 @@ impl Departure {
     }
 
     async fn depart(&self) -> anyhow::Result<()> {
-        let ordinal = self.api.release.ordinal(&self.name);
+        let release = &self.api.release;
         match self.api.replicas().await {
             // All members stop, so none could take the gateways.
             Ok(0) => Ok(()),
-            Ok(replicas) if ordinal >= Some(replicas) => self.leave().await,
+            Ok(replicas) if release.is_surplus(&self.name, replicas) => self.leave(replicas).await,
             // Staying a member is the safe guess without the API: the leader can still remove it.
             _ => self.drain().await,
         }
     }
 
     /// Leaves the cluster. The pod keeps voting until then, so any number of pods can stop at once.
-    async fn leave(&self) -> anyhow::Result<()> {
+    async fn leave(&self, replicas: u32) -> anyhow::Result<()> {
         let mut refusal = String::new();
         let attempts = async {
             while self.is_member().await {
-                match remove(&self.member, &self.name).await {
+                match self.try_to_leave(replicas).await {
                     Ok(()) => return,
                     Err(status) if status.code() == Code::NotFound => return,
                     Err(status) => status.message().clone_into(&mut refusal),
@@ -114,6 +114,21 @@ impl Departure {
         ensure!(left.is_ok(), "cannot leave the cluster: {refusal}");
         log!(PreStop, "{} has left the cluster", self.name);
         Ok(())
+    }
+
+    /// Has a surplus arbiter removed, and then this member. In the other order, the last member
+    /// would lose its majority with the arbiter's pod.
+    async fn try_to_leave(&self, replicas: u32) -> Result<(), Status> {
+        let (release, members) = (&self.api.release, self.member.members().await?);
+        let arbiter = release.arbiter();
+        if release.is_surplus(&arbiter, replicas)
+            && members.iter().any(|member| member.name == arbiter)
+            && let Err(status) = remove(&self.member, &arbiter).await
+            && status.code() != Code::NotFound
+        {
+            return Err(status);
+        }
+        remove(&self.member, &self.name).await
     }
 
     /// Whether the member runs, and the cluster has not decided on its removal.
@@ -131,15 +146,17 @@ impl Departure {
     async fn is_indispensable(&self) -> Result<bool, Status> {
         let members = self.member.members().await?;
         let request = within(DRAIN_DEADLINE, DiagnoseRequest {});
-        let answering = self
-            .member
-            .admin()
-            .diagnose(request)
-            .await?
-            .into_inner()
-            .members;
+        let diagnosis = self.member.admin().diagnose(request).await?.into_inner();
+        let answers = |voter: &&Member| match voter.arbiter {
+            // An arbiter is not examined, but has a finding if its vote is missing.
+            true => {
+                let mut findings = diagnosis.findings.iter();
+                !findings.any(|found| found.member == voter.name && found.subject == "quorum")
+            }
+            false => diagnosis.members.contains(&voter.name),
+        };
         let voters = || members.iter().filter(|member| member.voter);
-        let live = voters().filter(|voter| answering.contains(&voter.name));
+        let live = voters().filter(answers);
         let votes = voters().any(|voter| voter.name == self.name);
         Ok(votes && voters().count() > 2 && live.count() == voters().count() / 2 + 1)
     }
@@ -147,6 +164,11 @@ impl Departure {
     /// Hands the gateways over. A rolling update may stop this pod while another is down, and then
     /// that one gets time to return first.
     async fn drain(&self) -> anyhow::Result<()> {
+        let is_other = |m: &Member| m.name != self.name && m.stage() != MemberStage::Invited;
+        let members = self.member.members().await;
+        if members.is_ok_and(|all| !all.iter().any(is_other)) {
+            return Ok(());
+        }
         let (started, mut said) = (Instant::now(), false);
         while started.elapsed() < LEAVE_DEADLINE && self.is_indispensable().await.unwrap_or(false) {
             if !std::mem::replace(&mut said, true) {
