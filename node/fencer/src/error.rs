@@ -13,7 +13,7 @@ pub enum FencerError {
     #[error("cannot {0}")]
     Host(#[from] HostError),
     /// The member's message is not a fence order that this version knows.
-    #[error("the member's fence order cannot be read: member and fencer must be of one version")]
+    #[error("the member's fence order cannot be read: restart the fencer with its release")]
     Unreadable,
 }
 

@@ -3,10 +3,15 @@
 //! The fence order names no process ID: it carries descriptors, which mean the same process in any
 //! namespace and after any reuse of its number. The descriptors wait in the socket until they are
 //! read, so a member may die before its fencer has started.
+//!
+//! A fencer in another service or container outlives an upgrade of its member. The messages
+//! therefore [grow](evergate_model::wire) like those between members, and so does the list of
+//! descriptors.
 
 use crate::{ExitWatch, FencerError, error::cannot};
 use evergate_host::DeadManTrigger;
 use evergate_interconnect::FenceProof;
+use evergate_model::wire;
 use ipnet::IpNet;
 use nix::{
     errno::Errno,
@@ -21,8 +26,12 @@ use std::{
     path::Path,
 };
 
-/// The version of these messages.
+/// The version of these messages. It changes only if an earlier fencer must refuse them.
 const VERSION: u8 = 1;
+
+/// The descriptors that a fence order has, and those that a later release may send at most.
+const FILES: usize = 3;
+const MAX_FILES: usize = 16;
 
 /// Maximum size of a message: thousands of addresses.
 const MAX_MESSAGE: usize = 1 << 17;
@@ -163,7 +172,7 @@ impl FencerChannel {
     }
 
     fn send(&self, message: &impl Serialize, control: &[ControlMessage<'_>]) -> io::Result<()> {
-        let bytes = postcard::to_stdvec(message).map_err(io::Error::other)?;
+        let bytes = wire::encode(message).map_err(io::Error::other)?;
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         let parts = [IoSlice::new(&bytes)];
         sendmsg::<()>(self.0.as_raw_fd(), &parts, control, flags, None)?;
@@ -174,13 +183,14 @@ impl FencerChannel {
     pub(crate) fn receive_order(&self) -> Result<Option<FenceOrder>, FencerError> {
         let mut bytes = [0; 512];
         let received = self.receive_with_files(&mut bytes);
-        let (len, files) = received.map_err(cannot("receive the member's fence order"))?;
+        let (len, mut files) = received.map_err(cannot("receive the member's fence order"))?;
         if len == 0 {
             return Ok(None);
         }
-        let text = postcard::from_bytes::<Text<'_>>(&bytes[..len]).ok();
+        files.truncate(FILES);
+        let text = wire::decode::<Text<'_>>(&bytes[..len]).ok();
         let text = text.filter(|text| text.version == VERSION);
-        let (Some(text), Ok([socket, page, process])) = (text, <[OwnedFd; 3]>::try_from(files))
+        let (Some(text), Ok([socket, page, process])) = (text, <[OwnedFd; FILES]>::try_from(files))
         else {
             return Err(FencerError::Unreadable);
         };
@@ -200,7 +210,8 @@ impl FencerChannel {
 
     #[allow(unsafe_code)]
     fn receive_with_files(&self, bytes: &mut [u8]) -> nix::Result<(usize, Vec<OwnedFd>)> {
-        let (mut parts, mut space) = ([IoSliceMut::new(bytes)], nix::cmsg_space!([RawFd; 3]));
+        let mut parts = [IoSliceMut::new(bytes)];
+        let mut space = nix::cmsg_space!([RawFd; MAX_FILES]);
         let (fd, flags) = (self.0.as_raw_fd(), MsgFlags::MSG_CMSG_CLOEXEC);
         let message = recvmsg::<()>(fd, &mut parts, Some(&mut space), flags)?;
         let mut files = Vec::new();
@@ -223,7 +234,7 @@ impl FencerChannel {
                 Ok(len @ 1..) => {
                     let mut bytes = vec![0; len.min(MAX_MESSAGE)];
                     let read = recv(fd, &mut bytes, MsgFlags::MSG_DONTWAIT);
-                    let contacts = read.ok().and_then(|_| postcard::from_bytes(&bytes).ok());
+                    let contacts = read.ok().and_then(|_| wire::decode(&bytes).ok());
                     latest = contacts.or(latest);
                 }
                 // The member died before it read the confirmation. Its messages come next.
@@ -286,6 +297,32 @@ mod tests {
         assert_eq!(read.exit_watch.ending(), Some(Ending::Left));
         assert_eq!(fencer.receive_contacts(), Some(contacts));
         assert_eq!(fencer.receive_contacts(), None);
+    }
+
+    fn text(proof: &FenceProof) -> Text<'_> {
+        Text {
+            version: VERSION,
+            proof: proof.reveal(),
+            mark: 0xe6,
+            table: "table",
+            guards_packet_sockets: true,
+        }
+    }
+
+    #[test]
+    fn what_a_later_member_adds_is_ignored() {
+        let (member, fencer) = pair();
+        let proof = FenceProof::generate(|secret| secret.fill(7));
+        let (page, process) = (ExitWatch::new().unwrap(), own_pidfd().unwrap());
+        let (page, process) = (page.as_fd().as_raw_fd(), process.as_raw_fd());
+        let files = [process, page, process, process];
+        // More than the fencer's buffer holds.
+        let more = wire::Added(Some(vec![9_u8; 1000]));
+        let control = [ControlMessage::ScmRights(&files)];
+        member.send(&(text(&proof), &more), &control).unwrap();
+        member.send(&(Contacts::default(), &more), &[]).unwrap();
+        assert_eq!(fencer.receive_order().unwrap().unwrap().mark, 0xe6);
+        assert_eq!(fencer.receive_contacts(), Some(Contacts::default()));
     }
 
     #[test]

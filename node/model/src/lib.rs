@@ -13,6 +13,7 @@ mod secret;
 pub mod selector;
 mod time;
 mod transport;
+pub mod wire;
 
 pub use iptfs::IptfsSettings;
 pub use lane::{InterfaceId, Lane};

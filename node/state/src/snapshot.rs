@@ -1,4 +1,5 @@
-//! The whole state as bytes.
+//! The whole state as bytes: `"EVGS" | format version (2) | state`. The version comes first, so
+//! that an earlier release can name it without decoding the rest.
 //!
 //! The bytes hold secrets in the clear: code that stores or sends them must seal them first, and
 //! wipe them afterwards.
@@ -11,18 +12,14 @@ use crate::{
 /// The prefix of every snapshot.
 const MAGIC: [u8; 4] = *b"EVGS";
 
-/// Version of the base layout, shared by all format versions. Other versions are refused: a member
-/// never guesses at state.
-const VERSION: u16 = 12;
-
 /// An error decoding a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
     /// The data is not a snapshot.
     #[error("not a snapshot")]
     NotASnapshot,
-    /// Another version of the program wrote the snapshot.
-    #[error("snapshot format {0} is not known here, only {VERSION}")]
+    /// The data that is stored with the state has an unknown layout.
+    #[error("the snapshot's header is in version {0}, which only a later release reads")]
     UnknownVersion(u16),
     /// The cluster uses a later format version.
     #[error("the state is written in {0} of the replicated format, this program knows up to {latest}", latest = FormatVersion::LATEST)]
@@ -39,7 +36,7 @@ impl State {
     /// Never: all that the state holds can be encoded.
     pub fn to_snapshot(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
-        out.extend(VERSION.to_be_bytes());
+        out.extend(self.body.format_version.0.to_be_bytes());
         postcard::to_extend(&self.body, out).expect("plain values into memory")
     }
 
@@ -62,15 +59,13 @@ impl State {
         let (version, rest) = rest
             .split_first_chunk()
             .ok_or(SnapshotError::NotASnapshot)?;
-        let version = u16::from_be_bytes(*version);
-        if version != VERSION {
-            return Err(SnapshotError::UnknownVersion(version));
+        let version = FormatVersion(u16::from_be_bytes(*version));
+        if version > known {
+            return Err(SnapshotError::UnknownFormatVersion(version));
         }
         let undecodable = |_| SnapshotError::Damaged("the content cannot be decoded");
         let (mut body, rest) = postcard::take_from_bytes::<Body>(rest).map_err(undecodable)?;
-        if body.format_version > known {
-            return Err(SnapshotError::UnknownFormatVersion(body.format_version));
-        }
+        body.format_version = version;
         if !rest.is_empty() {
             return Err(SnapshotError::Damaged("there is trailing data"));
         }

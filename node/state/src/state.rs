@@ -127,6 +127,8 @@ pub(crate) struct Body {
     pub(crate) sessions: Sessions,
     pub(crate) revisions: Revisions,
     pub(crate) secrets: ClusterSecrets,
+    /// Stored in the header of a snapshot.
+    #[serde(skip)]
     pub(crate) format_version: FormatVersion,
     pub(crate) keys: ClusterKeyState,
     pub(crate) enrolments: Enrolments,

@@ -159,11 +159,7 @@ impl RaftConfig {
 
     /// The initial members and their roles, on which all must agree before they form a cluster.
     pub(super) fn founders(&self) -> Result<Bytes, JoinError> {
-        let encoded = match self.arbiters.is_empty() {
-            true => postcard::to_stdvec(&self.members),
-            false => postcard::to_stdvec(&(&self.members, &self.arbiters)),
-        };
-        encoded
+        evergate_model::wire::encode(&(&self.members, &self.arbiters))
             .map(Bytes::from)
             .map_err(|e| JoinError::Config(e.to_string()))
     }

@@ -195,11 +195,12 @@ fn describe(meta: &SnapshotMeta, sealed: &[u8]) -> io::Result<Bytes> {
 }
 
 fn parse(plain: &[u8], known: FormatVersion) -> Result<(SnapshotHeader, State), SnapshotError> {
-    let ((format, head), state): ((u8, SnapshotHeader), &[u8]) =
-        postcard::take_from_bytes(plain).map_err(|_| SnapshotError::NotASnapshot)?;
+    let (&format, rest) = plain.split_first().ok_or(SnapshotError::NotASnapshot)?;
     if format != FORMAT {
         return Err(SnapshotError::UnknownVersion(format.into()));
     }
+    let (head, state): (SnapshotHeader, &[u8]) =
+        postcard::take_from_bytes(rest).map_err(|_| SnapshotError::NotASnapshot)?;
     Ok((head, State::from_snapshot_up_to(state, known)?))
 }
 

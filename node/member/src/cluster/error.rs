@@ -43,12 +43,9 @@ pub enum CoordinationError {
     /// The leader denied the leases.
     #[error(transparent)]
     Denied(#[from] Denied),
-    /// A payload has extra bytes after the named content.
-    #[error("trailing data after the {0}")]
-    TrailingBytes(&'static str),
     /// A payload cannot be encoded or decoded.
     #[error(transparent)]
-    Encoding(#[from] postcard::Error),
+    Encoding(#[from] evergate_model::wire::Error),
     /// The call failed, or the other member refused it.
     #[error(transparent)]
     Call(#[from] ClusterError),

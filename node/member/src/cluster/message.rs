@@ -1,10 +1,10 @@
 //! Lease messages between members and the leader.
 
 use super::CoordinationError;
-use evergate_model::GatewayId;
+use evergate_model::{GatewayId, wire};
 use evergate_ownership::{lease::RenewalRequest, placement::UplinkHealth};
 use evergate_state::Owner;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 /// A member's request to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,16 +24,10 @@ pub(super) enum LeaderRequest {
 
 /// Writes a message.
 pub(super) fn encode<T: Serialize>(message: &T) -> Result<bytes::Bytes, CoordinationError> {
-    postcard::to_stdvec(message)
-        .map(Into::into)
-        .map_err(CoordinationError::from)
+    Ok(wire::encode(message)?.into())
 }
 
 /// Reads a message.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CoordinationError> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((message, [])) => Ok(message),
-        Ok(_) => Err(CoordinationError::TrailingBytes("message")),
-        Err(e) => Err(e.into()),
-    }
+pub(super) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CoordinationError> {
+    Ok(wire::decode(bytes)?)
 }

@@ -142,11 +142,8 @@ fn write(packets: &[HeldPacket]) -> Result<Bytes, CoordinationError> {
 }
 
 fn read(bytes: &[u8]) -> Result<Vec<HeldPacket>, CoordinationError> {
-    match postcard::take_from_bytes::<Vec<Wire<'_>>>(bytes) {
-        Ok((wire, [])) => Ok(wire.into_iter().map(HeldPacket::from).collect()),
-        Ok(_) => Err(CoordinationError::TrailingBytes("packets")),
-        Err(e) => Err(e.into()),
-    }
+    let wire: Vec<Wire<'_>> = decode(bytes)?;
+    Ok(wire.into_iter().map(HeldPacket::from).collect())
 }
 
 /// A packet stream to the successor.
@@ -366,6 +363,6 @@ mod tests {
         for len in 0..bytes.len() {
             assert!(read(&bytes[..len]).is_err(), "{len}");
         }
-        assert!(read(&[&bytes[..], &[0]].concat()).is_err());
+        assert_eq!(read(&[&bytes[..], &[1, 7]].concat()).unwrap(), packets);
     }
 }

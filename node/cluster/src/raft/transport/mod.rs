@@ -26,6 +26,7 @@ pub use services::{
 };
 
 use super::copy_guard::Unconfirmed;
+use evergate_model::wire;
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::{
     Status,
@@ -89,15 +90,14 @@ fn attached<T: DeserializeOwned>(metadata: &MetadataMap) -> Option<T> {
     decode(&metadata.get_bin(INQUIRY)?.to_bytes().ok()?).ok()
 }
 
-fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {
-    postcard::to_stdvec(value)
+pub(crate) fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {
+    wire::encode(value)
         .map(Into::into)
         .map_err(|e| Status::internal(format!("cannot be encoded: {e}")))
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
-    match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => Ok(value),
-        _ => Err(Status::invalid_argument("cannot be decoded")),
-    }
+    wire::decode(bytes).map_err(|_| {
+        Status::invalid_argument("the message cannot be decoded; a later release may have sent it")
+    })
 }

@@ -484,7 +484,8 @@ impl Member for RpcHandler {
             Err(_) => self.pristine,
             Ok(raft) => is_forming(&raft),
         };
-        if forming && members != self.founders {
+        // A later release may have added to the message.
+        if forming && !members.starts_with(&self.founders) {
             return Err(Status::failed_precondition(
                 "the members are configured differently here",
             ));
