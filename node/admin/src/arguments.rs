@@ -3,8 +3,8 @@
 use evergate_proto::admin::{
     AddMemberRequest, AddUserRequest, ApplyConfigRequest, BackupRequest, CaptureRequest,
     ChangeOptions, ConfirmConfigRequest, CreateResourceRequest, CreateTokenRequest,
-    DeleteResourceRequest, DrainGatewaysRequest, DrainMemberRequest, InitiateRequest,
-    MoveGatewayRequest, PromoteMemberRequest, RedirectRequest, RekeyRequest,
+    DeleteResourceRequest, DrainGatewaysRequest, DrainMemberRequest, FinalizeUpgradeRequest,
+    InitiateRequest, MoveGatewayRequest, PromoteMemberRequest, RedirectRequest, RekeyRequest,
     ReloadCredentialsRequest, RemoveMemberRequest, RemoveUserRequest, Replacement,
     RevokeTokenRequest, RollBackConfigRequest, SetLogFilterRequest, TerminateRequest,
     UnblockRequest, UpdateResourceRequest, UpdateUserRequest, capture_request, rekey_request,
@@ -97,6 +97,7 @@ arguments! {
     DeleteResourceRequest: kind, name, options;
     DrainGatewaysRequest: gateways, member, to, undo;
     DrainMemberRequest: member, undo, until_restart;
+    FinalizeUpgradeRequest: ;
     InitiateRequest: connection, child;
     MoveGatewayRequest: gateway, member;
     PromoteMemberRequest: name;

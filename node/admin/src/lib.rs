@@ -40,6 +40,7 @@ mod server;
 mod service;
 mod subject;
 mod terminate;
+mod upgrade;
 mod users;
 mod walk;
 

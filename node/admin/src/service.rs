@@ -15,6 +15,7 @@ use crate::{
     events, forward, listing, log_filter, members, pools, redirect,
     reload::{self, Reloader},
     sas, served,
+    upgrade::{self, Upgrade},
 };
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{admin_server::Admin, *};
@@ -154,6 +155,21 @@ impl Admin for AdminService {
         let result = log_filter::set(&self.doctor, &request);
         audited.end_with(&result);
         Ok(Response::new(result?))
+    }
+
+    async fn get_upgrade_status(
+        &self,
+        _: Request<GetUpgradeStatusRequest>,
+    ) -> Reply<UpgradeStatus> {
+        Ok(Response::new(Upgrade::survey(&self.node).await.status()))
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<FinalizeUpgradeRequest>,
+    ) -> Reply<UpgradeStatus> {
+        self.audited(request, |node, _| upgrade::finalize(node))
+            .await
     }
 
     async fn list_keys(&self, _: Request<ListKeysRequest>) -> Reply<ListKeysResponse> {

@@ -121,7 +121,7 @@ subjects! {
     Certificate = "certificate",
     /// No symptom. The data planes of the members support different features.
     Abilities = "abilities",
-    /// No symptom. Members run different versions of Evergate.
+    /// No symptom. Members run different releases, or an [upgrade](upgrades.md) is not finalised.
     Version = "version",
     /// No symptom. Members have different cluster keys, or a key file is unusable.
     Keys = "keys",

@@ -59,7 +59,7 @@ evergate_catalog::events! {
     /// The member could not record on its disk that a newer generation of the cluster exists.
     /// Remedy: Do not start this member again with its present `state_dir`.
     WARN SupersededUnrecorded = "superseded-unrecorded",
-    /// All members support this version of the replicated format, so it is now in use. Older
+    /// An upgrade was finalised, so this version of the replicated format is now in use. Earlier
     /// releases can no longer read the log.
     INFO FormatRaised = "format-raised",
     /// All members have this cluster key first in their key files, so it now encrypts new entries.

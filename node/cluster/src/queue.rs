@@ -38,8 +38,8 @@ pub enum ProposeError {
     /// carries no outcomes.
     #[error("the proposal was committed, but its outcome is not known here")]
     OutcomeUnknown,
-    /// Some member does not support the proposal's format version.
-    #[error("not all members support this ({0} of the replicated format): upgrade them first")]
+    /// The cluster does not use the proposal's format version yet.
+    #[error("this needs {0} of the replicated format: see `evergate ctl upgrade`")]
     NotYet(FormatVersion),
     /// The proposal cannot be encoded.
     #[error("the proposal cannot be encoded")]

@@ -102,7 +102,10 @@ mod tests {
     #[test]
     fn a_later_release_sees_which_fields_were_sent() {
         let first = encode(&First::Renew(7)).unwrap();
-        assert_eq!(decode(&first), Ok(Third::Renew(7, Added(None), Added(None))));
+        assert_eq!(
+            decode(&first),
+            Ok(Third::Renew(7, Added(None), Added(None)))
+        );
         let zone = Added(Some("east".to_owned()));
         let sent = Third::Renew(7, zone, Added(Some(true)));
         assert_eq!(decode(&third()), Ok(sent));

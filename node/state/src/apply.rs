@@ -164,6 +164,7 @@ impl State {
             | Command::RemoveMember { .. }
             | Command::DescribePlane { .. }
             | Command::AnnounceFormatVersion { .. }
+            | Command::RaiseFormatVersion(_)
             | Command::AnnounceKeys { .. }
             | Command::ReportLoad { .. }
             | Command::ReportSilentServers { .. }
@@ -224,6 +225,7 @@ impl State {
                 incarnation,
                 version,
             } => self.announce_format_version(member, *incarnation, *version),
+            Command::RaiseFormatVersion(version) => self.raise_format_version(*version),
             Command::AnnounceKeys {
                 member,
                 incarnation,

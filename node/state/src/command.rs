@@ -229,6 +229,8 @@ pub enum Command {
         /// The format version.
         version: FormatVersion,
     },
+    /// Finalises an upgrade: switches to a format version that all members support.
+    RaiseFormatVersion(FormatVersion),
     /// Reports a member's load (advisory).
     ReportLoad {
         /// The member's name.
@@ -505,6 +507,14 @@ pub enum Refusal {
     /// No process of the member ever registered.
     #[error("member {0} is not known")]
     UnknownMember(String),
+    /// Some members run a release that lacks a format version.
+    #[error("{version} of the replicated format is not supported by {}", members.join(", "))]
+    FormatUnsupported {
+        /// The version in the command.
+        version: FormatVersion,
+        /// The members that must be upgraded or removed.
+        members: Vec<String>,
+    },
     /// The member has virtual gateways.
     #[error("member {0} has virtual gateways")]
     HasGateways(String),

@@ -288,7 +288,6 @@ impl State {
             self.note_member(EventKind::MemberRemoved, name, "was removed");
         }
         self.body.keys.forget(name);
-        self.raise_format_version();
         self.choose_key();
         let enrolments = &mut self.body.enrolments;
         enrolments.placements.remove(name);

@@ -3,9 +3,10 @@
 //! During an upgrade, members of two releases apply the same log. Each process announces the
 //! highest format version it supports
 //! ([`Command::AnnounceFormatVersion`](crate::Command::AnnounceFormatVersion)). Once all support a
-//! version, apply switches to it, at the same entry on every member. Until then, proposals and
-//! snapshots use nothing from it. There is no downgrade: a program that does not know the cluster's
-//! version cannot read its log, and reports that.
+//! version, the operator may raise the format to it
+//! ([`Command::RaiseFormatVersion`](crate::Command::RaiseFormatVersion)). Until then, proposals,
+//! snapshots and the other files in the state directory use nothing from it, and every member can
+//! go back to its earlier release. Afterwards that release cannot read the log, and reports that.
 //!
 //! # How to change the format
 //!
@@ -20,9 +21,10 @@
 //!   [`Command::format_version`](crate::Command::format_version) of
 //!   [`SetPolicy`](crate::Command::SetPolicy) returns the version required by a policy that uses
 //!   it;
-//! - any other change must keep the old form beside the new one, and be able to write both.
+//! - any other change must keep the old form beside the new one, and be able to write both. That
+//!   includes what apply does with an existing command.
 //!
-//! `node/state/src/tests/formats` has snapshots and entries of each version, as originally written.
+//! `cluster-tests/frozen` has the entries, snapshots and state directories of each release.
 
 use crate::{
     command::{Command, Outcome, Refusal},
@@ -74,13 +76,31 @@ impl State {
         version: FormatVersion,
     ) -> Result<Outcome, Refusal> {
         self.current(name, incarnation)?.format_version = version;
-        self.raise_format_version();
+        // A cluster without a policy is new: there is no earlier release to go back to.
+        if self.policy_version() == 0 && self.members_below(version).is_empty() {
+            self.body.format_version = self.body.format_version.max(version);
+        }
         Ok(Outcome::Applied)
     }
 
-    /// Raises the format version to the highest that all members support.
-    pub(crate) fn raise_format_version(&mut self) {
-        let all = self.body.members.values().map(|m| m.format_version).min();
-        self.body.format_version = self.body.format_version.max(all.unwrap_or_default());
+    /// Raises the format version, if all members support it. It never drops.
+    pub(crate) fn raise_format_version(
+        &mut self,
+        version: FormatVersion,
+    ) -> Result<Outcome, Refusal> {
+        if version > self.body.format_version {
+            let members = self.members_below(version);
+            if !members.is_empty() {
+                return Err(Refusal::FormatUnsupported { version, members });
+            }
+            self.body.format_version = version;
+        }
+        Ok(Outcome::Applied)
+    }
+
+    /// The members whose latest process has not announced support for this version.
+    fn members_below(&self, version: FormatVersion) -> Vec<String> {
+        let below = self.members().filter(|(_, m)| m.format_version < version);
+        below.map(|(name, _)| name.to_owned()).collect()
     }
 }

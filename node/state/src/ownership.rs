@@ -67,7 +67,6 @@ impl State {
         self.body.members.remove(name);
         self.note_member(EventKind::MemberRemoved, name, "was removed");
         self.body.keys.forget(name);
-        self.raise_format_version();
         self.choose_key();
         Ok(Outcome::Applied)
     }

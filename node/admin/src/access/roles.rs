@@ -11,6 +11,7 @@ const READING: &[&str] = &[
     "GetClientSettings",
     "GetResource",
     "GetStatus",
+    "GetUpgradeStatus",
     "ListAlerts",
     "ListAlgorithms",
     "ListAuthorities",

@@ -14,7 +14,7 @@ pub(crate) use dropped::{Dropped, remember};
 pub(crate) use waiting::diagnose_start;
 
 use crate::subject::{Subject, severity};
-use crate::{AdminError, HostEnvironment};
+use crate::{AdminError, HostEnvironment, upgrade::Upgrade};
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::review;
 use evergate_gateway::clock::calendar;
@@ -26,7 +26,7 @@ use evergate_proto::{
     admin::{DiagnoseResponse, Severity},
     forward::{CallRequest, Examination, call_reply::Result as Answer, call_request::Call},
 };
-use futures::future::{join_all, join3};
+use futures::future::{join_all, join4};
 use nix::{ifaddrs::getifaddrs, sys::statvfs::statvfs};
 use rules::{ClusterFacts, MemberReport};
 use std::{collections::BTreeSet, net::IpAddr, path::Path, sync::Arc, time::Duration};
@@ -68,8 +68,6 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
             .collect(),
         free_bytes: free,
         total_bytes: total,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        format_version: node.replica.format_version().0.into(),
         failure: failure(node),
         certificate_begins_ms: node
             .coordinator
@@ -114,13 +112,20 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
             },
         )
     });
-    let (seen, shared, commit) =
-        join3(join_all(asked), shared(node), progress::test_commit(node)).await;
+    let (commit, upgrade) = (progress::test_commit(node), Upgrade::survey(node));
+    let (seen, shared, commit, upgrade) =
+        join4(join_all(asked), shared(node), commit, upgrade).await;
     let seen = seen.into_iter().chain(silent_arbiters(node)).collect();
     let mut facts = node
         .replica
         .read(|state| ClusterFacts::new(&node.name, state, &members, seen));
-    facts.shared = [shared, commit, progress::single_path(node)].concat();
+    facts.shared = [
+        shared,
+        commit,
+        progress::single_path(node),
+        upgrade.findings(),
+    ]
+    .concat();
     facts.is_detached = is_detached;
     facts.on_two_paths = progress::on_two_paths(node);
     let policy = node.gateways.parts.policy.load_full();

@@ -15,7 +15,7 @@ use evergate_proto::{
     admin::{Finding, Severity},
     forward::Examination,
 };
-use evergate_state::{FormatVersion, KeyId, MemberCapabilities, State};
+use evergate_state::{KeyId, MemberCapabilities, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum clock skew. Beyond it, entries and lifetimes get wrong times.
@@ -54,7 +54,6 @@ pub(super) struct ClusterFacts {
     draining: Vec<String>,
     abilities: BTreeMap<String, MemberCapabilities>,
     first_keys: BTreeMap<String, KeyId>,
-    format_versions: BTreeMap<String, FormatVersion>,
     /// Whether the queried member has no connections to the others, because its log has failed.
     pub(super) is_detached: bool,
     /// The members that the queried member reaches on more than one path.
@@ -117,7 +116,6 @@ impl ClusterFacts {
             first_keys: known()
                 .filter_map(|(name, _)| Some((name.clone(), first(&name)?)))
                 .collect(),
-            format_versions: known().map(|(name, m)| (name, m.format_version)).collect(),
             is_detached: false,
             on_two_paths: BTreeSet::new(),
             watches_for_successor: BTreeSet::new(),
@@ -515,21 +513,6 @@ fn differences(facts: &ClusterFacts, found: &mut FindingList) {
                 );
                 found.add(Severity::Info, name, Subject::Abilities, text);
             }
-        }
-    }
-    let latest = facts
-        .format_versions
-        .values()
-        .max()
-        .copied()
-        .unwrap_or_default();
-    for (name, format_version) in &facts.format_versions {
-        if *format_version < latest {
-            let text =
-                "the member runs an older version than other members: their new features are not \
-                 used yet"
-                    .to_owned();
-            found.add(Severity::Info, name, Subject::Version, text);
         }
     }
     let keys: BTreeSet<KeyId> = facts.first_keys.values().copied().collect();

@@ -580,7 +580,7 @@ impl Cluster {
 
     /// Runs a future on Raft's runtime, because connections belong to the runtime that first uses
     /// them.
-    async fn spawn<T: Send + 'static>(
+    pub(super) async fn spawn<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, ClusterError>> + Send + 'static,
     ) -> Result<T, ClusterError> {

@@ -57,7 +57,7 @@ impl OwnGeneration {
     }
 }
 
-fn to_proto(generation: Generation) -> proto::Generation {
+pub(super) fn to_proto(generation: Generation) -> proto::Generation {
     proto::Generation {
         number: generation.number,
         founded: generation.founded,

@@ -16,7 +16,7 @@
 //!   `member_list`: the members allowed to call this member.
 //! - `arbiter`: a voter without the cluster key. `pair`: the planned stop of one of two voters.
 //! - `rollback`: recognises a disk that was restored from an old copy.
-//! - `reseal`: retires old cluster keys.
+//! - `reseal`: retires old cluster keys. `releases`: asks the members which release they run.
 //! - `recovery`: starts a new generation of a cluster. `generation_guard`: stops members of an
 //!   older one.
 //! - `member`: a member's lifecycle. `cluster`: the public handle.
@@ -54,6 +54,7 @@ mod pair;
 mod promises;
 mod proposer;
 mod reconciler;
+mod releases;
 mod reseal;
 mod rollback;
 mod succession;
@@ -72,6 +73,7 @@ pub use copies::CopyKind;
 pub use log::sealed_proposals;
 pub use measurements::Measured;
 pub use recovery::{NewGeneration, OfflineStore};
+pub use releases::Release;
 pub use transport::{
     DeathHandler, EnrolmentHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler,
     StepDownHandler,

@@ -19,6 +19,7 @@ mod redirect;
 mod resources;
 mod tables;
 mod top;
+mod upgrade;
 mod users;
 mod watch;
 
@@ -113,6 +114,12 @@ enum CtlCommand {
     Drain(redirect::DrainArgs),
     /// Ask established peers to go to another gateway, and report which of them did
     Redirect(redirect::RedirectArgs),
+    /// Show each member's release, the cluster's format, and the next step of an upgrade
+    Upgrade {
+        /// Raise the format, once all members run the new release; no member can go back afterwards
+        #[arg(long)]
+        finalize: bool,
+    },
     /// Diagnose problems in the cluster
     Doctor,
     /// Show what the member logs, or change it until its process ends
@@ -282,6 +289,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         }
         CtlCommand::Rekey(target) => rekey(&mut client, arguments, target).await,
         CtlCommand::Redirect(wanted) => redirect::peers(&mut client, arguments, wanted).await,
+        CtlCommand::Upgrade { finalize } => upgrade::run(&mut client, arguments, *finalize).await,
         CtlCommand::Members
         | CtlCommand::Member(_)
         | CtlCommand::Gateways

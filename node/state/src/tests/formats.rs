@@ -45,8 +45,9 @@ fn begin() -> Vec<Command> {
         Command::AnnounceFormatVersion {
             member: "a".into(),
             incarnation: 1,
-            version: FormatVersion::LATEST,
+            version: FormatVersion::FIRST,
         },
+        Command::RaiseFormatVersion(FormatVersion::FIRST),
         assign(GW, "a", 1, 0),
         Command::SetPolicy {
             author: "root".into(),
@@ -383,6 +384,7 @@ fn each_command_of_the_latest_version_is_in_its_file() {
         Command::DescribePlane { .. } => 15,
         Command::AssignInTerm { .. } => 16,
         Command::AnnounceFormatVersion { .. } => 17,
+        Command::RaiseFormatVersion(_) => 52,
         Command::AnnounceKeys { .. } => 18,
         Command::Invite { .. } => 19,
         Command::Admit { .. } => 20,
@@ -417,7 +419,7 @@ fn each_command_of_the_latest_version_is_in_its_file() {
         Command::TryPolicy { .. } => 49,
         Command::ConfirmPolicy(_) => 50,
         Command::RevertPolicy(_) => 51,
-        Command::ClaimToken { .. } => 52,
+        Command::ClaimToken { .. } => 53,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -426,5 +428,5 @@ fn each_command_of_the_latest_version_is_in_its_file() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..53).collect::<Vec<_>>());
+    assert_eq!(seen, (0..54).collect::<Vec<_>>());
 }

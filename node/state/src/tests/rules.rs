@@ -651,7 +651,9 @@ fn what_is_no_snapshot_is_refused() {
     newer[5] = 200;
     assert_eq!(
         State::from_snapshot(&newer),
-        Err(SnapshotError::UnknownFormatVersion(crate::FormatVersion(200)))
+        Err(SnapshotError::UnknownFormatVersion(crate::FormatVersion(
+            200
+        )))
     );
     // Any flipped byte gives an error or a state, never a panic.
     for n in 0..whole.len() {

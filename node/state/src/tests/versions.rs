@@ -11,36 +11,58 @@ fn announce(member: &str, incarnation: u128, version: u16) -> Command {
     }
 }
 
+fn raise(state: &mut State, version: u16) -> Outcome {
+    apply(state, Command::RaiseFormatVersion(FormatVersion(version)))
+}
+
+fn unsupported(version: u16, members: &[&str]) -> Outcome {
+    Outcome::Refused(Refusal::FormatUnsupported {
+        version: FormatVersion(version),
+        members: members.iter().map(|name| (*name).to_owned()).collect(),
+    })
+}
+
 #[test]
-fn the_version_is_what_all_members_understand() {
+fn the_version_rises_on_request_if_all_members_support_it() {
     let mut state = State::new();
+    let policy = Command::SetPolicy {
+        expected: 0,
+        policy: Arc::default(),
+        author: "root".into(),
+    };
+    apply(&mut state, policy);
     for (member, incarnation) in [("a", 1), ("b", 2), ("c", 3)] {
         apply(&mut state, register(member, incarnation));
     }
     apply(&mut state, announce("a", 1, 3));
+    assert_eq!(raise(&mut state, 2), unsupported(2, &["b", "c"]));
     apply(&mut state, announce("b", 2, 2));
-    assert_eq!(
-        state.format_version(),
-        FormatVersion(1),
-        "c has said nothing"
-    );
-    apply(&mut state, announce("c", 3, 4));
-    assert_eq!(state.format_version(), FormatVersion(2));
-    // A new process may be another release. The format version never drops.
+    apply(&mut state, announce("c", 3, 3));
+    assert_eq!(state.format_version(), FormatVersion(1));
+    // A new process may be the earlier release again.
     apply(&mut state, register("b", 5));
-    assert_eq!(state.format_version(), FormatVersion(2));
+    assert_eq!(raise(&mut state, 2), unsupported(2, &["b"]));
     assert_eq!(
         apply(&mut state, announce("b", 2, 9)),
         Outcome::Refused(Refusal::Superseded("b".into()))
     );
-    // Removing the outdated member unblocks the upgrade.
-    apply(
-        &mut state,
-        Command::RemoveMember {
-            member: "b".into(),
-            incarnation: 5,
-        },
-    );
+    let removal = Command::RemoveMember {
+        member: "b".into(),
+        incarnation: 5,
+    };
+    apply(&mut state, removal);
+    assert_eq!(state.format_version(), FormatVersion(1));
+    for version in [3, 3, 2] {
+        assert_eq!(raise(&mut state, version), Outcome::Applied);
+        assert_eq!(state.format_version(), FormatVersion(3));
+    }
+}
+
+#[test]
+fn a_new_cluster_starts_at_the_version_of_its_first_member() {
+    let mut state = State::new();
+    apply(&mut state, register("a", 1));
+    apply(&mut state, announce("a", 1, 3));
     assert_eq!(state.format_version(), FormatVersion(3));
 }
 

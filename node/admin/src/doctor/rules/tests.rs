@@ -41,10 +41,6 @@ fn cluster() -> ClusterFacts {
             .map(|n| (n, MemberCapabilities::ALL))
             .collect(),
         first_keys: names().into_iter().map(|n| (n, KeyId([1; 8]))).collect(),
-        format_versions: names()
-            .into_iter()
-            .map(|n| (n, FormatVersion::LATEST))
-            .collect(),
         is_detached: false,
         on_two_paths: BTreeSet::new(),
         watches_for_successor: ["east".into()].into(),
@@ -191,13 +187,6 @@ fn what_is_replicated_tells_of_more() {
     let mut facts = cluster();
     facts.first_keys.insert("m2".into(), KeyId([2; 8]));
     only(&facts, "keys", "", "differ in their first cluster key");
-    let mut facts = cluster();
-    for newer in ["m1", "m2"] {
-        facts
-            .format_versions
-            .insert(newer.into(), FormatVersion(FormatVersion::LATEST.0 + 1));
-    }
-    only(&facts, "version", "m3", "older version");
     let mut facts = cluster();
     facts.abilities.insert(
         "m3".into(),

@@ -19,6 +19,7 @@ use crate::{
         member_list::{KnownMembers, MemberList},
         meta::{candidacy, vote_parts},
         proposer::log_batches,
+        releases::RELEASE,
         rollback,
         types::{
             LogId, NodeId, ProposalBatch, Snapshot, SnapshotMeta, TypeConfig, Vote, is_arbiter,
@@ -496,6 +497,8 @@ impl Member for RpcHandler {
             forming,
             members,
             generation,
+            release: RELEASE.to_owned(),
+            format_version: self.format_version.0.into(),
         });
         if let Some(inquiry) = inquiry {
             let runs = self.raft().is_ok();
