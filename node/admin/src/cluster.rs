@@ -1,15 +1,16 @@
 //! Operator requests concerning the cluster.
 
-use crate::{AdminError, walk};
+use crate::{AdminError, forward, walk};
 use evergate_cluster::raft::MemberStatus;
 use evergate_ike::{policy::GatewayConfig, record::Phase};
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
 use evergate_proto::admin::{
     ClusterGateway, DrainMemberRequest, DrainMemberResponse, ListGatewaysResponse,
-    ListKeysResponse, ListMembersResponse, Member, MemberKey, MemberStage, MoveGatewayRequest,
-    MoveGatewayResponse,
+    ListKeysResponse, ListMembersRequest, ListMembersResponse, Member, MemberKey, MemberStage,
+    MoveGatewayRequest, MoveGatewayResponse,
 };
+use evergate_proto::forward::{call_reply::Result as Answer, call_request::Call};
 use evergate_state::{
     Command, Enrolment, EnrolmentStage, MemberPlacement, Outcome, Refusal, State,
 };
@@ -26,8 +27,28 @@ evergate_catalog::limits! {
 /// Retry interval for requests to the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The members.
-pub(super) fn members(node: &RunningMember) -> ListMembersResponse {
+/// The members, with the acknowledgements and lags that the leader reports.
+pub(super) async fn members(node: &RunningMember) -> ListMembersResponse {
+    let mut listed = members_here(node);
+    let leader = node.replica.cluster().leader().borrow().clone();
+    let Some(leader) = leader.filter(|leader| leader.name != node.name) else {
+        return listed;
+    };
+    let asked = forward::probe(node, &leader.name, Call::Members(ListMembersRequest {}));
+    if let Ok(Some(Answer::Members(at_leader))) = asked.await {
+        for member in &mut listed.members {
+            // A member that has lost its state is listed twice until its new node votes.
+            let is_it = |m: &&Member| m.name == member.name && m.voter == member.voter;
+            if let Some(seen) = at_leader.members.iter().find(is_it) {
+                (member.acknowledged_ms, member.lag) = (seen.acknowledged_ms, seen.lag);
+            }
+        }
+    }
+    listed
+}
+
+/// The members, as far as this member knows by itself.
+pub(super) fn members_here(node: &RunningMember) -> ListMembersResponse {
     let ike_sas = |state: &State, name: &str| {
         let has = |g: &evergate_state::GatewayOwnership| {
             g.owner.as_ref().is_some_and(|o| o.member == name)

@@ -4,6 +4,7 @@
 use super::operations;
 use crate::{AdminError, lookup};
 use evergate_catalog::log;
+use evergate_cluster::raft::ClusterError;
 use evergate_gateway::operations::OPERATION_TIMEOUT;
 use evergate_ike::record::Record;
 use evergate_member::running::RunningMember;
@@ -133,12 +134,21 @@ pub(super) async fn ask_others(node: &RunningMember, call: &Call) -> Vec<(String
 
 /// Asks another member for something that it knows at once. `None` if it does not answer in time.
 pub(super) async fn ask_briefly(node: &RunningMember, member: &str, call: Call) -> Option<Answer> {
-    let request = CallRequest { call: Some(call) };
-    let cluster = &node.coordinator.cluster;
-    let reply = cluster.forward(member, request, COUNTERS_TIMEOUT).await;
     let failed =
         |error: &_| log!(ForwardFailed, member, %error, "cannot fetch another member's counters");
-    reply.inspect_err(failed).ok()?.result
+    probe(node, member, call).await.inspect_err(failed).ok()?
+}
+
+/// Like [`ask_briefly`], for callers to whom a member that is down is no reason for a warning.
+pub(super) async fn probe(
+    node: &RunningMember,
+    member: &str,
+    call: Call,
+) -> Result<Option<Answer>, ClusterError> {
+    let request = CallRequest { call: Some(call) };
+    let cluster = &node.coordinator.cluster;
+    let reply = cluster.forward(member, request, COUNTERS_TIMEOUT).await?;
+    Ok(reply.result)
 }
 
 /// Returns the member that serves a gateway, or an error if there is none.

@@ -1,9 +1,9 @@
 //! Handles the requests that other members [forward](crate::forward) to this member.
 
 use crate::{
-    AdminError, blocked,
+    AdminError, blocked, cluster,
     doctor::{self, Doctor},
-    failures, listing, members, operations,
+    failures, health, listing, members, operations,
 };
 use evergate_catalog::log;
 use evergate_cluster::raft::ForwardHandler;
@@ -83,6 +83,8 @@ async fn answer(
             failures::here(node, &request).await,
         )),
         Some(Call::Traffic(_)) => Ok(Answer::Traffic(listing::traffic_here(node))),
+        Some(Call::Members(_)) => Ok(Answer::Members(cluster::members_here(node))),
+        Some(Call::Readiness(_)) => Ok(Answer::Readiness(health::cluster::readiness(node))),
         Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),
         Some(Call::Unblock(request)) => blocked::unblock_here(node, &request).map(Answer::Unblock),
         Some(call @ (Call::AddMember(_) | Call::PromoteMember(_) | Call::RemoveMember(_))) => {

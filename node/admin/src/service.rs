@@ -12,7 +12,7 @@ use crate::{
     },
     connections,
     doctor::{self, Doctor},
-    events, forward, listing, log_filter, members, pools, redirect,
+    events, forward, health, listing, log_filter, members, pools, redirect,
     reload::{self, Reloader},
     sas, served,
     upgrade::{self, Upgrade},
@@ -133,7 +133,14 @@ impl Admin for AdminService {
     }
 
     async fn list_members(&self, _: Request<ListMembersRequest>) -> Reply<ListMembersResponse> {
-        Ok(Response::new(cluster::members(&self.node)))
+        Ok(Response::new(cluster::members(&self.node).await))
+    }
+
+    async fn get_cluster_health(
+        &self,
+        _: Request<GetClusterHealthRequest>,
+    ) -> Reply<GetClusterHealthResponse> {
+        Ok(Response::new(health::cluster::check(&self.node).await))
     }
 
     async fn diagnose(&self, _: Request<DiagnoseRequest>) -> Reply<DiagnoseResponse> {

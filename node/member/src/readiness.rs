@@ -14,15 +14,28 @@ impl RunningMember {
     /// Whether this member takes part in a working cluster and could serve a gateway now. The
     /// member need not own a gateway.
     pub fn is_ready(&self) -> bool {
+        self.why_not_ready().is_none()
+    }
+
+    /// Why this member is not [ready](Self::is_ready), in words that follow its name.
+    pub fn why_not_ready(&self) -> Option<&'static str> {
         let coordinator = &self.coordinator;
         let mut needed = [DriftPart::Protection, DriftPart::Switch, DriftPart::Nat].into_iter();
-        let works = !self.health.has_failed() && !needed.any(|part| self.drift.is_broken(part));
-        works
-            && !self.stopping.is_cancelled()
-            && !coordinator.is_leaving()
-            && coordinator.quorum.is_confirmed()
-            && coordinator.cluster.unapplied() <= MAX_UNAPPLIED
-            && self.has_joined()
+        if self.health.has_failed() {
+            Some("has failed: see `ctl doctor`")
+        } else if needed.any(|part| self.drift.is_broken(part)) {
+            Some("cannot install its rules in the kernel: see `ctl doctor`")
+        } else if self.stopping.is_cancelled() || coordinator.is_leaving() {
+            Some("is stopping")
+        } else if !coordinator.quorum.is_confirmed() {
+            Some("is not in touch with a majority")
+        } else if coordinator.cluster.unapplied() > MAX_UNAPPLIED {
+            Some("is still applying the log")
+        } else if !self.has_joined() {
+            Some("is still joining")
+        } else {
+            None
+        }
     }
 
     /// Whether this member has its final role. A member that joins, or returns without its state,

@@ -9,6 +9,7 @@ const READING: &[&str] = &[
     "DiffRevisions",
     "GetCaller",
     "GetClientSettings",
+    "GetClusterHealth",
     "GetResource",
     "GetStatus",
     "GetUpgradeStatus",

@@ -5,6 +5,7 @@
 //! - `gateway/NAME`: the member serves that gateway with a valid lease.
 //! - the name of the administration API: the member answers calls.
 
+pub(crate) mod cluster;
 mod starting;
 mod tcp;
 

@@ -243,12 +243,7 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
     let head = [
         "MEMBER", "ADDRESS", "ROLE", "GATEWAYS", "HEARD", "LAG", "ZONE", "WEIGHT", "",
     ];
-    let mut text = table(head, rows.collect());
-    let is_at_follower = all.iter().all(|m| m.acknowledged_ms.is_none());
-    if let Some(leader) = all.iter().find(|m| m.leader && is_at_follower) {
-        text += &format!("for HEARD and LAG, ask the leader, {}\n", leader.name);
-    }
-    Ok(either(arguments.json, &json, text))
+    Ok(either(arguments.json, &json, table(head, rows.collect())))
 }
 
 async fn load(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {

@@ -15,6 +15,12 @@ pub(super) enum CtlError {
     Usage(&'static str),
     #[error("no answer within {seconds} s; the operation continues")]
     TimedOut { seconds: u64 },
+    #[error("not {condition} within {seconds} s: {}", missing.join("; "))]
+    NotReached {
+        condition: &'static str,
+        seconds: u64,
+        missing: Vec<String>,
+    },
     #[error("{0}")]
     Refused(String),
     #[error("{name} has errors, and nothing was changed\n{}", lines.join("\n"))]

@@ -21,6 +21,7 @@ mod tables;
 mod top;
 mod upgrade;
 mod users;
+mod wait;
 mod watch;
 
 pub(crate) use tables::{counted, table};
@@ -114,6 +115,8 @@ enum CtlCommand {
     Drain(redirect::DrainArgs),
     /// Ask established peers to go to another gateway, and report which of them did
     Redirect(redirect::RedirectArgs),
+    /// Wait until the member has started and the cluster is healthy, or say what is missing
+    Wait(wait::WaitArgs),
     /// Show each member's release, the cluster's format, and the next step of an upgrade
     Upgrade {
         /// Raise the format, once all members run the new release; no member can go back afterwards
@@ -268,7 +271,11 @@ pub(crate) fn output_of(words: &[&str]) -> anyhow::Result<String> {
 }
 
 async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
-    let mut client = connect(arguments).await?;
+    let mut client = match &arguments.command {
+        // There may be nothing to connect to yet.
+        CtlCommand::Wait(wanted) => return wait::run(arguments, wanted).await,
+        _ => connect(arguments).await?,
+    };
     let called = match &arguments.command {
         CtlCommand::Status => status(&mut client, arguments).await,
         CtlCommand::Top => return top::run(arguments).await,
@@ -289,6 +296,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         }
         CtlCommand::Rekey(target) => rekey(&mut client, arguments, target).await,
         CtlCommand::Redirect(wanted) => redirect::peers(&mut client, arguments, wanted).await,
+        CtlCommand::Wait(_) => unreachable!("it has returned above"),
         CtlCommand::Upgrade { finalize } => upgrade::run(&mut client, arguments, *finalize).await,
         CtlCommand::Members
         | CtlCommand::Member(_)

@@ -1,0 +1,135 @@
+//! `evergate ctl wait`: waits until a member or its cluster is in a given condition.
+
+use super::{CtlArgs, connect::connect_from, error::CtlError, tables::either};
+use evergate_proto::admin::{GetClusterHealthRequest, GetClusterHealthResponse};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+
+/// Pause between two questions. The member cannot report a change while it has no socket.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Arguments of `evergate ctl wait`.
+#[derive(Debug, clap::Args)]
+pub(super) struct WaitArgs {
+    /// The condition to wait for, within --timeout
+    #[arg(long = "for", value_enum, default_value = "healthy")]
+    condition: Condition,
+    /// Also wait until the cluster has at least this many voters, arbiters included
+    #[arg(long, value_name = "N")]
+    voters: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Condition {
+    /// The member answers calls
+    Started,
+    /// The member has caught up, has its role, and could serve a gateway
+    Ready,
+    /// So have all voters, and every gateway is served: a member may be restarted
+    Healthy,
+}
+
+impl Condition {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Started => "started",
+            Self::Ready => "ready",
+            Self::Healthy => "healthy",
+        }
+    }
+}
+
+impl WaitArgs {
+    /// What is missing for the condition, in sentences.
+    fn missing(&self, health: GetClusterHealthResponse) -> Vec<String> {
+        let mut missing = match self.condition {
+            Condition::Ready if !health.not_ready.is_empty() => vec![health.not_ready],
+            Condition::Started | Condition::Ready => Vec::new(),
+            Condition::Healthy => health.problems,
+        };
+        let voters = health.voters;
+        if let Some(wanted) = self.voters.filter(|wanted| *wanted > voters) {
+            missing.push(format!("the cluster has {voters} of {wanted} voters"));
+        }
+        missing
+    }
+}
+
+pub(super) async fn run(arguments: &CtlArgs, wanted: &WaitArgs) -> Result<String, CtlError> {
+    let (condition, seconds) = (wanted.condition.name(), arguments.timeout);
+    let mut missing = vec!["the member does not answer".to_owned()];
+    let asking = async {
+        let mut failures = 0;
+        loop {
+            missing = match ask(arguments, failures).await? {
+                Ok(health) => wanted.missing(health),
+                Err(why) => {
+                    failures += 1;
+                    vec![why]
+                }
+            };
+            if missing.is_empty() {
+                return Ok::<(), CtlError>(());
+            }
+            sleep(PAUSE).await;
+        }
+    };
+    let Ok(ended) = timeout(Duration::from_secs(seconds), asking).await else {
+        return Err(CtlError::NotReached {
+            condition,
+            seconds,
+            missing,
+        });
+    };
+    ended?;
+    let value = json!({ "condition": condition });
+    Ok(either(arguments.json, &value, format!("{condition}\n")))
+}
+
+/// Asks once, on a new connection: a member replaces its socket when it has started. The inner
+/// error is one that may pass.
+async fn ask(
+    arguments: &CtlArgs,
+    server: usize,
+) -> Result<Result<GetClusterHealthResponse, String>, CtlError> {
+    let mut client = match connect_from(arguments, server).await {
+        Err(error @ (CtlError::Unreachable { .. } | CtlError::NoServer(_))) => {
+            return Ok(Err(error.to_string()));
+        }
+        connected => connected?,
+    };
+    let status = match client.get_cluster_health(GetClusterHealthRequest {}).await {
+        Ok(health) => return Ok(Ok(health.into_inner())),
+        Err(status) => status,
+    };
+    let why = status.message().to_owned();
+    match status.code() {
+        Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented => {
+            Err(CtlError::Refused(why))
+        }
+        _ => Ok(Err(why)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_condition_asks_for_more_than_the_one_before() {
+        let missing = |condition, voters| {
+            WaitArgs { condition, voters }.missing(GetClusterHealthResponse {
+                not_ready: "m2 is still joining".into(),
+                problems: vec!["m2 is still joining".into(), "no leader answers".into()],
+                voters: 1,
+            })
+        };
+        assert!(missing(Condition::Started, Some(1)).is_empty());
+        assert_eq!(missing(Condition::Ready, None), ["m2 is still joining"]);
+        assert_eq!(missing(Condition::Healthy, None).len(), 2);
+        let too_few = missing(Condition::Started, Some(3));
+        assert_eq!(too_few, ["the cluster has 1 of 3 voters"]);
+    }
+}
