@@ -24,6 +24,7 @@ pub mod fencer;
 pub mod fleet;
 pub mod flow;
 pub mod freeradius;
+pub mod frozen;
 pub mod hook;
 pub mod knot;
 pub mod kubernetes;

@@ -64,6 +64,7 @@ mod establish;
 mod field;
 mod flood;
 mod fragments;
+mod frozen;
 mod guard;
 mod headers;
 mod hooks;

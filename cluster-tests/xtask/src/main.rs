@@ -11,6 +11,7 @@ mod bench;
 mod binaries;
 mod compare;
 mod coverage;
+mod freeze;
 mod fuzz;
 mod guest;
 mod install;
@@ -70,6 +71,11 @@ enum Task {
     /// drained, and the cluster is scaled and upgraded. The run fails unless the same SAs carry
     /// traffic after every step. Needs Debian. Logs are under target/cluster-tests/kubernetes.
     Kubernetes(kubernetes::Args),
+    /// Write a release's state, backup, configuration and messages to cluster-tests/frozen
+    ///
+    /// Run it once, on the commit of the release. Tests then open these files with every later
+    /// build. A release that is frozen is never written again.
+    Freeze(freeze::Args),
     /// Import the configuration of every host in strongSwan's IKEv2 test scenarios
     ///
     /// Prints how often each note of the import occurs, and fails if a file gives no valid policy.
@@ -109,6 +115,7 @@ fn main() -> Result<ExitCode> {
         Task::Guest(args) => args.run(),
         Task::GuestDrills(args) => args.run(),
         Task::Kubernetes(args) => args.run(),
+        Task::Freeze(args) => args.run(),
         Task::ImportScenarios { gateway, source } => exec(
             script("import-scenarios")
                 .arg(gateway.release()?)

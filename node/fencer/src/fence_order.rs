@@ -264,6 +264,7 @@ fn own_pidfd() -> io::Result<OwnedFd> {
 mod tests {
     use super::*;
     use crate::Ending;
+    use evergate_testkit::frozen::{Sample, check_samples};
 
     fn pair() -> (FencerChannel, FencerChannel) {
         let (member, other) = FencerChannel::pair().unwrap();
@@ -307,6 +308,30 @@ mod tests {
             table: "table",
             guards_packet_sockets: true,
         }
+    }
+
+    #[test]
+    fn frozen_samples_are_compatible() {
+        let proof = FenceProof::generate(|secret| secret.fill(7));
+        let contacts = Contacts {
+            members: vec!["192.0.2.1:4510".parse().unwrap()],
+            addresses: vec!["2001:db8::2/64".parse().unwrap()],
+        };
+        let incarnation = proof.incarnation().to_be_bytes().to_vec();
+        let samples: [Sample; 4] = [
+            ("order", wire::encode(&text(&proof)).unwrap(), |bytes| {
+                wire::decode::<Text<'_>>(bytes).is_ok()
+            }),
+            ("contacts", wire::encode(&contacts).unwrap(), |bytes| {
+                wire::decode::<Contacts>(bytes).is_ok()
+            }),
+            ("proof", proof.reveal().to_vec(), |bytes| {
+                FenceProof::parse(bytes).is_some()
+            }),
+            // All members must derive the same incarnation from a proof.
+            ("incarnation", incarnation, |bytes| bytes.len() == 16),
+        ];
+        check_samples("fencer", &samples).unwrap();
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! The baseline has one line for each thing that clients rely on. A change that breaks them, on the
 //! wire or in generated code, makes a line untrue.
 
-use super::{Result, admin, committed, short, type_of};
+use super::{Result, admin, committed, generated, short, type_of};
+use evergate_testkit::frozen;
 use prost_types::{FileDescriptorProto, field_descriptor_proto::Type};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ffi::OsStr};
 
 fn facts(file: &FileDescriptorProto) -> BTreeSet<String> {
     let mut facts = BTreeSet::from([format!("package {}", file.package())]);
@@ -67,6 +68,26 @@ fn nothing_that_clients_rely_on_has_changed() -> Result {
     assert!(baseline.lines().count() > 300, "the baseline was emptied");
     let broken = broken(&baseline, &file).join("\n");
     assert!(broken.is_empty(), "clients rely on:\n{broken}");
+    Ok(())
+}
+
+#[test]
+fn the_protocols_between_members_have_only_grown_since_each_release() -> Result {
+    for release in frozen::releases()? {
+        let directory = release.join("proto");
+        for path in frozen::entries(&directory)? {
+            let name = path.file_name().and_then(OsStr::to_str).ok_or("no name")?;
+            let [then, now] = [
+                generated::compile_in(&directory, name)?,
+                generated::compile(name)?,
+            ]
+            .map(|all| all.file.into_iter().find(|file| file.name() == name));
+            let (then, now) = then.zip(now).ok_or("the file has no descriptor")?;
+            let baseline = extended("", &then);
+            let broken = broken(&baseline, &now).join("\n");
+            assert!(broken.is_empty(), "{} has:\n{broken}", path.display());
+        }
+    }
     Ok(())
 }
 

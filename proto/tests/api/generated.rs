@@ -3,12 +3,17 @@
 use crate::{REWRITE, Result, committed_bytes};
 use prost::Message;
 use prost_types::FileDescriptorSet;
-use std::fs;
+use std::{fs, path::Path};
 use tonic_prost_build::{Builder, configure};
 
 /// Compiles a `.proto` file of this crate, with its comments and imports.
 pub(crate) fn compile(file: &str) -> Result<FileDescriptorSet> {
-    let mut compiler = protox::Compiler::new([env!("CARGO_MANIFEST_DIR")])?;
+    compile_in(Path::new(env!("CARGO_MANIFEST_DIR")), file)
+}
+
+/// The same for a file in another directory, which may import those of this crate.
+pub(crate) fn compile_in(directory: &Path, file: &str) -> Result<FileDescriptorSet> {
+    let mut compiler = protox::Compiler::new([directory, Path::new(env!("CARGO_MANIFEST_DIR"))])?;
     compiler.include_source_info(true).include_imports(true);
     compiler.open_file(file)?;
     Ok(compiler.file_descriptor_set())

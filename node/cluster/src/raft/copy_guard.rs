@@ -42,10 +42,10 @@ pub(crate) enum Inquiry {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Report {
     /// The random number of the process that answers.
-    process: u64,
-    committed: Option<LogId>,
+    pub(super) process: u64,
+    pub(super) committed: Option<LogId>,
     /// The caller's last batch that was applied; `None` until the log has been replayed.
-    progress: Option<ProposerProgress>,
+    pub(super) progress: Option<ProposerProgress>,
 }
 
 /// The names of the members with which only greetings are exchanged. Clones share them.

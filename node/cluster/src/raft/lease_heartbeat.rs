@@ -66,9 +66,9 @@ pub(crate) struct LeaseHeartbeat {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseHeartbeatAnswer {
     /// The duration of the voter's vote hold.
-    lasts: Duration,
+    pub(super) lasts: Duration,
     /// The remaining time of the voter's [promises](super::promises), by the owners' names.
-    promises: Vec<(String, Duration)>,
+    pub(super) promises: Vec<(String, Duration)>,
 }
 
 /// A member's part in lease heartbeats, as leader and as voter. Clones share it.

@@ -57,6 +57,8 @@ mod reconciler;
 mod releases;
 mod reseal;
 mod rollback;
+#[cfg(feature = "testing")]
+mod samples;
 mod succession;
 #[cfg(feature = "testing")]
 #[doc(hidden)]

@@ -27,6 +27,7 @@ use tonic::Status;
 pub use super::{
     log::{LogCloser, LogStore, OpenedLog, StoredIdentity},
     machine::StateMachine,
+    samples::{Sample, samples},
     types::{ProposalBatch, TypeConfig},
 };
 

@@ -10,6 +10,7 @@ mod changes;
 mod copies;
 mod failures;
 mod forward;
+mod frozen;
 mod generations;
 mod kill;
 mod lab;

@@ -334,9 +334,10 @@ async fn deliver(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use evergate_testkit::frozen::{Sample, check_samples};
 
-    #[test]
-    fn packets_are_read_as_they_were_written() {
+    /// One packet of each kind.
+    fn packets() -> Vec<HeldPacket> {
         let datagram = |kind| {
             HeldPacket::Outer(OuterDatagram {
                 kind,
@@ -346,18 +347,42 @@ mod tests {
                 bytes: (0..=255).collect(),
             })
         };
-        let packets = [
+        vec![
             HeldPacket::Clear(vec![0x45; 1400]),
             datagram(DatagramKind::Ike),
             datagram(DatagramKind::EspInUdp),
             datagram(DatagramKind::Esp),
             datagram(DatagramKind::Wesp),
+            datagram(DatagramKind::IkeInTcp(TcpEnd::Originator)),
+            datagram(DatagramKind::EspInTcp(TcpEnd::Responder)),
             HeldPacket::Clear(Vec::new()),
             HeldPacket::InLane(
                 Lane::unmarked(Some(evergate_model::InterfaceId::of("a"))),
                 vec![1],
             ),
+        ]
+    }
+
+    #[test]
+    fn frozen_samples_are_compatible() {
+        let head = RelayHeader {
+            gateway: GatewayId(5),
+            epoch: 6,
+        };
+        let samples: [Sample; 2] = [
+            ("header", encode(&head).unwrap().to_vec(), |bytes| {
+                decode::<RelayHeader>(bytes).is_ok()
+            }),
+            ("packets", write(&packets()).unwrap().to_vec(), |bytes| {
+                read(bytes).is_ok_and(|read| read == packets())
+            }),
         ];
+        check_samples("relay", &samples).unwrap();
+    }
+
+    #[test]
+    fn packets_are_read_as_they_were_written() {
+        let packets = packets();
         let bytes = write(&packets).unwrap();
         assert_eq!(read(&bytes).unwrap(), packets);
         for len in 0..bytes.len() {

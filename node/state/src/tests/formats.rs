@@ -1,8 +1,7 @@
 //! Data written in earlier format versions is still readable and means the same.
 //!
-//! `formats/version-N.log` has the entries of a history, and `formats/version-N.snapshot` the
-//! resulting state, both written when `N` was the latest format version. They are generated once,
-//! by this test with `EVERGATE_WRITE_FORMATS=1`, and never again.
+//! Each release freezes the entries of [`history`] and the snapshot that they lead to. After a
+//! release, the commands of a new format version therefore go into a history of their own.
 
 use super::*;
 use crate::{
@@ -10,12 +9,7 @@ use crate::{
     MemberPlacement, Usage,
 };
 use evergate_ike::policy::{GatewayConfig, RedirectPolicy, SharedSecret};
-use std::{fs, path::PathBuf};
-
-fn file(version: u16, kind: &str) -> PathBuf {
-    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src/tests/formats");
-    dir.join(format!("version-{version}.{kind}"))
-}
+use evergate_testkit::frozen::{Sample, check_samples};
 
 fn begin() -> Vec<Command> {
     let policy = Arc::new(Policy {
@@ -335,35 +329,26 @@ fn after(entries: &[Entry]) -> State {
 }
 
 #[test]
-fn what_former_versions_wrote_means_the_same() {
-    let latest = FormatVersion::LATEST.0;
-    if std::env::var_os("EVERGATE_WRITE_FORMATS").is_some() && !file(latest, "log").exists() {
-        let entries = history();
-        fs::write(file(latest, "log"), postcard::to_stdvec(&entries).unwrap()).unwrap();
-        fs::write(file(latest, "snapshot"), after(&entries).to_snapshot()).unwrap();
-    }
-    for version in FormatVersion::FIRST.0..=latest {
-        let [log, snapshot] =
-            ["log", "snapshot"].map(|kind| fs::read(file(version, kind)).unwrap());
-        let (entries, rest): (Vec<Entry>, _) = postcard::take_from_bytes(&log).unwrap();
-        assert!(entries.len() >= 3 && rest.is_empty());
-        let state = State::from_snapshot(&snapshot).unwrap();
-        assert_eq!(state.format_version(), FormatVersion(version));
-        assert!(state == after(&entries), "version {version}");
-        assert!(
-            state.to_snapshot() == snapshot,
-            "it is written again as version {version}"
-        );
-        assert_eq!(state.sas().len(), 3);
-        assert_eq!(state.epoch(GW), 2);
-        assert_eq!(state.policy().secrets[0].secret.expose(), b"a secret");
-    }
+fn frozen_samples_are_compatible() {
+    let (entries, state) = (history(), after(&history()));
+    assert_eq!(state.format_version(), FormatVersion::FIRST);
+    assert_eq!(state.sas().len(), 3);
+    assert_eq!(state.epoch(GW), 2);
+    assert_eq!(state.policy().secrets[0].secret.expose(), b"a secret");
+    let log = postcard::to_stdvec(&entries).unwrap();
+    let samples: [Sample; 2] = [
+        ("entries-1", log, |bytes| {
+            postcard::from_bytes::<Vec<Entry>>(bytes).is_ok_and(|read| read == history())
+        }),
+        ("snapshot-1", state.to_snapshot(), |bytes| {
+            State::from_snapshot(bytes).is_ok_and(|read| read == after(&history()))
+        }),
+    ];
+    check_samples("state", &samples).unwrap();
 }
 
 #[test]
-fn each_command_of_the_latest_version_is_in_its_file() {
-    let log = postcard::to_stdvec(&history()).unwrap();
-    assert!(fs::read(file(FormatVersion::LATEST.0, "log")).unwrap() == log);
+fn each_command_is_in_a_history() {
     // A new variant breaks this match: add it to the history of its format version.
     let known = |command: &Command| match command {
         Command::RegisterMember { .. } => 0,

@@ -90,7 +90,7 @@ fn attached<T: DeserializeOwned>(metadata: &MetadataMap) -> Option<T> {
     decode(&metadata.get_bin(INQUIRY)?.to_bytes().ok()?).ok()
 }
 
-pub(crate) fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {
+pub(super) fn encode<T: Serialize>(value: &T) -> Result<bytes::Bytes, Status> {
     wire::encode(value)
         .map(Into::into)
         .map_err(|e| Status::internal(format!("cannot be encoded: {e}")))
