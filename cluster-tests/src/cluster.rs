@@ -11,11 +11,13 @@
 mod arbiter;
 mod conditions;
 mod defaults;
+mod rollout;
 mod setup;
 mod sites;
 mod succession;
 
 pub use conditions::{Conditions, ImpairedCluster};
+pub use rollout::{Build, Losses, Rollout};
 pub(crate) use setup::{configure, wire};
 pub use sites::TwoSites;
 

@@ -1,7 +1,7 @@
 //! Changes to a running cluster: its key, its certificates and the program version.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
+use evergate_cluster_tests::cluster::{Build, Gateway, MEMBERS, Pace, Rollout, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::binary;
@@ -177,49 +177,62 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     trio.finish().map(drop)
 }
 
-/// Whether a member uses a later version of the replicated format than the first.
-fn is_raised(trio: &Trio, n: usize) -> Result<bool> {
-    Ok(trio.members[n].log()?.contains("event=\"format-raised\""))
+/// Checks that a command at member `n` prints all of this, as its result or as its error.
+fn says(trio: &Trio, n: usize, command: &[&str], parts: &[&str]) -> Result<()> {
+    let said = trio.members[n].ctl(command);
+    let said = said.unwrap_or_else(|error| format!("failed: {error}"));
+    ensure!(parts.iter().all(|part| said.contains(part)), "{said}");
+    Ok(())
 }
 
+/// The steps of `cargo xtask upgrade-from`, with one binary that plays both releases.
 #[test]
 fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
-    let gateways = [Gateway::usual()];
-    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &gateways, |_| {})?;
-    let up = trio.up(G)?;
-    let flow = trio.traffic(V4, 5)?;
-    for n in 0..MEMBERS {
-        let name = format!("m{}", n + 1);
-        trio.members[n].ctl(&["drain", &name])?;
-        trio.members[n].stop()?;
-        trio.members[n].start_again(&NEWER)?;
-        trio.members[n].ctl(&["drain", &name, "--undo"])?;
-        // Both versions are fully functional.
-        trio.peer.rekey_child(C1)?;
-        trio.agree(G, 1)?;
-        flow.runs(50, secs(20))?;
-        let raised = (0..MEMBERS).filter(|n| is_raised(&trio, *n).is_ok_and(|raised| raised));
-        ensure!(n + 1 == MEMBERS || raised.count() == 0, "after {name}");
-    }
-    until(secs(20), "all members use what is new", || {
-        (0..MEMBERS).try_fold(true, |all, n| Ok(all && is_raised(&trio, n)?))
-    })?;
-    flow.runs(50, secs(20))?;
-    flow.stop().is_lossless()?;
-    trio.agree(G, 1)?.ike_only().are_still(&up.ike_only())?;
+    let program = binary()?;
+    let old = Build {
+        name: "old",
+        program: &program,
+        env: &[],
+    };
+    let new = Build {
+        name: "new",
+        env: &NEWER,
+        ..old
+    };
+    let mut rollout = Rollout::start(old)?;
+    rollout.switch(0, new)?;
+    let finalize = ["upgrade", "--finalize"];
+    says(&rollout.trio, 1, &finalize, &["failed", "upgrade m2, m3,"])?;
+    rollout.switch(1, new)?;
+    rollout.switch(2, new)?;
+    rollout.trio.doctor_says(2, &["not finalised"])?;
+    // Until then, a member can go back.
+    rollout.switch(2, old)?;
+    rollout.switch(2, new)?;
+    rollout.finalize()?;
+    says(
+        &rollout.trio,
+        0,
+        &["upgrade"],
+        &["format 2", "nothing is left"],
+    )?;
+    says(&rollout.trio, 0, &["audit"], &["FinalizeUpgrade"])?;
+    let (mut trio, losses) = rollout.stop()?;
+    trio.lost_nothing(&losses.report)?;
     // Neither the first start nor a clean restart alarms the operator.
     for member in &trio.members {
         log::has_no_warning(&member.log()?)?;
     }
-    // A downgrade is refused with an explanation.
+    // Now going back is refused with an explanation.
     trio.members[0].stop()?;
     trio.members[0].spawn(&[])?;
     until(secs(20), "the older version says what is wrong", || {
         let log = trio.members[0].log()?;
         Ok(log.contains("this program knows up to"))
     })?;
-    trio.members[0].kill9()?;
-    trio.members[0].start_again(&NEWER)?;
-    trio.agree(G, 1)?;
+    until(secs(20), "the wait says what is missing", || {
+        let parts = ["not healthy within 2 s", "m1 does not answer"];
+        says(&trio, 1, &["wait", "--timeout", "2"], &parts).map(|()| true)
+    })?;
     trio.finish().map(drop)
 }

@@ -23,6 +23,7 @@ mod runner;
 mod simulate;
 #[cfg(test)]
 mod tests;
+mod upgrade_from;
 
 use anyhow::Result;
 use clap::Parser;
@@ -71,6 +72,12 @@ enum Task {
     /// drained, and the cluster is scaled and upgraded. The run fails unless the same SAs carry
     /// traffic after every step. Needs Debian. Logs are under target/cluster-tests/kubernetes.
     Kubernetes(kubernetes::Args),
+    /// Upgrade a cluster from a commit to this tree under traffic, roll it back, and upgrade again
+    ///
+    /// Owners are killed while the builds are mixed, and the upgrade is finalised in the end. The
+    /// run fails unless the same SAs carry a strongSwan's traffic throughout, and prints the
+    /// losses.
+    UpgradeFrom(upgrade_from::Args),
     /// Write a release's state, backup, configuration and messages to cluster-tests/frozen
     ///
     /// Run it once, on the commit of the release. Tests then open these files with every later
@@ -115,6 +122,7 @@ fn main() -> Result<ExitCode> {
         Task::Guest(args) => args.run(),
         Task::GuestDrills(args) => args.run(),
         Task::Kubernetes(args) => args.run(),
+        Task::UpgradeFrom(args) => args.run(),
         Task::Freeze(args) => args.run(),
         Task::ImportScenarios { gateway, source } => exec(
             script("import-scenarios")

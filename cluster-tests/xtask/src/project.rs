@@ -5,7 +5,7 @@ use clap::ValueEnum;
 use std::{
     env,
     ffi::OsStr,
-    io,
+    fs, io,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -104,6 +104,19 @@ fn name_of(command: &Command) -> String {
 /// Builds all tests and the programs that they start.
 pub(crate) fn build_tests() -> Result<()> {
     run(&mut script("build"))
+}
+
+/// Writes the files of a commit to a new directory, and downloads its libraries. The files get the
+/// present time, so that cargo takes nothing that it has built before for theirs.
+pub(crate) fn unpack(commit: &str, tree: &Path) -> Result<()> {
+    let archive = tree.with_extension("tar");
+    fs::create_dir(tree)?;
+    run(command("git")
+        .current_dir(top())
+        .args(["archive", commit, "--output"])
+        .arg(&archive))?;
+    run(command("tar").current_dir(tree).arg("-xmf").arg(&archive))?;
+    run(cargo(&["fetch", "--quiet"]).current_dir(tree))
 }
 
 /// Fails unless this process may make network namespaces.

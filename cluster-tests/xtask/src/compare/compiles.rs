@@ -1,7 +1,7 @@
 //! The compile times of two commits, each from nothing. Downloads are not timed.
 
 use super::order;
-use crate::project::{cargo, command, run, top};
+use crate::project::{cargo, run, unpack};
 use anyhow::Result;
 use nix::sys::{
     resource::{UsageWho, getrusage},
@@ -75,18 +75,6 @@ impl Args {
         }
         Ok(())
     }
-}
-
-/// Writes the files of a commit to a new directory, and downloads its libraries.
-fn unpack(commit: &str, tree: &Path) -> Result<()> {
-    let archive = tree.with_extension("tar");
-    fs::create_dir(tree)?;
-    run(command("git")
-        .current_dir(top())
-        .args(["archive", commit, "--output"])
-        .arg(&archive))?;
-    run(command("tar").current_dir(tree).arg("-xf").arg(&archive))?;
-    run(cargo(&["fetch", "--quiet"]).current_dir(tree))
 }
 
 fn timed(tree: &Path, arguments: &[&str]) -> Result<Times> {

@@ -8,12 +8,12 @@ use super::{
     member_list::MemberList,
     meta::{log_id, vote},
     transport::{decode, encode},
-    types::{LogEntry, Membership, NodeId, ProposalBatch, RaftNode, SnapshotMeta, TypeConfig},
+    types::{Membership, NodeId, ProposalBatch, RaftNode, SnapshotMeta, TypeConfig},
 };
 use bytes::Bytes;
 use evergate_ownership::Promise;
 use openraft::{
-    EntryPayload,
+    Entry, EntryPayload,
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
         StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
@@ -63,7 +63,7 @@ fn replication() -> Vec<Sample> {
         number: 12,
         sealed: Bytes::from_static(b"sealed"),
     };
-    let entry = |index, payload| LogEntry {
+    let entry = |index, payload| Entry {
         log_id: log_id((7, index)),
         payload,
     };
