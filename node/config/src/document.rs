@@ -5,6 +5,7 @@ use crate::{
     schema::{Named, Shape, TableSchema, table},
     sources::INCLUDE,
     tables::{
+        acme::AcmeTable,
         admin::{AdminConfig, AdminTable},
         authentication::KnownCredentials,
         authority::AuthorityTable,
@@ -63,6 +64,8 @@ table! {
         radius: Named<RadiusTable>,
         /// Certification authorities, by name.
         authorities: Named<AuthorityTable>,
+        /// Certificates that the cluster orders by ACME, by name.
+        acme: Named<AcmeTable>,
         /// Pools of virtual addresses, by name.
         pools: Named<PoolTable>,
     }
@@ -189,6 +192,7 @@ impl Validator<'_> {
         let pools = self.pools(file.pools, &gateways);
         let (secrets, private_keys) = self.secrets(file.secrets);
         let authorities = self.authorities(file.authorities, !gateways.is_empty());
+        let acme = self.acme(file.acme);
         let ppks = self.ppks(file.ppks);
         let groups = file.users.0.iter();
         let groups: Vec<_> = groups
@@ -199,6 +203,7 @@ impl Validator<'_> {
             keys: &private_keys,
             ppks: &ppks,
             authorities: &authorities,
+            acme: &acme,
         };
         let radius = file.radius.0.into_iter();
         let radius = radius
@@ -213,6 +218,7 @@ impl Validator<'_> {
             radius,
             ppks,
             private_keys,
+            acme,
             former_authorities: Vec::new(),
             authorities,
             pools,

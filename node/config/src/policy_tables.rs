@@ -9,8 +9,8 @@ use crate::{
     tables::{ppk, radius},
 };
 use evergate_ike::policy::{
-    Authority, Connection, GatewayConfig, Policy, Pool, Ppk, PrivateKey, RadiusGroup,
-    RetransmitPolicy, SharedSecret, TunnelInterface, User,
+    AcmeCertificate, Authority, Connection, GatewayConfig, Policy, Pool, Ppk, PrivateKey,
+    RadiusGroup, RetransmitPolicy, SharedSecret, TunnelInterface, User,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, str::FromStr};
@@ -53,6 +53,7 @@ policy_tables! {
     Ppks = "ppks", "PPK";
     Radius = "radius", "RADIUS group";
     Authorities = "authorities", "authority";
+    Acme = "acme", "ACME certificate";
     Users = "users", "user";
     Connections = "connections", "connection";
 }
@@ -90,6 +91,7 @@ pub(crate) enum Entry<'a> {
     Radius(&'a RadiusGroup),
     /// The authorities of one file.
     Authority(&'a [Authority]),
+    Acme(&'a AcmeCertificate),
     User(&'a str, &'a User),
     Connection(&'a Connection),
 }
@@ -113,6 +115,7 @@ impl PolicyTable {
             secrets,
             ppks,
             private_keys,
+            acme,
             authorities,
             former_authorities: _,
             pools,
@@ -136,6 +139,7 @@ impl PolicyTable {
                 .chunk_by(|a, b| a.name == b.name)
                 .map(|same| (&same[0].name[..], Entry::Authority(same)))
                 .collect(),
+            Self::Acme => named!(acme, Acme).collect(),
             Self::Users => users
                 .iter()
                 .map(|(name, user)| (&name[..], Entry::User(name, user)))
@@ -197,6 +201,7 @@ impl Exporter<'_> {
             Entry::Ppk(ppk) => self.ppk(ppk).write(defaults),
             Entry::Radius(group) => self.radius_group(group).write(defaults),
             Entry::Authority(authorities) => self.authority(authorities).write(defaults),
+            Entry::Acme(wanted) => self.acme(wanted).write(defaults),
             Entry::User(name, user) => self.user(name, user).write(defaults),
             Entry::Connection(connection) => self.connection(connection).write(defaults),
         };
@@ -269,6 +274,7 @@ impl PresentTables {
             radius: source(PolicyTable::Radius).radius.clone(),
             authorities: source(PolicyTable::Authorities).authorities.clone(),
             former_authorities: Vec::new(),
+            acme: source(PolicyTable::Acme).acme.clone(),
             users: source(PolicyTable::Users).users.clone(),
             connections: source(PolicyTable::Connections).connections.clone(),
         };

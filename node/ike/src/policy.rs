@@ -3,6 +3,7 @@
 //! These are plain values. `evergate-config` parses them from text and reports error locations. The
 //! whole [`Policy`] is replicated as one versioned document.
 
+mod acme;
 mod authentication;
 mod eap;
 mod id_index;
@@ -15,6 +16,7 @@ mod rounds;
 mod users;
 mod widening;
 
+pub use acme::*;
 pub use authentication::*;
 pub use eap::*;
 pub(crate) use id_index::IdIndex;
@@ -55,6 +57,9 @@ pub struct Policy {
     pub ppks: Vec<Ppk>,
     /// Private keys.
     pub private_keys: Vec<PrivateKey>,
+    /// Certificates of ours that are ordered by ACME.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub acme: Vec<AcmeCertificate>,
     /// Certification authorities.
     pub authorities: Vec<Authority>,
     /// CAs of earlier policies that have revoked certificates, most recently removed first. They

@@ -8,6 +8,7 @@ use evergate_ike::{
     policy::{Authority, Connection, Policy, PublicCredential, RemoteAuth},
 };
 use evergate_model::UnixMillis;
+use std::net::Ipv4Addr;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -36,7 +37,8 @@ pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
         }
     }
     for connection in &policy.connections {
-        for (severity, text) in of_connection(connection, now) {
+        let found = of_connection(connection, now).into_iter();
+        for (severity, text) in found.chain(of_acme(policy, connection)) {
             all.push(Concern::new(severity, "connection", &connection.name, text));
         }
     }
@@ -123,6 +125,24 @@ fn of_connection(connection: &Connection, now: UnixMillis) -> Vec<(Severity, Str
         }));
     }
     all
+}
+
+/// Finds an ACME certificate that does not suit a connection, which only a document without the
+/// connection can cause.
+fn of_acme(policy: &Policy, connection: &Connection) -> Option<(Severity, String)> {
+    let mut rounds = 0..connection.rounds().0;
+    let (name, id) = rounds.find_map(|round| {
+        let name = connection.local_auth(round).acme()?;
+        let id = connection.own_identity(round, Ipv4Addr::UNSPECIFIED.into());
+        let wanted = policy.acme_certificate(name);
+        let is_named = wanted.is_some_and(|wanted| wanted.names.contains(&id));
+        (!is_named).then_some((name, id))
+    })?;
+    let text = format!(
+        "connection {:?}: there is no ACME certificate {name:?} for {id}: peers refuse us",
+        connection.name
+    );
+    Some((Severity::Error, text))
 }
 
 /// Reasons why peers would reject one of our chains.

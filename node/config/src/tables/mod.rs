@@ -2,6 +2,7 @@
 //! declaration of the table's keys, their validation into the policy or the local settings, and for
 //! a table of the policy the export from the policy to the table.
 
+pub(crate) mod acme;
 pub(crate) mod admin;
 pub(crate) mod authentication;
 pub(crate) mod authority;

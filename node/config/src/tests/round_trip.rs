@@ -29,6 +29,7 @@ secrets.spare = { file = "gw.key" }
 ppks.q = { ids = ["a.test"], secret = "the hidden one" }
 authorities.ca = { cacert = "ca.pem" }
 authorities.spare = { cacert = "ca.pem" }
+acme.spare = { names = ["gw.test"], directory = "https://ca.test/spare" }
 users.carol = { password = "the hidden one" }
 pools.v4 = { addrs = "10.9.1.0/24", encrypted_dns = [{ name = "dns.test", addrs = ["10.9.0.53"] }] }
 pools.spare = { dhcp = {}, groups = ["a.test"] }
@@ -67,7 +68,7 @@ remote = { ipseckey = true, id = "gw.test" }
 "#;
 
 /// Texts of all kinds. A key with a new kind of text needs a sample here.
-const TEXTS: [&str; 30] = [
+const TEXTS: [&str; 31] = [
     "a.test",
     "*.test",
     "Bob@A.test",
@@ -93,6 +94,7 @@ const TEXTS: [&str; 30] = [
     "spare",
     "20Mbit",
     "http://ca.test/list",
+    "https://ca.test/directory",
     "/bin/true 'a b'",
     "/query{?dns}",
     "doq",

@@ -223,6 +223,7 @@ pub(crate) fn signing(credential: Credential) -> Authentication {
         local: LocalAuth::Pubkey {
             constraint: Constraint::default(),
             credentials: vec![credential],
+            acme: None,
         },
         remote: pubkey(),
 

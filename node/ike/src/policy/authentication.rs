@@ -91,8 +91,11 @@ pub enum LocalAuth {
     Pubkey {
         /// The signature schemes that we may use.
         constraint: Constraint,
-        /// Our certificates and raw public keys, the preferred one first; never empty.
+        /// Our certificates and raw public keys, the preferred one first; empty only with `acme`.
         credentials: Vec<Credential>,
+        /// The name of an ACME certificate. [`Policy::add_issued`] adds it to `credentials`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        acme: Option<String>,
     },
     /// By EAP.
     Eap(Box<LocalEap>),

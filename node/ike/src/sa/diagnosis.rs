@@ -265,7 +265,9 @@ impl Failure {
                 }
                 _ => FailureReason::Login,
             },
-            Self::NoSecret { .. } | Self::NoScheme | Self::Signing => FailureReason::OwnCredentials,
+            Self::NoSecret { .. } | Self::NoScheme | Self::NotIssued(_) | Self::Signing => {
+                FailureReason::OwnCredentials
+            }
             Self::NoAddress(_) | Self::OwnAddressInUse { .. } => FailureReason::NoAddress,
             Self::NotUnique => FailureReason::NotUnique,
             Self::Ticket(_) => FailureReason::Ticket,
@@ -356,6 +358,7 @@ impl Failure {
             Self::Certificate { error, .. } => certificate_advice(error),
             Self::Login { why, .. } => login_advice(why)?,
             Self::NoScheme => "widen local.auth, or use a key that the peer accepts",
+            Self::NotIssued(_) => "`ctl certificates` shows the state of the order",
             Self::UnknownPpk => "give both ends the same entry in ppks, and see ppk_intermediate",
             Self::PpkDiffers(_) => "give both ends the same secret in ppks",
             Self::Rounds => "configure the same rounds on both ends",

@@ -96,6 +96,9 @@ pub enum Failure {
         "no local certificate can be used: no signature algorithm for it is acceptable to both the peer and the connection"
     )]
     NoScheme,
+    /// Our only certificate is the ACME certificate of this name, which does not exist yet.
+    #[error("our certificate has not been issued yet: acme.{0}")]
+    NotIssued(String),
     /// A post-quantum pre-shared key is required, and there is none that both ends know.
     #[error(
         "a post-quantum pre-shared key is missing: it is required, or the peer named one that is not known"
@@ -259,7 +262,7 @@ impl Failure {
     pub(super) fn is_local(&self) -> bool {
         match self {
             Self::NoAddress(_) | Self::OwnAddressInUse { .. } => true,
-            Self::Signing | Self::Unconfigured(_) => true,
+            Self::Signing | Self::NotIssued(_) | Self::Unconfigured(_) => true,
             Self::Certificate { error, .. } => **error == CertificateError::RevocationUnknown,
             _ => false,
         }

@@ -4,7 +4,7 @@ use crate::{files::without_bom, stored::StoredValue, validator::Validator};
 use evergate_ike::{
     certificate::{Certificate, MAX_RAW_KEY},
     identity::Identity,
-    policy::{Authority, Credential, Ppk, PrivateKey, PublicCredential},
+    policy::{AcmeCertificate, Authority, Credential, Ppk, PrivateKey, PublicCredential},
     signature::{KeyKind, is_same_key},
 };
 use rustls_pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
@@ -16,6 +16,7 @@ pub(crate) struct KnownCredentials<'a> {
     pub(crate) keys: &'a [PrivateKey],
     pub(crate) ppks: &'a [Ppk],
     pub(crate) authorities: &'a [Authority],
+    pub(crate) acme: &'a [AcmeCertificate],
 }
 
 impl Validator<'_> {

@@ -221,11 +221,12 @@ fn contradiction(auth: &Authentication) -> Option<&'static str> {
     let serves_tls = theirs.is_some_and(|eap| eap.server.methods().contains(&EapMethod::Tls));
     let uses_tls = ours.is_some_and(|eap| eap.methods.contains(&EapMethod::Tls));
     let is_relayed = theirs.is_some_and(|eap| matches!(eap.server, EapServer::Radius(_)));
+    let has_certificate = !auth.local.credentials().is_empty() || auth.local.acme().is_some();
     match (ours, theirs) {
         (Some(_), Some(_)) if !(is_relayed || serves_tls && uses_tls) => Some(
             "a password does not authenticate a gateway (RFC 5998), expected eap-tls at both ends",
         ),
-        (None, Some(_)) if serves_tls && auth.local.credentials().is_empty() => {
+        (None, Some(_)) if serves_tls && !has_certificate => {
             Some("eap-tls needs our certificate too, expected local.certs")
         }
         (Some(_), None) if uses_tls && auth.remote == RemoteAuth::Psk => {

@@ -10,7 +10,7 @@ pub use ipseckey::own_ipseckey_records;
 use crate::{
     Severity,
     exporter::Exporter,
-    schema::{OneOrMore, Shape, Textual, Tracked, items, keywords, table},
+    schema::{OneOrMore, Shape, Textual, Tracked, items, keywords, table, unplaced},
     stored::StoredValue,
     validator::Validator,
     values::Password,
@@ -40,13 +40,16 @@ table! {
         /// `"eap-mschapv2"`, `"eap-tls"` or `"eap"`. `"eap"` is either method, as far as there is a
         /// password or a certificate. On a gateway, EAP here means that the gateway signs nothing
         /// ([EAP-only](../how-to/remote-access.md#eap-only)).
-        #[absent("`\"pubkey\"` with `certs` or `pubkeys`, else `\"psk\"`")]
+        #[absent("`\"pubkey\"` with `acme`, `certs` or `pubkeys`, else `\"psk\"`")]
         auth: Option<AuthSetting>,
         /// Our [identity](#identities). The certificate should contain it, or peers will reject the
         /// certificate. If this key is omitted, an initiator may also ask for any name or address
-        /// that is in all our `certs`.
-        #[absent("the subject of our certificate, or our outer address")]
+        /// that is in all our `certs`, unless there is `acme`.
+        #[absent("the first name of `acme`, the subject of our certificate, or our outer address")]
         id: Option<Identity>,
+        /// The name of an `[acme.NAME]` table. Once its certificate is issued, it comes before
+        /// `certs`.
+        acme: Option<Spanned<String>>,
         /// Our certificates, for signature authentication and EAP-TLS. The first one compatible
         /// with the peer and `auth` is used, preferring one that the peer requests. Each file is
         /// PEM, with the intermediates in any order unless they are in `[authorities]`, a single
@@ -189,7 +192,7 @@ impl Validator<'_> {
         known: &KnownCredentials<'_>,
     ) -> (LocalRound, Vec<LocalRound>) {
         let mut rounds = tables.iter().map(|table| LocalRound {
-            id: table.id.clone(),
+            id: self.local_identity(table, known.acme),
             auth: self.local_auth(name, table, known),
         });
         let first = rounds.next().unwrap_or(LocalRound {
@@ -223,10 +226,16 @@ impl Validator<'_> {
         local: &LocalTable,
         known: &KnownCredentials<'_>,
     ) -> LocalAuth {
+        if let Some(acme) = &local.acme
+            && !matches!(method(local.auth.as_ref(), true), AuthSetting::Pubkey(_))
+        {
+            let what = "acme is for signatures, expected auth = \"pubkey\"";
+            self.error(acme.span(), what);
+        }
         if let Some(setting) = EapSetting::of(local.auth.as_ref()) {
             return self.local_eap(name, setting, local, known);
         }
-        let has_keys = !local.certs.is_empty() || !local.pubkeys.is_empty();
+        let has_keys = local.acme.is_some() || !local.certs.is_empty() || !local.pubkeys.is_empty();
         let AuthSetting::Pubkey(constraint) = method(local.auth.as_ref(), has_keys) else {
             for (key, files) in [("certs", &local.certs), ("pubkeys", &local.pubkeys)] {
                 for file in files {
@@ -250,6 +259,7 @@ impl Validator<'_> {
         LocalAuth::Pubkey {
             constraint,
             credentials,
+            acme: local.acme.clone().map(Spanned::into_inner),
         }
     }
 
@@ -368,12 +378,13 @@ impl Exporter<'_> {
 
     fn local(&mut self, connection: &str, LocalRound { id, auth }: LocalRound) -> LocalTable {
         let (mut eap_id, mut aaa_id, mut nt_hash) = (None, None, None);
-        let (auth, credentials) = match auth {
-            LocalAuth::Psk => (AuthSetting::Psk, Vec::new()),
+        let (auth, credentials, acme) = match auth {
+            LocalAuth::Psk => (AuthSetting::Psk, Vec::new(), None),
             LocalAuth::Pubkey {
                 constraint,
                 credentials,
-            } => (AuthSetting::Pubkey(constraint), credentials),
+                acme,
+            } => (AuthSetting::Pubkey(constraint), credentials, acme),
             LocalAuth::Eap(eap) => {
                 let (methods, credentials);
                 LocalEap {
@@ -383,7 +394,11 @@ impl Exporter<'_> {
                     nt_hash,
                     credentials,
                 } = *eap;
-                (AuthSetting::Eap(EapSetting::with(&methods)), credentials)
+                (
+                    AuthSetting::Eap(EapSetting::with(&methods)),
+                    credentials,
+                    None,
+                )
             }
         };
         let (mut certs, mut pubkeys) = (Vec::new(), Vec::new());
@@ -399,6 +414,7 @@ impl Exporter<'_> {
         LocalTable {
             auth: self.unless(auth, &AuthSetting::Psk),
             id,
+            acme: acme.map(unplaced),
             certs,
             pubkeys,
             eap_id,

@@ -167,10 +167,14 @@ impl StepContext<'_, '_> {
         let LocalAuth::Pubkey {
             constraint,
             credentials,
+            acme,
         } = local
         else {
             return Err(Failure::NoScheme);
         };
+        if let Some(name) = acme.as_ref().filter(|_| credentials.is_empty()) {
+            return Err(Failure::NotIssued(name.clone()));
+        }
         let verifiable = verifiable(credentials, constraint, hashes, (asked, announced));
         let usable = || verifiable.iter().copied();
         let (credential, choice) = usable()
