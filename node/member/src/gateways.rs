@@ -4,7 +4,6 @@ use crate::{capabilities, handovers::Handovers};
 use evergate_gateway::service::{GatewayService, ServiceParts};
 use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_model::GatewayId;
-use evergate_state::State;
 use evergate_sync::RwLock;
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use tokio::sync::watch;
@@ -112,11 +111,12 @@ impl Gateways {
         self.get(gateway)
     }
 
-    /// Activates a policy, restricted to the capabilities of all members, and updates routes and
-    /// timers.
+    /// Activates a policy, with its ACME certificates and restricted to the capabilities of all
+    /// members, and updates routes and timers.
     pub(crate) async fn adopt_policy(&self, policy: &Arc<Policy>) {
         let parts = &self.parts;
-        let policy = capabilities::narrowed(policy, parts.log.read(State::capabilities));
+        let (acme, can) = parts.log.read(|s| (Arc::clone(s.acme()), s.capabilities()));
+        let policy = capabilities::narrowed(&acme.added_to(policy), can);
         parts.policy.store(Arc::clone(&policy));
         crate::marked::follow_policy(&policy);
         (parts.protection).set_policy(&parts.plane, &policy, &parts.log);

@@ -244,7 +244,8 @@ impl MemberParts {
         local: Arc<LocalContext>,
         admission: AdmissionControl,
     ) -> anyhow::Result<ServiceParts> {
-        let policy = (self.log).read(|s| capabilities::narrowed(s.policy(), s.capabilities()));
+        let policy = (self.log)
+            .read(|s| capabilities::narrowed(&s.acme().added_to(s.policy()), s.capabilities()));
         let exchanges = KeyExchangePool::start().context(NO_THREADS)?;
         let admission = Arc::new(admission);
         let cpus = || thread::available_parallelism().map_or(1, usize::from);

@@ -155,6 +155,8 @@ impl State {
             Command::RefundLogin { attempt, count } => Ok(self.refund_login(attempt, *count)),
             Command::AdvanceHalfOpen { epoch, step } => self.advance_half_open(*epoch, step),
             Command::ForgetLoginFailures(of) => Ok(self.forget_login_failures(of)),
+            Command::AdvanceOrder(attempt, step) => self.advance_order(attempt, step),
+            Command::RenewCertificate(name) => self.renew_certificate(name),
             Command::RotateSecret {
                 purpose,
                 expected,

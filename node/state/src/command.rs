@@ -1,5 +1,6 @@
 //! Commands on the replicated state, and their outcomes.
 
+use crate::acme::{AcmeAttempt, AcmeStep};
 use crate::api_tokens::{ApiToken, CertificateTag};
 use crate::audit::AuditEntry;
 use crate::capabilities::MemberCapabilities;
@@ -436,6 +437,10 @@ pub enum Command {
         /// SHA-256 of the token.
         digest: [u8; 32],
     },
+    /// Records a step of an attempt to get a certificate by ACME.
+    AdvanceOrder(AcmeAttempt, Box<AcmeStep>),
+    /// Makes the ACME certificate of this name due now, also after failed orders.
+    RenewCertificate(String),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -605,6 +610,12 @@ pub enum Refusal {
     /// The user is not as the command expects.
     #[error("user {0:?} was changed meanwhile")]
     StaleUser(String),
+    /// The attempt to get this ACME certificate has ended, or another process continues it.
+    #[error("the order of ACME certificate {0:?} has ended, or another member continues it")]
+    StaleOrder(String),
+    /// The policy has no ACME certificate of this name.
+    #[error("there is no ACME certificate {0:?}")]
+    UnknownCertificate(String),
     /// A login has to wait because of earlier failures.
     #[error("there were too many failed logins")]
     Throttled,

@@ -23,6 +23,7 @@
 //! # Ok::<(), evergate_state::SnapshotError>(())
 //! ```
 
+mod acme;
 mod api_tokens;
 mod apply;
 mod assertions;
@@ -61,6 +62,7 @@ mod tickets;
 mod usage;
 mod users;
 
+pub use acme::{Acme, AcmeAccount, AcmeAttempt, AcmeEntry, AcmeOrder, AcmeStep, IssuedCertificate};
 pub use api_tokens::{ApiRole, ApiToken, CertificateTag};
 pub use audit::{AuditEntry, AuditResult};
 pub use capabilities::MemberCapabilities;

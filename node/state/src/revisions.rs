@@ -181,6 +181,7 @@ impl State {
         former.truncate(MAX_REVISIONS - 1);
         self.prune_evacuations();
         self.adopt_sessions();
+        self.adopt_acme();
         let text = format!("policy version {version} was applied by {author}");
         self.note(Event::new(at, EventKind::ConfigApplied, "", text));
         Ok(Outcome::Applied)

@@ -1,6 +1,7 @@
 //! The replicated state and its accessors.
 
 use crate::{
+    acme::Acme,
     api_tokens::{ApiToken, CertificateTag},
     audit::AuditLog,
     capabilities::MemberCapabilities,
@@ -142,6 +143,7 @@ pub(crate) struct Body {
     pub(crate) user_changes: u64,
     pub(crate) bars: Bars,
     pub(crate) logins: LoginLimits,
+    pub(crate) acme: Arc<Acme>,
 }
 
 impl State {

@@ -86,7 +86,7 @@ pub(crate) struct MemberContext {
 /// A process's membership in its cluster.
 pub struct Coordinator {
     /// This process.
-    pub(crate) me: Owner,
+    pub me: Owner,
     /// Raft.
     pub cluster: Cluster,
     timing: LeaseTiming,

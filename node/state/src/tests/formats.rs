@@ -301,6 +301,15 @@ fn trials() -> Vec<Command> {
     ]
 }
 
+/// Orders of an ACME certificate, of which the last is in progress.
+fn orders() -> Vec<Command> {
+    let first = Entry {
+        at: UnixMillis(1),
+        commands: begin(),
+    };
+    acme::history(after(&[first]).policy())
+}
+
 /// A history that covers every kind of data.
 fn history() -> Vec<Entry> {
     let entries = [
@@ -311,6 +320,7 @@ fn history() -> Vec<Entry> {
         members(),
         administration(),
         trials(),
+        orders(),
     ];
     let entries = entries.into_iter().zip(1u64..);
     let entry = |(commands, n)| Entry {
@@ -405,6 +415,8 @@ fn each_command_is_in_a_history() {
         Command::ConfirmPolicy(_) => 50,
         Command::RevertPolicy(_) => 51,
         Command::ClaimToken { .. } => 53,
+        Command::AdvanceOrder(..) => 54,
+        Command::RenewCertificate(_) => 55,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -413,5 +425,5 @@ fn each_command_is_in_a_history() {
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..54).collect::<Vec<_>>());
+    assert_eq!(seen, (0..56).collect::<Vec<_>>());
 }

@@ -1,6 +1,7 @@
 //! Rules one by one, and properties over random histories.
 
 mod abilities;
+mod acme;
 mod administration;
 mod assignments;
 mod devices;

@@ -91,8 +91,9 @@ struct GatewaySupervisor {
     leaving: bool,
     /// The last time a lease was valid while releasing a gateway.
     leased: Option<Instant>,
-    /// The active policy version and the capabilities common to all members.
-    policy: (u64, MemberCapabilities),
+    /// The active policy version, the capabilities common to all members, and the number of ACME
+    /// certificates issued.
+    policy: (u64, MemberCapabilities, u64),
 }
 
 /// Serves the gateways assigned to this process until cancelled, then releases them all.
@@ -112,7 +113,8 @@ pub(super) async fn run(
     let mut applied = replica.applied();
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let policy = replica.read(|s| (s.policy_version(), s.capabilities()));
+    // A certificate may have been issued since the services got their policy.
+    let policy = replica.read(|s| (s.policy_version(), s.capabilities(), 0));
     let mut supervisor = GatewaySupervisor {
         coordinator: Arc::clone(&coordinator),
         gateways,
@@ -196,7 +198,11 @@ impl GatewaySupervisor {
     /// Adopts changes to the replicated policy and cookie secrets.
     async fn adopt(&mut self) {
         let (known, policy, cookies) = self.replica.read(|state| {
-            let known = (state.policy_version(), state.capabilities());
+            let known = (
+                state.policy_version(),
+                state.capabilities(),
+                state.acme().issued(),
+            );
             let news = known != self.policy;
             let policy = news.then(|| Arc::clone(state.policy()));
             (known, policy, state.secrets().cookies())
