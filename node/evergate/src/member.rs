@@ -148,6 +148,7 @@ async fn start_all(
     };
     evergate_admin::enrolment::answer_new_hosts(&running, config);
     drop(starting);
+    evergate_acme::start(&running);
     if let Some(telemetry) = observers.telemetry {
         telemetry.observe(&running, logging::dropped_lines)?;
     }

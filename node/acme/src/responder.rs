@@ -1,0 +1,177 @@
+//! Keeps a port open at the addresses of the gateways that this process serves, while a challenge
+//! is pending, and tells the member that orders.
+
+use crate::{
+    attempt::{commit, failure},
+    listener::{self, Answers},
+};
+use anyhow::anyhow;
+use evergate_catalog::log;
+use evergate_member::{gateways::ServedGateway, running::RunningMember};
+use evergate_state::{AcmeAttempt, AcmeStep, State};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    io::ErrorKind,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
+
+/// The advice for a port that another program has.
+const PORT_IN_USE: &str = "; stop the program that has the port, or set another `port` and have \
+                           that program forward /.well-known/acme-challenge/ to it";
+
+/// The part that the owner of one gateway has in an order.
+struct Duty {
+    attempt: AcmeAttempt,
+    addresses: Vec<SocketAddr>,
+    challenges: Answers,
+    /// Whether the state knows that the gateway's challenges are answered.
+    is_reported: bool,
+}
+
+/// The open ports.
+#[derive(Default)]
+struct Listeners {
+    open: BTreeMap<SocketAddr, AbortOnDropHandle<()>>,
+    answers: watch::Sender<Answers>,
+}
+
+/// Runs until the log ends.
+pub(crate) async fn run(node: Arc<RunningMember>) {
+    let (mut applied, mut served) = (node.replica.applied(), node.gateways.served());
+    let mut listeners = Listeners::default();
+    loop {
+        let all = node.replica.read(|state| duties(state, &served.borrow()));
+        for closed in listeners.keep_only(&all) {
+            // The port is free only when its task has ended.
+            closed.abort();
+            let _ = closed.await;
+        }
+        for duty in all {
+            let step = match listeners.open(&duty.addresses, &node.name) {
+                Ok(()) if duty.is_reported => continue,
+                Ok(()) => AcmeStep::Listening,
+                Err(error) => failure(&duty.attempt.name, &error, Duration::ZERO),
+            };
+            // If this fails, the next change repeats it.
+            let _ = commit(&node, &duty.attempt, step).await;
+        }
+        let changed = tokio::select! {
+            changed = applied.changed() => changed,
+            changed = served.changed() => changed,
+        };
+        if changed.is_err() {
+            return;
+        }
+    }
+}
+
+fn duties(state: &State, served: &[ServedGateway]) -> Vec<Duty> {
+    let mut all = Vec::new();
+    for (wanted, entry) in state.acme().of(state.policy()) {
+        let Some(order) = entry.order.as_ref().filter(|o| !o.challenges.is_empty()) else {
+            continue;
+        };
+        all.extend(served.iter().map(|gateway| Duty {
+            attempt: AcmeAttempt {
+                name: wanted.name.clone(),
+                number: entry.attempt,
+                gateway: gateway.id,
+                epoch: gateway.epoch,
+            },
+            addresses: addresses(gateway, served, wanted.port),
+            challenges: order.challenges.clone(),
+            is_reported: order.listening.contains(&gateway.id),
+        }));
+    }
+    all.retain(|duty| state.is_current_attempt(&duty.attempt));
+    all
+}
+
+/// The local addresses at which the CA reaches a gateway. A standalone member, or one behind a load
+/// balancer, may be reached at any. That socket then serves all gateways, as it excludes others.
+fn addresses(gateway: &ServedGateway, served: &[ServedGateway], port: u16) -> Vec<SocketAddr> {
+    let is_anywhere = |g: &ServedGateway| g.config.as_ref().is_none_or(|c| c.forwarded.is_some());
+    let hosts: Vec<IpAddr> = match &gateway.config {
+        Some(config) if !served.iter().any(is_anywhere) => {
+            config.outer.iter().map(|net| net.addr()).collect()
+        }
+        _ => vec![Ipv6Addr::UNSPECIFIED.into()],
+    };
+    let at_port = |host| SocketAddr::new(host, port);
+    hosts.into_iter().map(at_port).collect()
+}
+
+impl Listeners {
+    /// Takes over the answers of these duties. Returns the listeners that none of them needs.
+    fn keep_only(&mut self, duties: &[Duty]) -> Vec<AbortOnDropHandle<()>> {
+        let answers = duties.iter().flat_map(|duty| duty.challenges.clone());
+        self.answers.send_replace(answers.collect());
+        let is_needed = |address: &SocketAddr| duties.iter().any(|d| d.addresses.contains(address));
+        let unneeded = self.open.extract_if(.., |address, _| !is_needed(address));
+        unneeded.map(|(_, task)| task).collect()
+    }
+
+    fn open(&mut self, addresses: &[SocketAddr], member: &str) -> anyhow::Result<()> {
+        for &address in addresses {
+            let Entry::Vacant(vacant) = self.open.entry(address) else {
+                continue;
+            };
+            let socket = listener::bind(address).map_err(|error| {
+                let advice = match error.kind() {
+                    ErrorKind::AddrInUse => PORT_IN_USE,
+                    _ => "",
+                };
+                anyhow!("member {member} cannot answer challenges at {address}: {error}{advice}")
+            })?;
+            log!(AcmeListening, "answering ACME challenges at {address}");
+            let task = tokio::spawn(listener::serve(socket, self.answers.subscribe()));
+            vacant.insert(AbortOnDropHandle::new(task));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use evergate_ike::policy::{ForwardedPorts, GatewayConfig};
+    use evergate_model::GatewayId;
+
+    #[test]
+    fn only_the_outer_addresses_are_opened_if_the_member_has_them() {
+        let gateway = |forwarded| ServedGateway {
+            id: GatewayId(1),
+            epoch: 1,
+            config: Some(GatewayConfig {
+                id: GatewayId(1),
+                name: "g".to_owned(),
+                outer: vec![
+                    "192.0.2.2/24".parse().unwrap(),
+                    "2001:db8::2/64".parse().unwrap(),
+                ],
+                inner: vec!["10.9.0.1/24".parse().unwrap()],
+                forwarded,
+            }),
+        };
+        let balanced = gateway(Some(ForwardedPorts {
+            ike_port: 1500,
+            nat_port: 1501,
+        }));
+        let standalone = ServedGateway {
+            config: None,
+            ..gateway(None)
+        };
+        for (served, expected) in [
+            (vec![gateway(None)], "[192.0.2.2:80, [2001:db8::2]:80]"),
+            (vec![gateway(None), balanced], "[[::]:80]"),
+            (vec![standalone], "[[::]:80]"),
+        ] {
+            let found = addresses(&served[0], &served, 80);
+            assert_eq!(format!("{found:?}"), expected);
+        }
+    }
+}
