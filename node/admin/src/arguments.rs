@@ -5,8 +5,8 @@ use evergate_proto::admin::{
     ChangeOptions, ConfirmConfigRequest, CreateResourceRequest, CreateTokenRequest,
     DeleteResourceRequest, DrainGatewaysRequest, DrainMemberRequest, FinalizeUpgradeRequest,
     InitiateRequest, MoveGatewayRequest, PromoteMemberRequest, RedirectRequest, RekeyRequest,
-    ReloadCredentialsRequest, RemoveMemberRequest, RemoveUserRequest, Replacement,
-    RevokeTokenRequest, RollBackConfigRequest, SetLogFilterRequest, TerminateRequest,
+    ReloadCredentialsRequest, RemoveMemberRequest, RemoveUserRequest, RenewCertificateRequest,
+    Replacement, RevokeTokenRequest, RollBackConfigRequest, SetLogFilterRequest, TerminateRequest,
     UnblockRequest, UpdateResourceRequest, UpdateUserRequest, capture_request, rekey_request,
     terminate_request,
 };
@@ -106,6 +106,7 @@ arguments! {
     ReloadCredentialsRequest: ;
     RemoveMemberRequest: name, force;
     RemoveUserRequest: name, forget;
+    RenewCertificateRequest: name;
     RevokeTokenRequest: name;
     RollBackConfigRequest: version, expected_version, force, confirm_within_seconds;
     SetLogFilterRequest: filter;

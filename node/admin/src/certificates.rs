@@ -9,7 +9,8 @@ use evergate_ike::{
     proposal,
 };
 use evergate_proto::admin::{self, ListAlgorithmsResponse, ListAuthoritiesResponse};
-use std::collections::BTreeMap;
+use evergate_state::Acme;
+use std::{collections::BTreeMap, sync::Arc};
 use x509_cert::{der::Decode, name::RdnSequence};
 
 /// Users that are listed for a certificate. A gateway's own certificate may serve thousands of
@@ -52,8 +53,10 @@ pub(crate) fn name(der: &[u8]) -> String {
     clipped(&parts.join(", "))
 }
 
-/// Every certificate of a policy once, the one that expires first at the top.
-pub(crate) fn list(policy: &Policy) -> Vec<admin::Certificate> {
+/// Every certificate of a policy once, with those issued by ACME. The one that expires first is at
+/// the top.
+pub(crate) fn list(policy: &Arc<Policy>, acme: &Acme) -> Vec<admin::Certificate> {
+    let policy = acme.added_to(policy);
     let mut users: BTreeMap<&[u8], Vec<String>> = BTreeMap::new();
     let mut add = |der, user| users.entry(der).or_default().push(user);
     for authority in &policy.authorities {
@@ -61,6 +64,11 @@ pub(crate) fn list(policy: &Policy) -> Vec<admin::Certificate> {
             &authority.certificate[..],
             format!("authority {}", authority.name),
         );
+    }
+    for (wanted, entry) in acme.of(&policy) {
+        for der in entry.certificate.iter().flat_map(|issued| &issued.chain) {
+            add(&der[..], format!("acme {}", wanted.name));
+        }
     }
     for connection in &policy.connections {
         let (auth, name) = (&connection.auth, &connection.name);
@@ -110,6 +118,7 @@ pub(crate) fn list(policy: &Policy) -> Vec<admin::Certificate> {
             ca: certificate.is_ca,
             used_by,
             der: certificate.der,
+            acme: None,
         })
     });
     let mut all: Vec<_> = described.collect();

@@ -1,6 +1,6 @@
 //! The connection that admits a user, as far as the user's client must know it.
 
-use crate::{AdminError, blocking, config};
+use crate::{AdminError, acme, blocking};
 use evergate_ike::{
     certificate::Certificate,
     identity::IdPattern,
@@ -20,8 +20,8 @@ pub(crate) async fn get(
 ) -> Result<ClientSettings, AdminError> {
     let name = user_name(&request.user);
     let user = name.and_then(|name| node.replica.read(|state| state.user_entry(&name).cloned()));
-    let policy = config::current(node);
-    blocking(move || find(&policy, &request, user.as_ref())).await?
+    let (policy, orders) = acme::current(node);
+    blocking(move || find(&orders.added_to(&policy), &request, user.as_ref())).await?
 }
 
 /// Describes the first connection that admits the user, or returns why the closest match does not.
@@ -117,7 +117,10 @@ fn describe(
 ) -> Result<ClientSettings, AdminError> {
     let lacks =
         |what| AdminError::Refused(format!("connection {:?} has no {what}", connection.name));
-    let chain = chain(connection).ok_or_else(|| lacks("local.certs, which clients need"))?;
+    let chain = chain(connection).ok_or_else(|| match connection.auth.local.acme() {
+        Some(_) => lacks("certificate yet; `ctl certificates` shows the state of its order"),
+        None => lacks("local.certs, which clients need"),
+    })?;
     let is_tunnel = |child: &&ChildConfig| !child.remote_ts.is_empty();
     let child = connection.children.iter().find(is_tunnel);
     let child = child.ok_or_else(|| lacks("child"))?;

@@ -2,6 +2,7 @@
 //! diagnostics ([`check`], `ctl doctor`).
 
 mod access;
+mod acme;
 mod arguments;
 mod audit;
 mod background;

@@ -3,6 +3,7 @@
 use crate::{
     AdminError,
     access::{self, Call, tokens},
+    acme,
     arguments::Arguments,
     audit::{self, Audited},
     backup, blocked, blocking, capture, certificates, cluster,
@@ -463,9 +464,14 @@ impl Admin for AdminService {
         &self,
         _: Request<ListCertificatesRequest>,
     ) -> Reply<Self::ListCertificatesStream> {
-        let policy = config::current(&self.node);
-        let all = blocking(move || certificates::list(&policy)).await?;
-        Ok(items(stream::iter(all)))
+        Ok(items(stream::iter(acme::list(&self.node).await?)))
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<RenewCertificateRequest>,
+    ) -> Reply<RenewCertificateResponse> {
+        self.audited(request, |node, r| acme::renew(node, r)).await
     }
 
     async fn list_authorities(

@@ -117,7 +117,7 @@ subjects! {
     /// A member stops serving. The disk with its state is nearly full, is slow, or hangs.
     Disk = "disk",
     /// Peers or members will soon fail to connect. A member's certificate, or the cluster CA's, has
-    /// expired or will soon.
+    /// expired or will soon. Or an [ACME certificate](certificates.md#acme) cannot be ordered.
     Certificate = "certificate",
     /// No symptom. The data planes of the members support different features.
     Abilities = "abilities",

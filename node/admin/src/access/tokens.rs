@@ -164,9 +164,9 @@ pub(crate) fn list(node: &RunningMember, tls: Option<&ApiTls>) -> ListTokensResp
 pub(crate) async fn commit(node: &RunningMember, command: Command) -> Result<(), AdminError> {
     let proposed = node.gateways.parts.log.propose(command);
     match tokio::time::timeout(COMMIT_TIMEOUT, proposed).await {
-        Ok(Ok(Outcome::Refused(why @ Refusal::UnknownApiToken(_)))) => {
-            Err(AdminError::NotFound(why.to_string()))
-        }
+        Ok(Ok(Outcome::Refused(
+            why @ (Refusal::UnknownApiToken(_) | Refusal::UnknownCertificate(_)),
+        ))) => Err(AdminError::NotFound(why.to_string())),
         Ok(Ok(Outcome::Refused(why @ Refusal::StaleUser(_)))) => {
             Err(AdminError::Superseded(why.to_string()))
         }

@@ -175,7 +175,9 @@ async fn shared(node: &Arc<RunningMember>) -> Vec<(Subject, Severity, String)> {
     let concerns = spawn_blocking(move || review::policy(&policy, calendar())).await;
     let concerns = concerns.unwrap_or_default().into_iter();
     let concerns = concerns.map(|c| (Subject::Policy, severity(c.severity), c.text));
-    concerns.chain(found).collect()
+    let of_acme = crate::acme::findings(node).into_iter();
+    let of_acme = of_acme.map(|(severity, text)| (Subject::Certificate, severity, text));
+    concerns.chain(found).chain(of_acme).collect()
 }
 
 async fn ask(node: &RunningMember, member: &MemberStatus) -> Result<Examination, AdminError> {

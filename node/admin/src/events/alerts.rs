@@ -2,7 +2,7 @@
 //! replicated, so a new leader neither repeats nor forgets an alert.
 
 use super::condition::Found;
-use crate::{certificates, config, error::clipped, pools};
+use crate::{acme, certificates, error::clipped, pools};
 use evergate_config::review::renewal_overdue;
 use evergate_gateway::clock::calendar;
 use evergate_member::running::RunningMember;
@@ -19,7 +19,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 /// Checks forever, whenever this member leads.
 pub(crate) async fn keep(node: Arc<RunningMember>) {
-    let (mut suspected, mut known) = (Vec::<Alert>::new(), (0, Vec::new()));
+    let (mut suspected, mut known) = (Vec::<Alert>::new(), ((0, 0), Vec::new()));
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         if !node.coordinator.leads() || node.coordinator.quorum.lost_for().is_some() {
@@ -28,10 +28,10 @@ pub(crate) async fn keep(node: Arc<RunningMember>) {
         }
         let (version, raised) = node
             .replica
-            .read(|s| (s.policy_version(), s.alerts().to_vec()));
+            .read(|s| ((s.policy_version(), s.acme().issued()), s.alerts().to_vec()));
         if known.0 != version {
-            let policy = config::current(&node);
-            let listed = crate::blocking(move || certificates::list(&policy)).await;
+            let (policy, orders) = acme::current(&node);
+            let listed = crate::blocking(move || certificates::list(&policy, &orders)).await;
             known = (version, listed.unwrap_or_default());
         }
         let scarce = scarce(pools::list(&node).await);

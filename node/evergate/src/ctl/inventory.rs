@@ -1,4 +1,4 @@
-//! Commands that list what is configured and in use, and `unblock`.
+//! Commands that list what is configured and in use, and `renew` and `unblock`.
 
 use super::{
     Client, CtlArgs, connections,
@@ -7,9 +7,10 @@ use super::{
     timed,
 };
 use evergate_proto::admin::{
-    Alert, Authority, BlockedLogin, BlockedSource, Certificate, Lease, ListAlertsRequest,
-    ListAlgorithmsRequest, ListAuthoritiesRequest, ListBlockedRequest, ListCertificatesRequest,
-    ListLeasesRequest, ListPoolsRequest, Pool, UnblockRequest,
+    AcmeStatus, Alert, Authority, BlockedLogin, BlockedSource, Certificate, Lease,
+    ListAlertsRequest, ListAlgorithmsRequest, ListAuthoritiesRequest, ListBlockedRequest,
+    ListCertificatesRequest, ListLeasesRequest, ListPoolsRequest, Pool, RenewCertificateRequest,
+    UnblockRequest,
 };
 use serde_json::{Map, Value, json};
 use tonic::Status;
@@ -38,8 +39,13 @@ pub(super) enum InventoryCommand {
         #[arg(long)]
         after: Option<String>,
     },
-    /// List the certificates of the policy by their expiry
+    /// List the certificates of the policy by their expiry, and the state of ACME orders
     Certificates,
+    /// Order an ACME certificate now, with a new key
+    Renew {
+        /// The name of its entry in the policy
+        name: String,
+    },
     /// List the certification authorities
     Authorities,
     /// List the algorithms that proposals may name
@@ -84,6 +90,12 @@ pub(super) async fn run(
             leases(client, arguments, request).await
         }
         InventoryCommand::Certificates => certificates(client, arguments).await,
+        InventoryCommand::Renew { name } => {
+            let request = RenewCertificateRequest { name: name.clone() };
+            client.renew_certificate(timed(arguments, request)).await?;
+            let text = format!("ordering {name}; `ctl certificates` shows the result\n");
+            Ok(either(arguments.json, &json!({ "name": name }), text))
+        }
         InventoryCommand::Authorities => authorities(client, arguments).await,
         InventoryCommand::Algorithms => algorithms(client, arguments).await,
         InventoryCommand::Alerts => alerts(client, arguments).await,
@@ -176,7 +188,10 @@ async fn certificates(client: &mut Client, arguments: &CtlArgs) -> Result<String
     let head = ["EXPIRES", "SUBJECT", "ISSUER", "KEY", "USED BY"];
     let row = |c: &Certificate| {
         [
-            moment(c.not_after_ms),
+            match c.der.is_empty() {
+                true => "not issued".to_owned(),
+                false => moment(c.not_after_ms),
+            },
             match c.subject.is_empty() {
                 true => format!("(none; names {})", c.names.join(", ")),
                 false => c.subject.clone(),
@@ -186,13 +201,36 @@ async fn certificates(client: &mut Client, arguments: &CtlArgs) -> Result<String
             c.used_by.join("; "),
         ]
     };
-    Ok(listed(arguments, &all, head, row, |c| {
+    let mut text = listed(arguments, &all, head, row, |c| {
+        let acme = c.acme.as_ref().map(|a| {
+            json!({
+                "name": a.name, "ordering": a.ordering, "next_order_ms": a.next_order_ms,
+                "failures": a.failures, "error": a.error,
+            })
+        });
         json!({
             "subject": c.subject, "issuer": c.issuer, "serial": c.serial, "names": c.names,
             "key": c.key, "not_before_ms": c.not_before_ms, "not_after_ms": c.not_after_ms,
-            "ca": c.ca, "used_by": c.used_by,
+            "ca": c.ca, "used_by": c.used_by, "acme": acme,
         })
-    }))
+    });
+    if !arguments.json {
+        text.extend(all.iter().filter_map(|c| c.acme.as_ref()).map(orders));
+    }
+    Ok(text)
+}
+
+/// A line on the orders of an ACME certificate.
+fn orders(status: &AcmeStatus) -> String {
+    let next = match status.ordering {
+        true => "an order is in progress".to_owned(),
+        false => format!("next order at {}", moment(status.next_order_ms)),
+    };
+    let failed = match status.failures {
+        0 => String::new(),
+        count => format!("; attempt {count} has failed: {}", status.error),
+    };
+    format!("acme {}: {next}{failed}\n", status.name)
 }
 
 async fn authorities(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {

@@ -30,7 +30,8 @@ const MAX_READ: u64 = 2 << 20;
 pub(super) enum ResourceCommand {
     /// Print an entry of the policy, or all entries of one kind, without secrets
     Get {
-        /// connection, secret, pool, gateway, radius, user, ppk, authority, interface or retransmit
+        /// connection, secret, pool, gateway, radius, user, ppk, authority, acme, interface or
+        /// retransmit
         kind: PolicyTable,
         /// The name of the entry; all entries by default
         name: Option<String>,
