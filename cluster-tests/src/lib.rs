@@ -36,6 +36,7 @@ pub mod member;
 pub mod ocsp;
 pub mod overload;
 pub mod pages;
+pub mod pebble;
 pub mod pings;
 pub mod pki;
 pub mod process;

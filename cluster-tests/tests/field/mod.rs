@@ -1,5 +1,6 @@
 //! Situations from real networks, a file for each kind.
 
+mod acme;
 mod anycast_peer;
 mod branch_offices;
 mod changed_policy;
