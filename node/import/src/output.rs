@@ -4,14 +4,9 @@ use crate::{
     ImportError, Note, NoteKind, SourceLocation,
     document::{Document, Purpose},
 };
+use evergate_files::Readers;
 use evergate_model::Secret;
-use std::{
-    collections::BTreeMap,
-    fs::{self, DirBuilder, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-    path::Path,
-};
+use std::{collections::BTreeMap, fs, path::Path};
 
 /// The name of the policy in the directory that [`Import::save`] creates.
 pub const POLICY_FILE: &str = "evergate.toml";
@@ -76,7 +71,7 @@ impl Import {
         self.notes.iter().all(|n| n.kind == NoteKind::Ignored)
     }
 
-    /// Creates a directory with the policy and its secrets, which only the owner can read.
+    /// Creates a directory with the policy and its secrets, for [`Readers::Service`].
     ///
     /// # Errors
     /// If the directory exists or cannot be written. Nothing is changed or left behind then.
@@ -85,35 +80,24 @@ impl Import {
             path: directory.to_owned(),
             cause,
         };
-        create_directory(directory).map_err(unwritable)?;
-        self.fill(directory).map_err(|cause| {
+        evergate_files::create_directory(directory).map_err(unwritable)?;
+        let filled = self.files().try_for_each(|(path, content)| {
+            evergate_files::create(&directory.join(path), content.expose(), Readers::Service)
+        });
+        filled.map_err(|cause| {
             let _ = fs::remove_dir_all(directory);
             unwritable(cause)
         })
     }
 
-    fn fill(&self, directory: &Path) -> io::Result<()> {
-        if !self.secrets.is_empty() {
-            create_directory(&directory.join(SECRETS_DIRECTORY))?;
-        }
-        for (path, secret) in &self.secrets {
+    /// The relative paths and the contents of the secrets' files, and last of the policy's.
+    pub fn files(&self) -> impl Iterator<Item = (&str, Secret)> {
+        let secrets = self.secrets.iter().map(|(path, secret)| {
             let contents = evergate_config::secret_file_contents(secret);
-            create_file(&directory.join(path), &[contents.expose(), b"\n"])?;
-        }
-        create_file(&directory.join(POLICY_FILE), &[self.policy.as_bytes()])
+            let line = [contents.expose(), b"\n"].concat();
+            (path.as_str(), Secret::new(line))
+        });
+        let policy = Secret::new(self.policy.as_bytes().to_vec());
+        secrets.chain([(POLICY_FILE, policy)])
     }
-}
-
-fn create_directory(path: &Path) -> io::Result<()> {
-    DirBuilder::new().mode(0o700).create(path)
-}
-
-fn create_file(path: &Path, parts: &[&[u8]]) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    let mut file = options
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    parts.iter().try_for_each(|part| file.write_all(part))
 }

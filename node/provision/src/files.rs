@@ -1,12 +1,12 @@
-//! Files that only their owner can read, and certificates in files.
+//! Files with their paths in errors, and certificates in files.
+
+pub use evergate_files::Readers;
 
 use base64ct::{Base64, Encoding};
 use evergate_ike::certificate::Certificate;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
-    fs,
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -45,31 +45,26 @@ pub fn read_certificate(path: &Path) -> Result<Certificate, FileError> {
     Certificate::parse(&der).map_err(invalid).map_err(at(path))
 }
 
-/// Creates or replaces a file in one step, with the directories above it. Only the owner may read
-/// them.
+/// Creates or replaces a file in one step, with the directories above it, by the rules of
+/// [`evergate_files`].
 ///
 /// # Errors
 /// If it cannot be written. An earlier file then stays as it was.
+pub fn write(path: &Path, content: &[u8], readers: Readers) -> Result<(), FileError> {
+    evergate_files::write(path, content, readers).map_err(at(path))
+}
+
+/// Writes a secret that no member needs: a new file is for [`Readers::Owner`].
+///
+/// # Errors
+/// As for [`write()`].
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let write = || {
-        if let Some(parent) = path.parent() {
-            let mut directories = fs::DirBuilder::new();
-            directories.recursive(true).mode(0o700).create(parent)?;
-        }
-        let draft = path.with_added_extension("new");
-        // A leftover could have another mode, or be a link.
-        let _ = fs::remove_file(&draft);
-        let mut options = fs::OpenOptions::new();
-        let mut file = options
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&draft)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(draft, path)
-    };
-    write().map_err(at(path))
+    write(path, content, Readers::Owner)
+}
+
+/// Writes a certificate or a revocation list: a new file is for [`Readers::Everybody`].
+pub(crate) fn write_public(path: &Path, content: &[u8]) -> Result<(), FileError> {
+    write(path, content, Readers::Everybody)
 }
 
 /// Base64 in lines of 64 characters, each with its line feed.

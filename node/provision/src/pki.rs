@@ -7,7 +7,7 @@ pub use revoke::{extend_list, revoke_in};
 use crate::{
     AuthorityError,
     error::invalid_name,
-    files::{FileError, at, write_private},
+    files::{self, FileError, Readers, at, write_public},
     x509::{self, AUTHORITY_DAYS},
 };
 use evergate_interconnect::tls::{ARBITER_URI, is_certifiable_name};
@@ -218,7 +218,7 @@ fn check_name(name: &str) -> Result<(), AuthorityError> {
 /// If there is one already, or it cannot be written.
 pub fn init(dir: &Path) -> Result<PemPair, AuthorityError> {
     let made = authority()?;
-    write(dir, AUTHORITY, &made)?;
+    write(dir, AUTHORITY, &made, Readers::Owner)?;
     revoke::write_list(dir, Vec::new())?;
     Ok(made)
 }
@@ -232,7 +232,25 @@ pub fn issue_in(dir: &Path, name: &str) -> Result<PemPair, AuthorityError> {
     make_in(dir, name, |authority| issue(authority, name))
 }
 
-/// Writes what `make` issues with the CA of a directory to `NAME.pem` and `NAME.key` in it.
+/// Issues an operator's certificate in the CA's directory, as [`issue_caller`] does. No member can
+/// read its key.
+///
+/// # Errors
+/// As for [`issue_in`].
+pub fn issue_caller_in(
+    dir: &Path,
+    name: &str,
+    role_uri: &str,
+    days: u16,
+) -> Result<PemPair, AuthorityError> {
+    let made = issue_caller(&PemPair::authority_in(dir)?, name, role_uri, days)?;
+    let [certificate, key] = file_names(name);
+    write(dir, (&certificate, &key), &made, Readers::Owner)?;
+    Ok(made)
+}
+
+/// Writes what `make` issues for a member with the CA of a directory to `NAME.pem` and `NAME.key`
+/// in it.
 ///
 /// # Errors
 /// As for [`issue_in`].
@@ -242,18 +260,23 @@ pub fn make_in(
     make: impl FnOnce(&PemPair) -> Result<PemPair, AuthorityError>,
 ) -> Result<PemPair, AuthorityError> {
     let made = make(&PemPair::authority_in(dir)?)?;
-    write(dir, (&format!("{name}.pem"), &format!("{name}.key")), &made)?;
+    let [certificate, key] = file_names(name);
+    write(dir, (&certificate, &key), &made, Readers::Service)?;
     Ok(made)
 }
 
-/// Writes a certificate and its key, unless one of the two files exists.
-fn write(dir: &Path, names: (&str, &str), pair: &PemPair) -> Result<(), FileError> {
+fn file_names(name: &str) -> [String; 2] {
+    ["pem", "key"].map(|ending| format!("{name}.{ending}"))
+}
+
+/// Writes a certificate and its key for these `readers`, unless one of the two files exists.
+fn write(dir: &Path, names: (&str, &str), pair: &PemPair, readers: Readers) -> Result<(), FileError> {
     let [certificate, key] = [names.0, names.1].map(|name| dir.join(name));
     if let Some(taken) = [&certificate, &key].into_iter().find(|path| path.exists()) {
         return Err(at(taken)(io::ErrorKind::AlreadyExists.into()));
     }
-    write_private(&key, pair.key.as_bytes())?;
-    write_private(&certificate, pair.certificate.as_bytes())
+    files::write(&key, pair.key.as_bytes(), readers)?;
+    write_public(&certificate, pair.certificate.as_bytes())
 }
 
 #[cfg(test)]
@@ -262,15 +285,15 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn files_are_private_and_never_overwritten() {
+    fn keys_are_private_and_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().join("pki");
         assert!(matches!(issue_in(&dir, "m1"), Err(AuthorityError::File(_))));
         init(&dir).unwrap();
         issue_in(&dir, "m1").unwrap();
-        for name in ["ca.pem", "ca.key", "m1.pem", "m1.key"] {
+        for (name, wanted) in [("ca.pem", 0o644), ("ca.key", 0o600), ("m1.key", 0o600)] {
             let mode = fs::metadata(dir.join(name)).unwrap().permissions().mode();
-            assert_eq!(mode & 0o777, 0o600, "{name}");
+            assert_eq!(mode & 0o777, wanted, "{name}");
         }
         assert!(matches!(init(&dir), Err(AuthorityError::File(_))));
         assert!(matches!(issue_in(&dir, "m1"), Err(AuthorityError::File(_))));

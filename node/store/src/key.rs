@@ -3,13 +3,14 @@
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use base16ct::HexDisplay;
 use base64ct::{Base64Unpadded, Encoding};
+use evergate_files::Readers;
 use evergate_model::is_private_file;
 use evergate_state::MAX_KEYS;
 use std::{
     fmt::{self, Write as _},
-    fs, io,
-    io::{Read, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    fs,
+    io::{self, Read},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 use zeroize::Zeroizing;
@@ -98,12 +99,8 @@ impl ClusterKey {
     /// # Errors
     /// As for [`ClusterKey::from_file`].
     pub fn all_from_file(path: &Path) -> Result<Vec<Self>, ClusterKeyError> {
-        let io = |source| ClusterKeyError::Io {
-            path: path.to_owned(),
-            source,
-        };
-        let file = fs::File::open(path).map_err(io)?;
-        let meta = file.metadata().map_err(io)?;
+        let file = fs::File::open(path).map_err(at(path))?;
+        let meta = file.metadata().map_err(at(path))?;
         let mode = meta.mode() & 0o7777;
         if !is_private_file(mode, meta.uid(), meta.gid()) {
             return Err(ClusterKeyError::TooOpen {
@@ -114,7 +111,7 @@ impl ClusterKey {
         let mut text = Zeroizing::new(Vec::with_capacity(MAX_FILE));
         file.take(MAX_FILE as u64)
             .read_to_end(&mut text)
-            .map_err(io)?;
+            .map_err(at(path))?;
         let lines = (1..).zip(text.split(|c| *c == b'\n').map(<[u8]>::trim_ascii));
         let lines = lines.filter(|(_, text)| !text.is_empty());
         let keys = lines.map(|(line, text)| {
@@ -134,14 +131,20 @@ impl ClusterKey {
         }
     }
 
-    /// Makes a file with a new key in it. An existing file is not overwritten.
+    /// Makes a file with a new key in it, and its directory. An existing file is not overwritten.
     ///
     /// # Errors
     /// If the file exists or cannot be written, or the system has no randomness.
     pub fn create_file(path: &Path) -> Result<Self, ClusterKeyError> {
         let key = Self::generate()?;
-        write_new(path, std::slice::from_ref(&key))?;
+        let text = key.reveal();
+        evergate_files::create(path, text.as_bytes(), Readers::Service).map_err(at(path))?;
         Ok(key)
+    }
+
+    /// The content of a file with only this key.
+    pub fn reveal(&self) -> Zeroizing<String> {
+        file_text(std::slice::from_ref(self))
     }
 
     /// First step of a rotation: prepends a new key to the file, keeping only the previous first
@@ -178,39 +181,24 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// Writes a file that must not exist yet.
-fn write_new(path: &Path, keys: &[ClusterKey]) -> Result<(), ClusterKeyError> {
-    let io = |source| ClusterKeyError::Io {
-        path: path.to_owned(),
-        source,
-    };
+fn at(path: &Path) -> impl FnOnce(io::Error) -> ClusterKeyError {
+    let path = path.to_owned();
+    move |source| ClusterKeyError::Io { path, source }
+}
+
+/// The content of a file with these keys.
+fn file_text(keys: &[ClusterKey]) -> Zeroizing<String> {
     let mut text = Zeroizing::new(String::with_capacity(keys.len() * (2 * LEN + 1)));
     for key in keys {
         // The capacity suffices, so no reallocation leaves a copy.
         let _ = writeln!(text, "{:x}", HexDisplay(&*key.0));
     }
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(io)?;
-    file.write_all(text.as_bytes())
-        .and_then(|()| file.sync_all())
-        .map_err(io)
+    text
 }
 
-/// Replaces a file atomically, by writing a temporary file and renaming it.
+/// Replaces a file atomically. The file keeps its owner and its mode.
 fn replace_file(path: &Path, keys: &[ClusterKey]) -> Result<(), ClusterKeyError> {
-    let io = |source| ClusterKeyError::Io {
-        path: path.to_owned(),
-        source,
-    };
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let beside = PathBuf::from(beside);
-    write_new(&beside, keys)?;
-    fs::rename(&beside, path).map_err(io)
+    evergate_files::write(path, file_text(keys).as_bytes(), Readers::Service).map_err(at(path))
 }
 
 /// A key in hexadecimal digits, or in Base64 (RFC 4648 §4) with or without padding.

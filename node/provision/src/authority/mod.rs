@@ -21,7 +21,7 @@ use self::keys::AuthorityKey;
 use crate::{
     AuthorityError,
     error::invalid_name,
-    files::{self, FileError, at, write_private},
+    files::{self, FileError, Readers, at, write_private, write_public},
     x509::{self, MAX_NAME},
 };
 use base16ct::lower::encode_string as hex;
@@ -115,7 +115,7 @@ impl Authority {
         )?;
         // The certificate comes last: it marks the directory as taken.
         write_private(&directory.join("ca.key"), secret.as_bytes())?;
-        write_private(&directory.join("ca.pem"), certificate.pem().as_bytes())?;
+        write_public(&directory.join("ca.pem"), certificate.pem().as_bytes())?;
         let authority = Self::open(directory)?;
         authority.write_revocation_list()?;
         Ok(authority)
@@ -166,8 +166,9 @@ impl Authority {
         let (certificate, key) = self.sign(params)?;
         let paths =
             ["pem", "key"].map(|kind| self.directory.join(format!("gateways/{first}.{kind}")));
-        write_private(&paths[1], Zeroizing::new(key.serialize_pem()).as_bytes())?;
-        write_private(&paths[0], certificate.pem().as_bytes())?;
+        let secret = Zeroizing::new(key.serialize_pem());
+        files::write(&paths[1], secret.as_bytes(), Readers::Service)?;
+        write_public(&paths[0], certificate.pem().as_bytes())?;
         Ok(paths)
     }
 
@@ -197,7 +198,7 @@ impl Authority {
             &paths[1],
             &templates::pkcs12(&name, &certificate, &key, password)?,
         )?;
-        write_private(&paths[0], certificate.pem().as_bytes())?;
+        write_public(&paths[0], certificate.pem().as_bytes())?;
         Ok(paths)
     }
 
@@ -339,7 +340,7 @@ impl Authority {
         let list =
             x509::revocation_list(self.list()?.iter().filter_map(Issued::crl_entry).collect())
                 .signed_by(&self.issuer)?;
-        Ok(write_private(
+        Ok(write_public(
             &self.directory.join("crl.pem"),
             list.pem()?.as_bytes(),
         )?)

@@ -4,7 +4,7 @@ use super::{AUTHORITY, PemPair, check_name};
 use crate::{
     AuthorityError,
     error::invalid_name,
-    files::{self, FileError, at, write_private},
+    files::{self, FileError, at, write_public},
     x509::{self, crl_entry},
 };
 use base16ct::HexDisplay;
@@ -53,7 +53,7 @@ pub(super) fn write_list(
     entries: Vec<RevokedCertParams>,
 ) -> Result<(), AuthorityError> {
     let list = signed_list(&PemPair::authority_in(dir)?, entries)?;
-    Ok(write_private(&dir.join(LIST), list.as_bytes())?)
+    Ok(write_public(&dir.join(LIST), list.as_bytes())?)
 }
 
 /// Returns a CRL with the entries of a `former` one and these certificates, all in PEM. Members
