@@ -18,6 +18,7 @@ pub mod guard;
 pub mod hop;
 pub mod interfaces;
 mod leak_filter;
+mod leftovers;
 mod local;
 mod log_events;
 pub mod nat;
@@ -47,6 +48,7 @@ pub use config::ProtectionConfig;
 pub use deadman::{DeadMan, DeadManConfig, DeadManTrigger};
 pub use error::{HostError, refused};
 pub use forwarding::forward_in_container;
+pub use leftovers::remove_leftovers;
 pub use local::{
     HostLink, device_with, host_addresses, host_links, host_networks, local_address_within,
 };

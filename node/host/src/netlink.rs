@@ -219,6 +219,16 @@ impl Netlink {
         Ok(())
     }
 
+    /// Removes our routes, and our rules for any mark. The tunnel device must be gone.
+    pub(crate) fn remove_protection(&mut self) -> Result<(), HostError> {
+        for route in self.own_routes()? {
+            let removed = self.remove_route(&route, 0);
+            removed.map_err(|e| refused(&format!("remove the route for {}", route.prefix), e))?;
+        }
+        self.remove_rules()?;
+        self.remove_rules_of_other_marks()
+    }
+
     fn rule(&self, family: AddressFamily) -> RuleMessage {
         let mut rule = RuleMessage::default();
         rule.header.family = family;

@@ -3,6 +3,7 @@
 
 mod counter;
 mod expression;
+mod tables;
 
 pub use expression::{Base, Expression};
 
@@ -36,6 +37,7 @@ const EXCLUSIVE: u16 = 0x200;
 const NESTED: u16 = 0x8000;
 
 const ERROR: u16 = 2;
+const DONE: u16 = 3;
 const SET_INTERVAL: u32 = 4;
 const SET_TIMEOUT: u32 = 0x10;
 /// Element flag: the exclusive end of an interval.
@@ -196,7 +198,8 @@ impl Nftables {
         self.replies(first, acknowledged, |_| {})
     }
 
-    /// Like [`Self::result`], and passes on the attributes of the other replies.
+    /// Like [`Self::result`], and passes on the attributes of the other replies. A dump ends
+    /// without an acknowledgement.
     fn replies(
         &self,
         first: u32,
@@ -214,6 +217,9 @@ impl Nftables {
                 let age = answer.sequence.wrapping_sub(first);
                 if age > acknowledged.wrapping_sub(first) {
                     continue;
+                }
+                if answer.kind == DONE {
+                    return Ok(());
                 }
                 if answer.kind != ERROR {
                     each(answer.attributes);

@@ -19,7 +19,7 @@ use evergate_fencer::{FenceOrder, FencerError};
 use evergate_gateway::clock::calendar;
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
-use evergate_interconnect::{FenceProof, TlsCredentials, TlsError};
+use evergate_interconnect::{FenceProof, TlsCredentials};
 use evergate_store::Storage;
 use std::{net::IpAddr, sync::OnceLock};
 
@@ -93,14 +93,7 @@ impl<'a> LinuxMachine<'a> {
         let (config, member) = (self.config, self.member);
         let usual = PlaneConfig::default();
         PlaneConfig {
-            protection: ProtectionConfig {
-                tun_name: config.dataplane.tun.clone(),
-                mark: config.dataplane.mark.value,
-                mark_mask: config.dataplane.mark.mask,
-                route_table: config.dataplane.route_table,
-                rule_priority: config.dataplane.route_table,
-                ..usual.protection.clone()
-            },
+            protection: protection(config),
             tun_mtu: u32::from(config.dataplane.mtu),
             workers: config.dataplane.workers.unwrap_or(usual.workers),
             ike_port: member.ike_port,
@@ -172,18 +165,26 @@ impl Machine for LinuxMachine<'_> {
     }
 }
 
+/// The device, mark, routing table and rule of a configuration.
+pub(crate) fn protection(config: &Config) -> ProtectionConfig {
+    let plane = &config.dataplane;
+    ProtectionConfig {
+        tun_name: plane.tun.clone(),
+        mark: plane.mark.value,
+        mark_mask: plane.mark.mask,
+        route_table: plane.route_table,
+        rule_priority: plane.route_table,
+        ..PlaneConfig::default().protection
+    }
+}
+
 /// Reads the credentials of the member of this name, and listens for the other members.
 pub(crate) fn interconnect(
     config: &ClusterConfig,
     name: &str,
 ) -> anyhow::Result<(InterconnectSource, TlsCredentials)> {
     own_certificate::renew_if_due(config, name, calendar());
-    let credentials = reload::credentials(config)?;
-    match credentials.check(name, config.arbiters.contains(name)) {
-        // The clock may not be set yet, and a renewed certificate needs no restart.
-        Ok(()) | Err(TlsError::OutOfDate(_)) => {}
-        Err(wrong) => anyhow::bail!("{} cannot be used: {wrong}", config.cert.display()),
-    }
+    let credentials = reload::credentials_for_start(config, name)?;
     let listen = |address: &std::net::SocketAddr| {
         let listener = std::net::TcpListener::bind(address)
             .with_context(|| format!("cannot listen on {address}"))?;

@@ -9,6 +9,7 @@ pub mod arbiter;
 mod balance;
 mod capabilities;
 mod certificate_periods;
+pub mod cleanup;
 pub mod cluster;
 pub mod conflicts;
 pub mod credentials;

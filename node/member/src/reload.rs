@@ -7,7 +7,7 @@ use evergate_cluster::Replica;
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::calendar;
 use evergate_ike::certificate::Certificate;
-use evergate_interconnect::TlsCredentials;
+use evergate_interconnect::{TlsCredentials, TlsError};
 use evergate_model::UnixMillis;
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use std::{
@@ -59,6 +59,19 @@ pub fn credentials(config: &ClusterConfig) -> anyhow::Result<TlsCredentials> {
         key: Zeroizing::new(read(&config.key)?),
         crl: config.crl.as_deref().map(read).transpose()?,
     })
+}
+
+/// Reads the TLS credentials with which the member of this name starts.
+///
+/// # Errors
+/// If a file cannot be read, or the credentials are not those of this member.
+pub fn credentials_for_start(config: &ClusterConfig, name: &str) -> anyhow::Result<TlsCredentials> {
+    let credentials = credentials(config)?;
+    match credentials.check(name, config.arbiters.contains(name)) {
+        // The clock may not be set yet, and a renewed certificate needs no restart.
+        Ok(()) | Err(TlsError::OutOfDate(_)) => Ok(credentials),
+        Err(wrong) => anyhow::bail!("{} cannot be used: {wrong}", config.cert.display()),
+    }
 }
 
 /// A file's inode, modification time and length, which change when it is replaced or written.

@@ -42,6 +42,18 @@ pub(super) fn make(name: &str, if_id: u32) -> Result<(), HostError> {
         .map_err(|e| refused(&format!("limit {name} to single segments"), e))
 }
 
+/// Removes the interface. A device of this name that is not ours stays.
+pub(super) fn remove(name: &str, if_id: u32) -> Result<(), HostError> {
+    let mut rtnl = Rtnl::open().map_err(|e| refused("open netlink socket", e))?;
+    if ensure_ours(&mut rtnl, name, if_id).is_err() {
+        return Ok(());
+    }
+    let mut link = LinkMessage::default();
+    link.attributes = vec![LinkAttribute::IfName(name.to_owned())];
+    rtnl.request(RouteNetlinkMessage::DelLink(link), 0)
+        .map_err(|e| refused(&format!("remove XFRM interface {name}"), e))
+}
+
 /// Checks that an existing device matches the one we would create.
 fn ensure_ours(rtnl: &mut Rtnl, name: &str, if_id: u32) -> Result<(), HostError> {
     let mut question = LinkMessage::default();

@@ -5,15 +5,34 @@
 //! edges are more accurate than any report, so they are kept for the states that replace them.
 
 use super::{
-    Tag,
+    Tag, Xfrm, interface,
     kernel::{DeletionListener, XfrmSocket},
     states::StateId,
 };
 use crate::ChildSa;
 use evergate_catalog::log;
+use evergate_host::{HostError, ProtectionConfig, refused};
 use std::{collections::HashMap, io};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
+
+impl Xfrm {
+    /// Removes the states, the policies and the device that a killed process has left, without
+    /// starting a plane.
+    ///
+    /// # Errors
+    /// If the kernel refuses. A kernel without XFRM has nothing to remove.
+    pub fn remove_leftovers(config: &ProtectionConfig) -> Result<(), HostError> {
+        let tag = Tag::of(config);
+        let mut kernel = match XfrmSocket::open(tag) {
+            Err(e) if e.raw_os_error() == Some(libc::EPROTONOSUPPORT) => return Ok(()),
+            opened => opened.map_err(|e| refused("open an XFRM socket", e))?,
+        };
+        let cleared = Leftovers::clear(&mut kernel, tag);
+        cleared.map_err(|e| refused("remove XFRM states and policies", e))?;
+        interface::remove(&config.tun_name, tag.if_id)
+    }
+}
 
 /// The replay edges of an earlier process's states, by SPI. The keys are kept to confirm that an
 /// edge belongs to the same Child SA.

@@ -84,6 +84,16 @@ struct Tag {
 }
 
 impl Tag {
+    fn of(config: &evergate_host::ProtectionConfig) -> Self {
+        Self {
+            if_id: config.mark,
+            mark: Mark {
+                value: config.mark,
+                mask: config.mark_mask,
+            },
+        }
+    }
+
     /// The `if_id` of a tunnel interface, or of the plane's own device. The top byte of a tunnel
     /// interface's `if_id` identifies its owner.
     fn if_id_of(self, interface: Option<InterfaceId>) -> u32 {
@@ -152,13 +162,7 @@ impl Xfrm {
             clamps_mss: true,
             ..config.protection.clone()
         };
-        let tag = Tag {
-            if_id: protected.mark,
-            mark: Mark {
-                value: protected.mark,
-                mask: protected.mark_mask,
-            },
-        };
+        let tag = Tag::of(protected);
         let mut netlink = Netlink::open(protected)?;
         netlink.add_rules()?;
         let sockets = Sockets::open(config, EspHandler::Kernel, &[], 1)?;

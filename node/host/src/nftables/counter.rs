@@ -46,7 +46,7 @@ fn counter(table: &str, name: &str) -> Attributes {
 }
 
 /// Returns the value of the first attribute of this kind.
-fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
+pub(super) fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let [a, b, c, d] = *attributes.first_chunk()?;
         let len = usize::from(u16::from_ne_bytes([a, b]));
