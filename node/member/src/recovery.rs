@@ -10,10 +10,12 @@ use evergate_gateway::clock;
 use evergate_ownership::{election::RaftNode, paths::split};
 use evergate_state::State;
 use evergate_store::{Backup, Generation, KeyRing, Storage};
+use nix::unistd::{geteuid, setfsgid, setfsuid};
 use std::{
     fs,
     io::Write,
     net::ToSocketAddrs,
+    os::unix::fs::MetadataExt,
     path::Path,
     thread,
     time::{Duration, SystemTime},
@@ -51,8 +53,10 @@ impl RecoveryContext {
         })
     }
 
-    /// Opens the state directory, which must not be in use.
+    /// Opens the state directory, which must not be in use. From now on, files are accessed as the
+    /// owner of that directory.
     fn open_state(&self) -> anyhow::Result<OfflineStore> {
+        act_as_owner_of(&self.member.state_dir);
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let opened = runtime.block_on(OfflineStore::open(&self.storage, &self.keys));
         opened.with_context(|| format!("cannot use {}", self.member.state_dir.display()))
@@ -78,6 +82,17 @@ impl RecoveryContext {
             "generation {number} of the cluster begins with {name} alone: start it, and let others join (evergate ctl member add)"
         );
         Ok(())
+    }
+}
+
+/// Makes root access files as the owner of a directory, in this thread and in those that it starts,
+/// so that the service can use the files that are created. Root keeps `CAP_NET_ADMIN` for the mark.
+fn act_as_owner_of(directory: &Path) {
+    if let Ok(found) = fs::metadata(directory)
+        && geteuid().is_root()
+    {
+        setfsgid(found.gid().into());
+        setfsuid(found.uid().into());
     }
 }
 
