@@ -1,8 +1,9 @@
 //! Host checks of `evergate check`: whether a member could run on this host.
 
 use crate::{access::ApiTls, host, subject::Subject};
+use anyhow::Context;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
-use evergate_interconnect::TlsError;
+use evergate_interconnect::{JoinToken, TlsError};
 use evergate_member::{ports, reload};
 use evergate_ownership::paths::split;
 use evergate_proto::admin::{Finding, Severity};
@@ -22,6 +23,33 @@ pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
     let others = check_host_environment(config, member).into_iter();
     found.extend(others.map(|finding| finding.text));
     found
+}
+
+/// Reads the files that a start needs beside the configuration: the cluster key, the TLS files and
+/// the join token.
+///
+/// # Errors
+/// For the first file with which a start as this process's user would fail.
+pub fn check_start_files(config: &Config) -> anyhow::Result<()> {
+    let member = config.member.as_ref();
+    let member = member.context("the configuration has no [member] table")?;
+    if let Some(cluster) = &config.cluster {
+        reload::credentials_for_start(cluster, &member.name)?;
+        let token = cluster.join_token_file.as_ref();
+        if let Some(file) = token.filter(|file| !cluster.join.is_empty() && file.is_file()) {
+            JoinToken::from_file(file)?;
+        }
+    }
+    if config.is_arbiter() {
+        return Ok(());
+    }
+    // A pipe gives its content only once.
+    if member.key_file.is_file() || !member.key_file.exists() {
+        KeyRing::from_file(&member.key_file)?;
+    }
+    let tls = config.admin.as_ref().map(ApiTls::new).transpose();
+    tls.map(drop)
+        .context("the TLS files of [admin] are unusable")
 }
 
 /// Like `check_host`, but does not check the ports, which a starting member may have bound itself.

@@ -111,8 +111,9 @@ subjects! {
     /// confined](running.md#privileges). Landlock must be listed in
     /// `/sys/kernel/security/lsm`.
     Privileges = "privileges",
-    /// No symptom yet. The configuration file has changed: a restart would fail, or the change is
-    /// not in force. In a cluster, use `ctl config apply`.
+    /// No symptom yet. A restart would fail: the configuration, the cluster key or a TLS file is
+    /// invalid, or the member's user cannot use it or a file of the state. Or a change of the
+    /// configuration file is not in force: in a cluster, use `ctl config apply`.
     File = "file",
     /// A member stops serving. The disk with its state is nearly full, is slow, or hangs.
     Disk = "disk",

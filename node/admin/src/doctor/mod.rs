@@ -4,6 +4,7 @@
 
 mod dropped;
 mod lease;
+mod next_start;
 mod own;
 mod progress;
 mod replicated;

@@ -7,22 +7,19 @@ use crate::{
     subject::{Subject, severity},
     walk,
 };
-use evergate_config::{changes, review::age};
+use evergate_config::review::age;
 use evergate_gateway::clock::calendar;
 use evergate_ike::{
     policy::{Connection, DhcpLease, Policy, RemoteAuth, RevocationPolicy},
     record::Phase,
     sa::FailureReason,
 };
-use evergate_member::{
-    policy_file, privileges::Privileges, running::RunningMember, uplinks::UplinkFault,
-};
+use evergate_member::{privileges::Privileges, running::RunningMember, uplinks::UplinkFault};
 use evergate_proto::admin::{Finding, Severity};
 use evergate_state::State;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
-    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -393,44 +390,9 @@ fn on_host(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<Findin
     let mut found = host::evaluate(&host, policy, tun);
     found.extend(confinement(&host_environment.privileges, policy));
     if let Some(path) = &host_environment.file {
-        found.extend(file(node, path).map(|text| Subject::File.finding(Severity::Warning, text)));
+        found.extend(super::next_start::findings(node, path));
     }
     found
-}
-
-/// Reports a configuration file that is unusable, or whose changes are not in force.
-fn file(node: &RunningMember, path: &Path) -> Option<String> {
-    let config = match evergate_config::load(path) {
-        Ok(config) => config,
-        Err(error) => {
-            let error = error.to_string();
-            let first = error
-                .lines()
-                .find(|line| line.contains("error"))
-                .unwrap_or(&error);
-            return Some(format!(
-                "a restart would fail with the member's configuration file: {first}"
-            ));
-        }
-    };
-    let Some(member) = &config.member else {
-        return Some(
-            "a restart would fail: the member's configuration file has no [member] table".into(),
-        );
-    };
-    if !policy_file::has_changed(&config, member) {
-        return None;
-    }
-    let changes = policy_file::differences(&node.replica, &config, member);
-    let how = match config.cluster {
-        Some(_) => {
-            "is not in force: in a cluster only `ctl config apply` applies it, or `ctl reload` its renewed certificates"
-        }
-        None => "will be applied by `ctl reload` or at the next start",
-    };
-    let what = changes::describe(&changes);
-    (!changes.is_empty())
-        .then(|| format!("the member's configuration file has changed, and {how}; the file {what}"))
 }
 
 #[cfg(test)]

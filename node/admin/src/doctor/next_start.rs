@@ -1,0 +1,101 @@
+//! Whether a member's next start would succeed. The member checks that itself, so with the rights
+//! of the service's user.
+
+use crate::{check::check_start_files, subject::Subject};
+use anyhow::bail;
+use evergate_config::{Config, MemberTable, changes};
+use evergate_member::{policy_file, running::RunningMember};
+use evergate_proto::admin::{Finding, Severity};
+use evergate_store::KeyRing;
+use nix::{
+    errno::Errno,
+    unistd::{AccessFlags, access, geteuid},
+};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+/// The entries of a state directory that a start opens.
+const STATE: [&str; 4] = ["meta", "log", "snapshots", "policy-of-file"];
+
+/// Reports what would keep a start from succeeding, and changes of the file that are not in force.
+pub(super) fn findings(node: &RunningMember, path: &Path) -> Vec<Finding> {
+    let fails = |why: &str| {
+        let text = format!("a restart would fail: {why}");
+        Subject::File.finding(Severity::Error, text)
+    };
+    let config = match evergate_config::load(path) {
+        Ok(config) => config,
+        Err(error) => {
+            let error = error.to_string();
+            let first = error.lines().find(|line| line.contains("error"));
+            return vec![fails(first.unwrap_or(&error))];
+        }
+    };
+    let Some(member) = &config.member else {
+        return vec![fails("the configuration file has no [member] table")];
+    };
+    let files = check_start_files(&config).and_then(|()| check_needed_keys(node, member));
+    let errors = [files.err(), check_state(&member.state_dir).err()];
+    let errors = errors.into_iter().flatten();
+    let changed = unapplied(node, &config, member);
+    let changed = changed.map(|text| Subject::File.finding(Severity::Warning, text));
+    errors
+        .map(|e| fails(&format!("{e:#}")))
+        .chain(changed)
+        .collect()
+}
+
+/// Fails if the key file lacks a key with which the member's state is sealed.
+fn check_needed_keys(node: &RunningMember, member: &MemberTable) -> anyhow::Result<()> {
+    if !member.key_file.is_file() {
+        return Ok(());
+    }
+    let present = KeyRing::from_file(&member.key_file)?.ids();
+    let (_, needed) = node.replica.keys();
+    if let Some(key) = needed.iter().find(|key| !present.contains(key)) {
+        let file = member.key_file.display();
+        bail!("{file} lacks the cluster key {key}, with which the state is sealed");
+    }
+    Ok(())
+}
+
+/// Fails if the member's user may not change a file of the state, as after a command of root.
+fn check_state(directory: &Path) -> anyhow::Result<()> {
+    // A new process of root keeps the capability that it needs for another user's files.
+    if geteuid().is_root() {
+        return Ok(());
+    }
+    let top = STATE.map(|name| directory.join(name));
+    let listed = top.iter().flat_map(fs::read_dir).flatten().flatten();
+    let all: Vec<PathBuf> = listed
+        .map(|entry| entry.path())
+        .chain(top.clone())
+        .collect();
+    let is_denied = |path: &&PathBuf| {
+        access(path.as_path(), AccessFlags::R_OK | AccessFlags::W_OK) == Err(Errno::EACCES)
+    };
+    if let Some(denied) = all.iter().find(is_denied) {
+        let (denied, user, directory) = (denied.display(), geteuid(), directory.display());
+        bail!("the member's user may not change {denied}: run `chown -R {user} {directory}`");
+    }
+    Ok(())
+}
+
+/// Describes the changes of the file's policy that are not in force.
+fn unapplied(node: &RunningMember, config: &Config, member: &MemberTable) -> Option<String> {
+    if !policy_file::has_changed(config, member) {
+        return None;
+    }
+    let changes = policy_file::differences(&node.replica, config, member);
+    let how = match config.cluster {
+        Some(_) => {
+            "is not in force: in a cluster only `ctl config apply` applies it, or `ctl reload` its renewed certificates"
+        }
+        None => "will be applied by `ctl reload` or at the next start",
+    };
+    let what = changes::describe(&changes);
+    (!changes.is_empty())
+        .then(|| format!("the member's configuration file has changed, and {how}; the file {what}"))
+}
