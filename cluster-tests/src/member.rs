@@ -309,7 +309,9 @@ impl Member {
         command.extend(args);
         let output = output(&command, &[])?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        if !output.status.success() {
+        // The doctor's findings are its result, whatever their severity.
+        let has_findings = args.first() == Some(&"doctor") && output.status.code() == Some(3);
+        if !output.status.success() && !has_findings {
             bail!(
                 "ctl {args:?}: {text}{}",
                 String::from_utf8_lossy(&output.stderr)

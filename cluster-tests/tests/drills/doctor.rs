@@ -50,7 +50,7 @@ fn what_keeps_a_tunnel_from_working_is_found() -> Result<()> {
             "routing: packets for 10.10.1.1/32 are routed via",
             "rp_filter: traffic for 192.0.2.2 on up0",
             "forwarding: net.ipv4.ip_forward is 0",
-            "file: a restart would fail",
+            "error: m1: file: a restart would fail",
         ],
     )?;
     duo.finish().map(drop)

@@ -1,11 +1,12 @@
 //! `evergate import`.
 
+use crate::output;
 use anyhow::Context;
 use evergate_import::{Format, NoteKind, Options, POLICY_FILE};
 use std::{
     io::{self, Write},
     net::IpAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::ExitCode,
 };
 
@@ -22,7 +23,8 @@ const CHANGED: u8 = 4;
 pub(crate) struct ImportArgs {
     /// A swanctl.conf or an ipsec.conf
     file: PathBuf,
-    /// Create this directory, with the policy and its secrets; without it, only print the policy
+    /// Create this directory, with the policy and its secrets, or with - print both as a tar
+    /// archive; without it, only print the policy
     #[arg(long, value_name = "DIRECTORY")]
     out: Option<PathBuf>,
     /// The format, if the file does not reveal it
@@ -70,6 +72,14 @@ pub(crate) fn run(arguments: ImportArgs) -> anyhow::Result<ExitCode> {
     };
     let import = evergate_import::import(&arguments.file, &options)?;
     let outcome = match &arguments.out {
+        Some(out) if output::is_stdout(out) => {
+            let files = Vec::from_iter(import.files());
+            let files = files
+                .iter()
+                .map(|(path, content)| (Path::new(*path), content.expose()));
+            output::print_archive(files)?;
+            format!("next: unpack the archive, and evergate check {POLICY_FILE}")
+        }
         Some(directory) => {
             import.save(directory)?;
             let policy = directory.join(POLICY_FILE);

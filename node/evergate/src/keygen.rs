@@ -1,18 +1,15 @@
 //! `evergate keygen`: generates and rotates the key that seals a cluster's state.
 
+use crate::{exit::finish, output};
 use evergate_store::ClusterKey;
-use std::{
-    io::{self, Write},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{path::PathBuf, process::ExitCode};
 
 /// Arguments of `evergate keygen`.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub(crate) struct KeygenArgs {
-    /// Write a new key to this file, which must not exist
-    #[arg(long)]
+    /// Write a new key to this file, which must not exist; - is standard output
+    #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Prepend a new key to this file: the first step of a rotation
     #[arg(long, value_name = "FILE")]
@@ -22,21 +19,21 @@ pub(crate) struct KeygenArgs {
     prune: Option<PathBuf>,
 }
 
-/// Makes or changes a key file that only its owner can read. With `--out` an existing file is left
-/// alone: overwriting a cluster key would lose the state that is sealed with it.
+/// Makes or changes a key file. With `--out` an existing file is left alone: overwriting a cluster
+/// key would lose the state that is sealed with it.
 pub(crate) fn run(arguments: &KeygenArgs) -> ExitCode {
     let done = match (&arguments.out, &arguments.rotate, &arguments.prune) {
+        (Some(path), _, _) if output::is_stdout(path) => return finish(print_key()),
         (Some(path), _, _) => ClusterKey::create_file(path),
         (_, Some(path), _) => ClusterKey::add_to_file(path),
         (_, _, Some(path)) => ClusterKey::prune_file(path),
         // The argument parser rules this out.
         (None, None, None) => return ExitCode::FAILURE,
     };
-    match done {
-        Ok(_) => ExitCode::SUCCESS,
-        Err(e) => {
-            let _ = writeln!(io::stderr(), "error: {e}");
-            ExitCode::FAILURE
-        }
-    }
+    // The error's text has its cause already.
+    finish(done.map(drop).map_err(|e| anyhow::anyhow!("{e}")))
+}
+
+fn print_key() -> anyhow::Result<()> {
+    Ok(output::print(ClusterKey::generate()?.reveal().as_bytes())?)
 }

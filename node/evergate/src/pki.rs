@@ -58,7 +58,7 @@ pub(crate) fn role() -> impl TypedValueParser<Value = ApiRole> {
     })
 }
 
-/// Creates files that only their owner can read. Existing files are left alone.
+/// Creates the files of a CA or of a certificate. Existing files are left alone.
 pub(crate) fn run(command: &PkiCommand) -> ExitCode {
     let made = match command {
         PkiCommand::Init { directory } => pki::init(directory).map(drop),
@@ -71,9 +71,7 @@ pub(crate) fn run(command: &PkiCommand) -> ExitCode {
             days,
             directory,
         } => match role {
-            Some(role) => pki::make_in(directory, name, |ca| {
-                pki::issue_caller(ca, name, &role.uri(), *days)
-            }),
+            Some(role) => pki::issue_caller_in(directory, name, &role.uri(), *days),
             None if *arbiter => pki::make_in(directory, name, |ca| pki::issue_arbiter(ca, name)),
             None => pki::issue_in(directory, name),
         }

@@ -129,7 +129,7 @@ pub(crate) fn run(command: &UserPkiCommand) -> anyhow::Result<()> {
         UserPkiCommand::Revoke { name, directory } => {
             write!(out, "{}", table(&Authority::open(directory)?.revoke(name)?))?;
             writeln!(
-                out,
+                io::stderr(),
                 "to put crl.pem into force, run `evergate ctl config apply`"
             )?;
         }

@@ -4,14 +4,15 @@ use super::{
     Client, CtlArgs, cluster,
     listed::{collect, listed, moment},
     tables::either,
-    timed,
+    timed, token_output,
 };
+use evergate_files::Readers;
 use evergate_proto::admin::{
     AuditEntry, CreateTokenRequest, GetCallerRequest, ListAuditEntriesRequest, ListTokensRequest,
     RevokeTokenRequest, Role, Token,
 };
 use serde_json::json;
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 use tonic::{Code, Status};
 
 #[derive(Debug, clap::Subcommand)]
@@ -47,6 +48,9 @@ pub(super) enum TokenCommand {
         /// The token's lifetime, such as 12h or 90d; 30 days by default
         #[arg(long, value_parser = cluster::duration)]
         valid_for: Option<Duration>,
+        /// Write the token to this file, which only its owner can read; - is standard output
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
     },
     /// List the tokens
     List,
@@ -113,6 +117,7 @@ async fn token(
             name,
             role,
             valid_for,
+            out,
         } => {
             let request = CreateTokenRequest {
                 name: name.clone(),
@@ -124,7 +129,12 @@ async fn token(
                 .await?
                 .into_inner();
             let value = json!({ "token": made.token, "expires_at_ms": made.expires_at_ms });
-            Ok(either(arguments.json, &value, made.token + "\n"))
+            token_output(
+                arguments,
+                (made.token.as_str(), value),
+                out.as_deref(),
+                Readers::Owner,
+            )
         }
         TokenCommand::List => {
             let all = client

@@ -1,24 +1,33 @@
 //! `evergate ctl backup`.
 
 use super::{Client, CtlArgs, CtlError, error_message, tables, timed};
+use crate::output;
+use evergate_files::Readers;
 use evergate_proto::admin::BackupRequest;
 use serde_json::json;
-use std::{
-    fs::{self, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
-};
+use std::{fs, io, path::PathBuf};
 
-/// Takes a backup and writes it atomically to a file that must not exist.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub(super) struct BackupArgs {
+    /// The file, which must not exist; - is standard output
+    file: Option<PathBuf>,
+    /// The same as FILE
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// Takes a backup, and writes it to standard output or atomically to a file that must not exist.
 pub(super) async fn run(
     client: &mut Client,
     arguments: &CtlArgs,
-    file: &Path,
+    wanted: &BackupArgs,
 ) -> Result<String, CtlError> {
+    let file = wanted.file.as_ref().or(wanted.out.as_ref());
+    let file = file.ok_or(CtlError::Usage("name a file, or - for standard output"))?;
     let failed = |e: io::Error| CtlError::file("write", file.display(), e);
-    if fs::exists(file).map_err(failed)? {
-        return Err(CtlError::FileExists(file.to_owned()));
+    if !output::is_stdout(file) && fs::exists(file).map_err(failed)? {
+        return Err(CtlError::FileExists(file.clone()));
     }
     let called = client.backup(timed(arguments, BackupRequest {})).await;
     let mut chunks = called
@@ -32,20 +41,12 @@ pub(super) async fn run(
     {
         bytes.extend(chunk.data);
     }
-    write(file, &bytes).map_err(failed)?;
+    if output::is_stdout(file) {
+        output::print_binary(&bytes).map_err(|e| CtlError::file("write", "the backup", e))?;
+        return Ok(String::new());
+    }
+    evergate_files::create(file, &bytes, Readers::Owner).map_err(failed)?;
     let line = format!("{} bytes in {}\n", bytes.len(), file.display());
     let value = json!({ "bytes": bytes.len(), "file": file.display().to_string() });
     Ok(tables::either(arguments.json, &value, line))
-}
-
-fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let beside = PathBuf::from(beside);
-    let mut options = OpenOptions::new();
-    let options = options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(beside, path)
 }

@@ -36,13 +36,21 @@ pub(super) struct Options {
     /// Keep this many bytes of each packet
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     snaplen: u32,
-    /// Write to this file, instead of the standard output
-    #[arg(long, value_name = "FILE")]
+    /// Write to this file, instead of the standard output, which is -
+    #[arg(long, visible_alias = "out", value_name = "FILE")]
     write: Option<PathBuf>,
     /// Also write the keys of the SAs, into a directory FILE.keys that Wireshark takes as
     /// WIRESHARK_CONFIG_DIR
     #[arg(long, requires = "write")]
     keys: bool,
+}
+
+impl Options {
+    /// The file to write to; `None` for standard output.
+    fn file(&self) -> Option<&Path> {
+        let path = self.write.as_deref();
+        path.filter(|path| !crate::output::is_stdout(path))
+    }
 }
 
 /// Captures until the end, or until it is interrupted.
@@ -51,8 +59,11 @@ pub(super) async fn run(
     arguments: &CtlArgs,
     options: &Options,
 ) -> Result<String, CtlError> {
-    if options.write.is_none() && io::stdout().is_terminal() {
+    if options.file().is_none() && io::stdout().is_terminal() {
         return Err(CtlError::CaptureToTerminal);
+    }
+    if options.file().is_none() && options.keys {
+        return Err(CtlError::Usage("--keys needs a file, not standard output"));
     }
     let request = CaptureRequest {
         target: Some(match u32::try_from(options.sa) {
@@ -83,7 +94,7 @@ pub(super) async fn run(
         }
     };
     let summary = summary(arguments, end.as_ref());
-    if options.write.is_none() {
+    if options.file().is_none() {
         let _ = write!(io::stderr(), "{summary}");
         return Ok(String::new());
     }
@@ -133,7 +144,7 @@ fn private(path: &Path) -> Result<File, CtlError> {
 
 impl CaptureFiles {
     fn open(options: &Options) -> Result<Self, CtlError> {
-        let Some(path) = &options.write else {
+        let Some(path) = options.file() else {
             return Ok(Self {
                 capture: Box::new(io::stdout()),
                 name: "to the standard output".into(),

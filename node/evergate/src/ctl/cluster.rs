@@ -1,13 +1,20 @@
 //! Commands about the cluster.
 
-use super::{Client, CtlArgs, CtlArgumentError, CtlCommand, tables::either, timed};
+use super::{
+    Client, CtlArgs, CtlArgumentError, CtlCommand, CtlError, error_message, tables::either, timed,
+    token_output, warned, with_remarks,
+};
+use evergate_files::Readers;
 use evergate_proto::admin::{
     AddMemberRequest, AddMemberResponse, DiagnoseRequest, DrainMemberRequest, ListGatewaysRequest,
     ListKeysRequest, ListMembersRequest, Member, MemberStage, MoveGatewayRequest,
     PromoteMemberRequest, RemoveMemberRequest, RemoveMemberResponse, Severity,
 };
 use serde_json::{Value, json};
-use std::{io::Write, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 use tonic::Status;
 
 /// `evergate ctl member`
@@ -37,6 +44,9 @@ pub(super) enum MemberCommand {
         /// Token lifetime, such as 30m or 1d; one hour by default
         #[arg(long, value_parser = duration)]
         valid_for: Option<Duration>,
+        /// Write the token to this file, in a mode that a member accepts; - is standard output
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
     },
     /// Promote a learner to voter and wait for completion
     Promote {
@@ -62,6 +72,9 @@ pub(super) enum MemberCommand {
         /// Token lifetime, such as 30m or 1d; one hour by default
         #[arg(long, value_parser = duration)]
         valid_for: Option<Duration>,
+        /// Write the token to this file, in a mode that a member accepts; - is standard output
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
     },
 }
 
@@ -98,6 +111,7 @@ async fn member(
             address,
             learner,
             valid_for,
+            out,
         } => {
             let request = AddMemberRequest {
                 name: name.clone(),
@@ -106,13 +120,14 @@ async fn member(
                 valid_for: valid_for.map_or(0, |d| d.as_secs()),
                 ..AddMemberRequest::default()
             };
-            add(client, arguments, request).await
+            add(client, arguments, request, out.as_deref()).await
         }
         MemberCommand::Replace {
             old,
             new,
             address,
             valid_for,
+            out,
         } => {
             let request = AddMemberRequest {
                 name: new.clone(),
@@ -122,14 +137,14 @@ async fn member(
                 replaces: old.clone(),
                 arbiter: false,
             };
-            add(client, arguments, request).await
+            add(client, arguments, request, out.as_deref()).await
         }
         MemberCommand::Promote { name } => {
             let request = PromoteMemberRequest { name: name.clone() };
             let done = client.promote_member(timed(arguments, request)).await?;
             let warnings = done.into_inner().warnings;
             let value = json!({ "member": name, "voter": true, "warnings": warnings });
-            let text = format!("{name} votes\n{}", warned(&warnings));
+            let text = with_remarks(arguments, format!("{name} votes\n"), &warned(&warnings));
             Ok(either(arguments.json, &value, text))
         }
         MemberCommand::Remove { name, force } => {
@@ -148,7 +163,8 @@ async fn member(
                 false => format!("{name} is removed, {moved} gateways moved\n"),
             };
             let value = json!({ "member": name, "moved": moved, "withdrawn": withdrawn, "warnings": warnings });
-            Ok(either(arguments.json, &value, text + &warned(&warnings)))
+            let text = with_remarks(arguments, text, &warned(&warnings));
+            Ok(either(arguments.json, &value, text))
         }
     }
 }
@@ -158,20 +174,14 @@ async fn add(
     client: &mut Client,
     arguments: &CtlArgs,
     request: AddMemberRequest,
+    out: Option<&Path>,
 ) -> Result<String, Status> {
     let name = request.name.clone();
     let made = client.add_member(timed(arguments, request)).await?;
     let AddMemberResponse { token, warnings } = made.into_inner();
     let value = json!({ "member": name, "token": token, "warnings": warnings });
-    if !arguments.json {
-        let _ = write!(std::io::stderr(), "{}", warned(&warnings));
-    }
-    let text = format!("{token}\n");
-    Ok(either(arguments.json, &value, text))
-}
-
-fn warned(warnings: &[String]) -> String {
-    warnings.iter().map(|w| format!("warning: {w}\n")).collect()
+    let text = token_output(arguments, (token.as_str(), value), out, Readers::Service)?;
+    Ok(with_remarks(arguments, text, &warned(&warnings)))
 }
 
 /// Runs a cluster command.
@@ -181,7 +191,6 @@ pub(super) async fn call(client: &mut Client, arguments: &CtlArgs) -> Result<Str
         CtlCommand::Member(command) => member(client, arguments, command).await,
         CtlCommand::Load => load(client, arguments).await,
         CtlCommand::Gateways => gateways(client, arguments).await,
-        CtlCommand::Doctor => doctor(client, arguments).await,
         CtlCommand::Keys => keys(client, arguments).await,
         CtlCommand::Move { gateway, member } => {
             move_gateway(client, arguments, gateway, member).await
@@ -277,9 +286,14 @@ async fn load(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status
     Ok(either(arguments.json, &json, table(head, rows.collect())))
 }
 
-async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {
-    let request = timed(arguments, DiagnoseRequest {});
-    let told = client.diagnose(request).await?.into_inner();
+/// Returns the doctor's report, as [`CtlError::Unhealthy`] if it has an error.
+pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, CtlError> {
+    let told = client.diagnose(timed(arguments, DiagnoseRequest {})).await;
+    let told = told.map_err(|s| error_message(arguments, &s))?.into_inner();
+    let has_error = told
+        .findings
+        .iter()
+        .any(|f| f.severity() == Severity::Error);
     let severity = |s: Severity| match s {
         Severity::Error => "error",
         Severity::Warning => "warning",
@@ -330,7 +344,11 @@ async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
         let (delay, member) = (l.longest_delay_ms, l.member);
         format!("{advice}; in {observed}, renewals were at most {delay} ms late, at {member}\n")
     }));
-    Ok(either(arguments.json, &json, text))
+    let report = either(arguments.json, &json, text);
+    match has_error {
+        true => Err(CtlError::Unhealthy(report)),
+        false => Ok(report),
+    }
 }
 
 async fn keys(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status> {

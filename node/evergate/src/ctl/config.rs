@@ -104,7 +104,7 @@ pub(super) async fn run(
     match command {
         ConfigCommand::Apply { file, terms } => {
             let done = apply(client, arguments, file, terms).await?;
-            Ok(applied(arguments, &done, terms, warnings(file, &done)))
+            Ok(applied(arguments, &done, terms, file))
         }
         ConfigCommand::Diff {
             file: Some(file), ..
@@ -114,8 +114,8 @@ pub(super) async fn run(
                 ..Terms::default()
             };
             let trial = apply(client, arguments, file, &terms).await?;
-            let text =
-                warnings(file, &trial) + &differences(&trial.changes) + &losses::text(&trial, true);
+            let text = differences(&trial.changes) + &losses::text(&trial, true);
+            let text = super::with_remarks(arguments, text, &warnings(file, &trial));
             Ok(either(arguments.json, &applied_object(&trial), text))
         }
         ConfigCommand::Diff { from, to, .. } => {
@@ -158,12 +158,7 @@ pub(super) async fn run(
             };
             let done = client.roll_back_config(timed(arguments, request)).await;
             let done = done.map_err(failed)?.into_inner();
-            Ok(applied(
-                arguments,
-                &done,
-                terms,
-                warnings(Path::new(""), &done),
-            ))
+            Ok(applied(arguments, &done, terms, Path::new("")))
         }
     }
 }
@@ -264,7 +259,8 @@ fn pending(confirm_by_ms: Option<u64>) -> String {
 
 /// The report on a change of one resource, which names the keys that differ.
 pub(super) fn edited(arguments: &CtlArgs, done: &ApplyConfigResponse, terms: &Terms) -> String {
-    let text = warnings(Path::new(""), done) + &differences(&done.changes);
+    let remarks = warnings(Path::new(""), done);
+    let text = super::with_remarks(arguments, differences(&done.changes), &remarks);
     concluded(arguments, done, terms, text)
 }
 
@@ -280,17 +276,14 @@ fn warnings(file: &Path, done: &ApplyConfigResponse) -> String {
         .collect()
 }
 
-/// Appends what was changed, and the resulting version, to `text`.
-fn applied(
-    arguments: &CtlArgs,
-    done: &ApplyConfigResponse,
-    terms: &Terms,
-    mut text: String,
-) -> String {
+/// The report on what was changed, and the resulting version. Warnings refer to `file`.
+fn applied(arguments: &CtlArgs, done: &ApplyConfigResponse, terms: &Terms, file: &Path) -> String {
     let changes: Vec<TableChange> = done.changes.iter().map(read_change).collect();
+    let mut text = String::new();
     for part in by_kind(&changes) {
         text += &format!("{part}\n");
     }
+    let text = super::with_remarks(arguments, text, &warnings(file, done));
     concluded(arguments, done, terms, text)
 }
 

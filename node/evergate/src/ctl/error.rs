@@ -43,6 +43,9 @@ pub(super) enum CtlError {
     ProfileFile(#[from] evergate_provision::files::FileError),
     #[error("the member's settings cannot be read: {0}")]
     Settings(String),
+    /// The report of a doctor that has found an error.
+    #[error("{0}")]
+    Unhealthy(String),
     #[error("--watch only repeats commands that list something")]
     NotAListing,
     #[error("top needs a terminal and has no JSON: use status --watch, or events --follow")]

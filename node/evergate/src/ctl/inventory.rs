@@ -110,11 +110,10 @@ pub(super) async fn run(
                 .await?
                 .into_inner();
             let text = format!(
-                "{} IKE SAs forgotten, {} waits for logins ended\n{}",
-                done.count,
-                done.logins,
-                silent(&done.silent)
+                "{} IKE SAs forgotten, {} waits for logins ended\n",
+                done.count, done.logins
             );
+            let text = super::with_remarks(arguments, text, &silent(&done.silent));
             let value =
                 json!({ "count": done.count, "logins": done.logins, "silent": done.silent });
             Ok(either(arguments.json, &value, text))
@@ -332,5 +331,6 @@ async fn blocked(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
     let object = |s: &BlockedSource| json!({ "network": s.network, "member": s.member, "ike_sas": s.ike_sas });
     let sources: Value = all.sources.iter().map(object).collect();
     let value = json!({ "sources": sources, "logins": logins, "silent": all.silent });
-    Ok(either(arguments.json, &value, text + &silent(&all.silent)))
+    let text = super::with_remarks(arguments, text, &silent(&all.silent));
+    Ok(either(arguments.json, &value, text))
 }

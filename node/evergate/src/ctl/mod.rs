@@ -28,17 +28,27 @@ pub(crate) use tables::{counted, table};
 
 use connect::{Client, connect};
 use error::{CtlArgumentError, CtlError};
+use evergate_files::Readers;
 use evergate_gateway::clock::calendar;
 use evergate_proto::admin::{
     GetStatusRequest, InitiateRequest, ListSasRequest, RekeyRequest, TerminateRequest,
     rekey_request, terminate_request,
 };
-use serde_json::json;
-use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
+use serde_json::{Value, json};
+use std::{
+    io::Write,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
 use tonic::{Code, Request, Status};
 
 /// The socket of a member that names no other.
 const DEFAULT_SOCKET: &str = "/run/evergate/admin.sock";
+
+/// The exit status of a doctor that has found an error. 1 is for a call that failed, and 2 for a
+/// wrong command line.
+const UNHEALTHY: u8 = 3;
 
 /// Arguments of `evergate ctl`.
 #[derive(Debug, clap::Args)]
@@ -123,7 +133,7 @@ enum CtlCommand {
         #[arg(long)]
         finalize: bool,
     },
-    /// Diagnose problems in the cluster
+    /// Diagnose problems in the cluster; exits with 3 if it finds an error
     Doctor,
     /// Show what the member logs, or change it until its process ends
     LogLevel {
@@ -134,10 +144,7 @@ enum CtlCommand {
     Keys,
     /// Back up the cluster's configuration, with secrets but without SAs, to a file sealed with the
     /// cluster key
-    Backup {
-        /// The file, which must not exist
-        file: PathBuf,
-    },
+    Backup(backup::BackupArgs),
     /// Manage the policy document
     #[command(subcommand)]
     Config(config::ConfigCommand),
@@ -251,6 +258,10 @@ pub(crate) fn run(arguments: &CtlArgs) -> ExitCode {
             Ok(()) => ExitCode::SUCCESS,
             Err(_) => ExitCode::FAILURE,
         },
+        Err(CtlError::Unhealthy(report)) => {
+            let _ = write!(std::io::stdout(), "{report}");
+            ExitCode::from(UNHEALTHY)
+        }
         Err(message) => {
             let _ = writeln!(std::io::stderr(), "error: {message}");
             ExitCode::FAILURE
@@ -290,7 +301,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Profile(wanted) => return profile::run(&mut client, arguments, wanted).await,
         CtlCommand::Terminate(target) => terminate(&mut client, arguments, target).await,
         CtlCommand::Capture(options) => return capture::run(&mut client, arguments, options).await,
-        CtlCommand::Backup { file } => return backup::run(&mut client, arguments, file).await,
+        CtlCommand::Backup(wanted) => return backup::run(&mut client, arguments, wanted).await,
         CtlCommand::LogLevel { filter } => {
             log_level::run(&mut client, arguments, filter.as_deref()).await
         }
@@ -298,11 +309,11 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Redirect(wanted) => redirect::peers(&mut client, arguments, wanted).await,
         CtlCommand::Wait(_) => unreachable!("it has returned above"),
         CtlCommand::Upgrade { finalize } => upgrade::run(&mut client, arguments, *finalize).await,
+        CtlCommand::Doctor => return cluster::doctor(&mut client, arguments).await,
         CtlCommand::Members
         | CtlCommand::Member(_)
         | CtlCommand::Gateways
         | CtlCommand::Load
-        | CtlCommand::Doctor
         | CtlCommand::Keys
         | CtlCommand::Move { .. }
         | CtlCommand::Drain(_) => cluster::call(&mut client, arguments).await,
@@ -414,6 +425,45 @@ async fn rekey(client: &mut Client, arguments: &CtlArgs, target: &Rekey) -> Resu
     };
     let line = format!("replaced by {spi}\n");
     Ok(tables::either(arguments.json, &json!({ "spi": spi }), line))
+}
+
+/// Prints warnings and hints to standard error, and returns the result for standard output. JSON
+/// has fields for them instead, and `--watch` shows them as a part of its listing.
+fn with_remarks(arguments: &CtlArgs, result: String, remarks: &str) -> String {
+    if arguments.watching.watch {
+        return result + remarks;
+    }
+    if !arguments.json {
+        let _ = write!(std::io::stderr(), "{remarks}");
+    }
+    result
+}
+
+/// A line for each warning.
+fn warned(warnings: &[String]) -> String {
+    warnings.iter().map(|w| format!("warning: {w}\n")).collect()
+}
+
+/// The output of a command that has made a token: the token, unless it is written to `out`.
+fn token_output(
+    arguments: &CtlArgs,
+    (token, mut value): (&str, Value),
+    out: Option<&Path>,
+    readers: Readers,
+) -> Result<String, Status> {
+    let line = format!("{token}\n");
+    let Some(file) = out.filter(|file| !crate::output::is_stdout(file)) else {
+        return Ok(tables::either(arguments.json, &value, line));
+    };
+    let name = file.display().to_string();
+    evergate_files::write(file, line.as_bytes(), readers).map_err(|e| {
+        Status::aborted(format!(
+            "the token was created, but is lost: cannot write {name}: {e}"
+        ))
+    })?;
+    value["token"] = Value::Null;
+    value["file"] = name.into();
+    Ok(tables::either(arguments.json, &value, String::new()))
 }
 
 fn timed<T>(arguments: &CtlArgs, message: T) -> Request<T> {

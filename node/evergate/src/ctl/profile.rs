@@ -1,17 +1,24 @@
 //! `evergate ctl profile`: the files with which a user's device connects. The member supplies the
 //! settings; the user's key and password stay on this machine.
 
-use super::{Client, CtlArgs, error::CtlError, error_message, tables::either, timed};
-use crate::password;
+use super::{
+    Client, CtlArgs, error::CtlError, error_message, tables::either, timed, warned, with_remarks,
+};
+use crate::{output, password};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use evergate_ike::certificate::Certificate;
 use evergate_proto::admin::{ClientSettings, GetClientSettingsRequest, LoginMethod};
 use evergate_provision::{
     files,
-    profile::{self, Format, Gateway, ProfileLogin, Request, UserCertificate},
+    profile::{self, Format, Gateway, ProfileFile, ProfileLogin, Request, UserCertificate},
 };
 use serde_json::json;
-use std::{fmt::Display, path::PathBuf, str::FromStr};
+use std::{
+    fmt::Display,
+    io::{self, Write},
+    path::PathBuf,
+    str::FromStr,
+};
 use time::OffsetDateTime;
 
 #[derive(Debug, clap::Args)]
@@ -22,7 +29,8 @@ pub(super) struct ProfileArgs {
     /// The user's client
     #[arg(long, value_parser = format())]
     format: Format,
-    /// The directory to write the files to
+    /// The directory to write the files to; - is standard output, with a tar archive for android
+    /// and strongswan, which have several files
     #[arg(long, value_name = "DIRECTORY", default_value = ".")]
     out: PathBuf,
     /// Replace files that exist
@@ -81,6 +89,13 @@ pub(super) async fn run(
     }
     let now_ms = OffsetDateTime::now_utc().unix_timestamp().cast_unsigned() * 1000;
     let profile = profile::make(wanted.format, &gateway, &request, now_ms)?;
+    let warnings = [settings.into_inner().warnings, profile.warnings].concat();
+    if output::is_stdout(&wanted.out) {
+        let _ = write!(io::stderr(), "{}", warned(&warnings));
+        let printed = print(wanted.format, &profile.files);
+        printed.map_err(|e| CtlError::file("write", "the profile", e))?;
+        return Ok(String::new());
+    }
     let paths: Vec<PathBuf> = profile
         .files
         .iter()
@@ -99,15 +114,25 @@ pub(super) async fn run(
         .iter()
         .map(|path| path.display().to_string())
         .collect();
-    let warnings = [settings.into_inner().warnings, profile.warnings].concat();
-    let lines = paths.iter().map(|path| format!("{path}\n"));
-    let lines = lines.chain(
-        warnings
-            .iter()
-            .map(|warning| format!("warning: {warning}\n")),
-    );
+    let lines = paths.iter().map(|path| format!("{path}\n")).collect();
+    let text = with_remarks(arguments, lines, &warned(&warnings));
     let value = json!({ "connection": gateway.connection, "files": paths, "warnings": warnings });
-    Ok(either(arguments.json, &value, lines.collect()))
+    Ok(either(arguments.json, &value, text))
+}
+
+/// Prints a profile. Its format alone decides whether that is an archive, so that scripts can rely
+/// on it.
+fn print(format: Format, files: &[ProfileFile]) -> io::Result<()> {
+    match (format, files) {
+        (Format::Apple | Format::Windows | Format::NetworkManager, [only]) => {
+            output::print(&only.content)
+        }
+        _ => output::print_archive(
+            files
+                .iter()
+                .map(|f| (f.path.as_path(), f.content.as_slice())),
+        ),
+    }
 }
 
 impl ProfileArgs {

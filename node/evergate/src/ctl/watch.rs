@@ -69,7 +69,7 @@ pub(super) async fn run(arguments: &CtlArgs) -> Result<String, CtlError> {
     if !is_listing(&arguments.command) {
         return Err(CtlError::NotAListing);
     }
-    let mut latest: Result<String, String> = Ok(call(arguments).await?);
+    let mut latest: Result<String, String> = Ok(listing(arguments).await?);
     let mut shown = None;
     loop {
         let is_terminal = io::stdout().is_terminal();
@@ -83,7 +83,14 @@ pub(super) async fn run(arguments: &CtlArgs) -> Result<String, CtlError> {
         written.map_err(|error| CtlError::file("write", "the listing", error))?;
         shown = Some(latest);
         tokio::time::sleep(arguments.watching.interval).await;
-        latest = call(arguments).await.map_err(|e| format!("error: {e}"));
+        latest = listing(arguments).await.map_err(|e| format!("error: {e}"));
+    }
+}
+
+async fn listing(arguments: &CtlArgs) -> Result<String, CtlError> {
+    match call(arguments).await {
+        Err(CtlError::Unhealthy(report)) => Ok(report),
+        other => other,
     }
 }
 

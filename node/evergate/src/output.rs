@@ -1,0 +1,47 @@
+//! `--out -`: standard output in place of a file or a directory.
+
+use std::{
+    io::{self, IsTerminal, Write},
+    path::Path,
+    time::SystemTime,
+};
+
+/// Whether a path on the command line stands for standard output.
+pub(crate) fn is_stdout(path: &Path) -> bool {
+    path == "-"
+}
+
+/// Writes to standard output.
+pub(crate) fn print(content: &[u8]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(content)?;
+    out.flush()
+}
+
+/// Writes to standard output, unless that is a terminal.
+pub(crate) fn print_binary(content: &[u8]) -> io::Result<()> {
+    match io::stdout().is_terminal() {
+        true => Err(io::Error::other(
+            "binary data needs a pipe or a file, not a terminal",
+        )),
+        false => print(content),
+    }
+}
+
+/// Writes private files, each with its relative path, to standard output as a tar archive.
+pub(crate) fn print_archive<'a>(
+    files: impl Iterator<Item = (&'a Path, &'a [u8])>,
+) -> io::Result<()> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let mut archive = tar::Builder::new(Vec::new());
+    for (path, content) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(now.as_secs());
+        archive.append_data(&mut header, path, content)?;
+    }
+    print_binary(&zeroize::Zeroizing::new(archive.into_inner()?))
+}
