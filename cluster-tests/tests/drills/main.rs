@@ -104,6 +104,7 @@ mod restart;
 mod resumption;
 mod rounds;
 mod selfcheck;
+mod service;
 mod sizes;
 mod standing;
 mod tcp;

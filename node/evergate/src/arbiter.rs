@@ -1,6 +1,9 @@
 //! Runs an arbiter on this machine, from startup to shutdown.
 
-use crate::member::{BLOCKED_CALLS, limit_stop, signals};
+use crate::{
+    member::{BLOCKED_CALLS, limit_stop, signals},
+    service_manager,
+};
 use evergate_catalog::log;
 use evergate_config::Config;
 use evergate_member::{arbiter, waiting};
@@ -27,9 +30,10 @@ async fn until_stopped(config: &Config) -> anyhow::Result<()> {
     let mut stop = pin!(async {
         let signal = signal.await;
         log!(Stopping, signal, "stopping");
+        service_manager::stopping();
     });
+    let (reason, awaited) = watch::channel(String::new());
     let starting = async {
-        let reason = watch::Sender::default();
         if let Some(member) = &config.member {
             waiting::until_room(&member.state_dir, &reason).await;
         }
@@ -40,10 +44,12 @@ async fn until_stopped(config: &Config) -> anyhow::Result<()> {
     };
     let replica = tokio::select! {
         started = starting => started?,
+        never = service_manager::report_start(awaited) => match never {},
         () = &mut stop => return Ok(()),
     };
     let ended = tokio::select! {
         failed = arbiter::run(config, &replica, hangup) => failed,
+        never = service_manager::report_arbiter(&replica) => match never {},
         () = stop => Ok(()),
     };
     limit_stop();

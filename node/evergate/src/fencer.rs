@@ -3,6 +3,7 @@
 use crate::{
     logging::{self, LogFormat},
     secrecy::keep_secrets,
+    service_manager,
 };
 use anyhow::Context;
 use clap::ValueEnum;
@@ -100,7 +101,10 @@ fn stand_alone(path: &Path) -> anyhow::Result<()> {
     // The first process of a container gets no signal that it does not ask for.
     let stop = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT]);
     stop.thread_block()?;
+    service_manager::connect().context("NOTIFY_SOCKET")?;
     let Err(e) = serve(path, move || {
+        // The socket exists now, so the member finds its fencer at the first try.
+        service_manager::ready("Listening for the member");
         if stop.wait().is_ok() {
             process::exit(0);
         }

@@ -1,6 +1,6 @@
 //! The process's subscriber: the log, whose filter can change at run time, and traces.
 
-use crate::log_queue::LogQueue;
+use crate::{journal, log_queue::LogQueue, run::UnusableFile};
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use evergate_admin::LogFilter;
@@ -14,9 +14,13 @@ use std::{
     process::ExitCode,
     sync::{Arc, OnceLock},
 };
-use tracing::{level_filters::LevelFilter, subscriber::with_default};
+use tracing::{Level, Metadata, level_filters::LevelFilter, subscriber::with_default};
 use tracing_subscriber::{
-    EnvFilter, Layer, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
+    EnvFilter, Layer, Registry,
+    fmt::{self, MakeWriter},
+    layer::SubscriberExt,
+    reload,
+    util::SubscriberInitExt,
 };
 
 /// Libraries that are silent unless the filter names them. openraft logs errors for the messages
@@ -57,10 +61,40 @@ pub(crate) fn dropped_lines() -> u64 {
     QUEUE.get().map_or(0, LogQueue::dropped)
 }
 
-fn output() -> Box<dyn Write> {
-    match QUEUE.get() {
-        Some(queue) => Box::new(queue),
-        None => Box::new(io::stderr()),
+/// Writes whole events of a level to the log.
+#[derive(Clone, Copy)]
+struct LogWriter(Level);
+
+impl LogWriter {
+    /// For text without a level of its own.
+    const ERRORS: Self = Self(Level::ERROR);
+}
+
+impl Write for LogWriter {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let prefixed = (*journal::IS_STDERR).then(|| journal::with_priority(self.0, event));
+        let text = prefixed.as_deref().unwrap_or(event);
+        match QUEUE.get() {
+            Some(mut queue) => queue.write_all(text)?,
+            None => io::stderr().write_all(text)?,
+        }
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl MakeWriter<'_> for LogWriter {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        *self
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
+        Self(*event.level())
     }
 }
 
@@ -78,8 +112,13 @@ pub(crate) fn start(
     telemetry: Option<&Telemetry>,
 ) -> anyhow::Result<Arc<dyn LogFilter>> {
     let (reloadable, handle) = reload::Layer::new(parse(filter)?);
-    let lines = fmt::layer().with_writer(output);
+    let lines = fmt::layer().with_writer(LogWriter::ERRORS);
     let lines = match format {
+        // The journal has fields for the time and the level.
+        LogFormat::Human if *journal::IS_STDERR => {
+            let bare = lines.without_time().with_level(false);
+            bare.with_ansi(false).with_target(false).boxed()
+        }
         LogFormat::Human => lines.with_ansi(false).with_target(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
@@ -97,10 +136,15 @@ pub(crate) fn start(
 /// its filter does not apply.
 pub(crate) fn last_words(format: LogFormat, error: &dyn Display) {
     match format {
-        LogFormat::Human => drop(output().write_all(format!("error: {error}\n").as_bytes())),
+        LogFormat::Human => {
+            let mut writer = LogWriter::ERRORS;
+            drop(writer.write_all(format!("error: {error}\n").as_bytes()));
+        }
         LogFormat::Json => {
-            let line = fmt().json().flatten_event(true).with_writer(output);
-            with_default(line.finish(), || log!(Fatal, "{error}"));
+            let line = tracing_subscriber::fmt().json().flatten_event(true);
+            with_default(line.with_writer(LogWriter::ERRORS).finish(), || {
+                log!(Fatal, "{error}")
+            });
         }
     }
     drain();
@@ -117,6 +161,7 @@ pub(crate) fn exit_code(format: LogFormat, ended: anyhow::Result<ExitCode>) -> E
             last_words(format, &format_args!("{e:#}"));
             match e.is::<evergate_member::failure::RestartRequired>() {
                 true => evergate_fencer::TRY_AGAIN.into(),
+                false if e.is::<UnusableFile>() => UnusableFile::STATUS.into(),
                 false => ExitCode::FAILURE,
             }
         }

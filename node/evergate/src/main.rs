@@ -2,17 +2,20 @@
 
 mod arbiter;
 mod check;
+mod cleanup;
 mod ctl;
 mod exit;
 mod fencer;
 mod import;
 mod ipseckey;
+mod journal;
 mod keygen;
 mod log_events;
 mod log_queue;
 mod logging;
 mod manual;
 mod member;
+mod output;
 mod password;
 mod pki;
 mod pki_user;
@@ -20,6 +23,7 @@ mod recovery;
 mod run;
 mod secrecy;
 mod setup;
+mod service_manager;
 
 use crate::exit::finish;
 use clap::{CommandFactory, Parser, Subcommand};
@@ -48,6 +52,9 @@ enum CliCommand {
     /// Watch a member from another container or service, and fence it and notify its cluster when
     /// it dies
     Fencer(fencer::FencerArgs),
+    /// Remove the addresses, routes, rules and firewall tables that a stopped member has left;
+    /// packets to protected networks are then no longer blocked
+    Cleanup(cleanup::CleanupArgs),
     /// Check a configuration file
     Check(check::CheckArgs),
     /// Print the JSON Schema of configuration files, for editors
@@ -84,6 +91,7 @@ fn main() -> ExitCode {
         CliCommand::Reset(arguments) => finish(setup::reset::reset(&arguments)),
         CliCommand::Run(arguments) => run::run(&arguments),
         CliCommand::Fencer(arguments) => fencer::run(&arguments),
+        CliCommand::Cleanup(arguments) => finish(cleanup::run(&arguments)),
         CliCommand::Check(arguments) => check::run(&arguments),
         CliCommand::Schema => finish(manual::print_schema()),
         CliCommand::Import(arguments) => import::run(arguments).unwrap_or_else(|e| finish(Err(e))),

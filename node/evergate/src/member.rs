@@ -1,6 +1,6 @@
 //! Runs a member on this machine, from startup to shutdown.
 
-use crate::logging;
+use crate::{logging, service_manager};
 use anyhow::Context;
 use evergate_admin::{
     HostEnvironment, LogFilter, ReloadSignals,
@@ -82,6 +82,7 @@ async fn until_stopped(
     };
     let name = tokio::select! {
         name = &mut stop => name,
+        never = service_manager::report_member(&running) => match never {},
         () = failure::until_curable(&running) => {
             limit_stop();
             running.stop().await;
@@ -89,6 +90,7 @@ async fn until_stopped(
         }
     };
     log!(Stopping, signal = name, "stopping");
+    service_manager::stopping();
     running.stop().await;
     Ok(())
 }
@@ -138,13 +140,20 @@ async fn start_all(
     let decorator = evergate_member::decorator::Undecorated;
     let checks = HealthChecks::default();
     let (explained, reason) = watch::channel(String::new());
-    let starting = answer_while_starting(config, &checks, reason).await?;
-    if let Some(member) = &config.member {
-        waiting::until_room(&member.state_dir, &explained).await;
-    }
+    let starting = answer_while_starting(config, &checks, reason.clone()).await?;
+    let credentials = Arc::clone(&reload.credentials);
+    let started = async {
+        if let Some(member) = &config.member {
+            waiting::until_room(&member.state_dir, &explained).await;
+        }
+        tokio::select! {
+            running = start(config, keys, credentials, fencer, &privileges, &decorator) => running,
+            never = waiting::explain(config, explained) => match never {},
+        }
+    };
     let running = tokio::select! {
-        running = start(config, keys, Arc::clone(&reload.credentials), fencer, &privileges, &decorator) => running?,
-        never = waiting::explain(config, explained) => match never {},
+        running = started => running?,
+        never = service_manager::report_start(reason) => match never {},
     };
     evergate_admin::enrolment::answer_new_hosts(&running, config);
     drop(starting);

@@ -5,8 +5,10 @@ use crate::{
     logging::{self, LogFormat},
     member::{Observers, until_signal},
     secrecy::keep_secrets,
+    service_manager,
 };
 use anyhow::Context;
+use evergate_admin::check::check_start_files;
 use evergate_catalog::log;
 use evergate_config::{Config, review};
 use evergate_gateway::clock::calendar;
@@ -16,6 +18,16 @@ use std::{path::PathBuf, process::ExitCode, sync::Arc};
 
 /// The configuration file that is used unless another is named.
 pub(crate) const DEFAULT_CONFIG: &str = "/etc/evergate/evergate.toml";
+
+/// A configuration, or a file that it names, with which no start can succeed.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct UnusableFile(anyhow::Error);
+
+impl UnusableFile {
+    /// The exit status (`EX_CONFIG`), after which systemd does not start the member again.
+    pub(crate) const STATUS: u8 = 78;
+}
 
 /// Arguments of `evergate run`.
 #[derive(Debug, clap::Args)]
@@ -80,16 +92,24 @@ fn tune_allocator(realtime: bool) {
     }
 }
 
-fn member(arguments: &RunArgs) -> anyhow::Result<()> {
-    keep_secrets()?;
-    let parent = arguments.supervised.then(fencer::supervised).transpose()?;
+/// Reads the configuration, and checks the files that it names.
+fn configuration(arguments: &RunArgs) -> anyhow::Result<Config> {
     let mut config = evergate_config::load(&arguments.config)?;
-    tune_allocator(config.realtime() != evergate_config::RealtimeSetting::Off);
     if let Some(file) = &arguments.join_token_file {
         let cluster = config.cluster.as_mut();
         let cluster = cluster.context("--join-token-file is given, but there is no [cluster]")?;
         cluster.join_token_file = Some(file.clone());
     }
+    check_start_files(&config)?;
+    Ok(config)
+}
+
+fn member(arguments: &RunArgs) -> anyhow::Result<()> {
+    keep_secrets()?;
+    service_manager::connect().context("NOTIFY_SOCKET")?;
+    let parent = arguments.supervised.then(fencer::supervised).transpose()?;
+    let config = configuration(arguments).map_err(UnusableFile)?;
+    tune_allocator(config.realtime() != evergate_config::RealtimeSetting::Off);
     if config.is_arbiter() {
         return arbiter(arguments, &config);
     }

@@ -115,7 +115,8 @@ fn keep_owner(file: &File, former: &Metadata, readers: Readers) -> io::Result<u3
             .map_err(|e| io::Error::new(e.kind(), format!("cannot keep the file's owner: {e}")))?;
     }
     let mode = former.mode() & 0o777;
-    let is_safe = |mode: &u32| readers == Readers::Everybody || is_private_file(*mode, owner, group);
+    let is_safe =
+        |mode: &u32| readers == Readers::Everybody || is_private_file(*mode, owner, group);
     let safe = [mode, mode & 0o740].into_iter().find(is_safe);
     Ok(safe.unwrap_or(mode & 0o700))
 }

@@ -270,7 +270,12 @@ fn file_names(name: &str) -> [String; 2] {
 }
 
 /// Writes a certificate and its key for these `readers`, unless one of the two files exists.
-fn write(dir: &Path, names: (&str, &str), pair: &PemPair, readers: Readers) -> Result<(), FileError> {
+fn write(
+    dir: &Path,
+    names: (&str, &str),
+    pair: &PemPair,
+    readers: Readers,
+) -> Result<(), FileError> {
     let [certificate, key] = [names.0, names.1].map(|name| dir.join(name));
     if let Some(taken) = [&certificate, &key].into_iter().find(|path| path.exists()) {
         return Err(at(taken)(io::ErrorKind::AlreadyExists.into()));
