@@ -33,8 +33,11 @@ pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
 pub fn check_start_files(config: &Config) -> anyhow::Result<()> {
     let member = config.member.as_ref();
     let member = member.context("the configuration has no [member] table")?;
+    let has_certificate = !config.cluster.as_ref().is_some_and(issues_at_start);
     if let Some(cluster) = &config.cluster {
-        reload::credentials_for_start(cluster, &member.name)?;
+        if has_certificate {
+            reload::credentials_for_start(cluster, &member.name)?;
+        }
         let token = cluster.join_token_file.as_ref();
         if let Some(file) = token.filter(|file| !cluster.join.is_empty() && file.is_file()) {
             JoinToken::from_file(file)?;
@@ -47,7 +50,8 @@ pub fn check_start_files(config: &Config) -> anyhow::Result<()> {
     if member.key_file.is_file() || !member.key_file.exists() {
         KeyRing::from_file(&member.key_file)?;
     }
-    let tls = config.admin.as_ref().map(ApiTls::new).transpose();
+    let admin = config.admin.as_ref().filter(|_| has_certificate);
+    let tls = admin.map(ApiTls::new).transpose();
     tls.map(drop)
         .context("the TLS files of [admin] are unusable")
 }
@@ -96,10 +100,14 @@ fn source(to: IpAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|at| at.ip())
 }
 
+/// Whether the member has no certificate yet, and will issue one when it starts.
+fn issues_at_start(cluster: &ClusterConfig) -> bool {
+    cluster.ca_key.is_some() && !cluster.cert.exists()
+}
+
 /// Checks the member's credential files and returns the problem, if any.
 fn credentials(cluster: &ClusterConfig, name: &str) -> Option<String> {
-    // The member issues its certificate when it starts.
-    if cluster.ca_key.is_some() && !cluster.cert.exists() {
+    if issues_at_start(cluster) {
         return None;
     }
     match reload::credentials(cluster) {

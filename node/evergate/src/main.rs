@@ -22,8 +22,8 @@ mod pki_user;
 mod recovery;
 mod run;
 mod secrecy;
-mod setup;
 mod service_manager;
+mod setup;
 
 use crate::exit::finish;
 use clap::{CommandFactory, Parser, Subcommand};

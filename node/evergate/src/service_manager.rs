@@ -162,13 +162,16 @@ fn describe(member: &RunningMember) -> String {
     }
 }
 
+/// Begins the status text of an arbiter that is part of its cluster.
+pub(crate) const ARBITER_HAS_LEADER: &str = "Arbiter; the leader is";
+
 /// Reports an arbiter's leader, and sends keep-alives while the arbiter's thread runs.
 pub(crate) async fn report_arbiter(replica: &Replica) -> Infallible {
     let (mut leader, mut reported) = (replica.cluster().leader(), Reported::default());
     loop {
         let name = leader.borrow_and_update().as_ref().map(|l| l.name.clone());
         reported.update(match name {
-            Some(name) => format!("Arbiter; the leader is {name}"),
+            Some(name) => format!("{ARBITER_HAS_LEADER} {name}"),
             None => "Arbiter; there is no leader".to_owned(),
         });
         tokio::select! {

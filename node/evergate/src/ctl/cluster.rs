@@ -31,6 +31,9 @@ pub(super) enum MemberCommand {
         /// Token lifetime, such as 30m or 1d; one hour by default
         #[arg(long, value_parser = duration)]
         valid_for: Option<Duration>,
+        /// Write the token to this file; - is standard output
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
     },
     /// Create a single-use join token for a new member of this name
     Add {
@@ -97,6 +100,7 @@ async fn member(
             arbiter,
             learner,
             valid_for,
+            out,
         } => {
             let request = AddMemberRequest {
                 arbiter: *arbiter,
@@ -104,7 +108,7 @@ async fn member(
                 valid_for: valid_for.map_or(0, |d| d.as_secs()),
                 ..AddMemberRequest::default()
             };
-            add(client, arguments, request).await
+            add(client, arguments, request, out.as_deref()).await
         }
         MemberCommand::Add {
             name,

@@ -196,6 +196,13 @@ fn start(
     host: &HostArgs,
 ) -> anyhow::Result<()> {
     if !host.starts() {
+        let networks = Networks::of_host()?;
+        let moving = gateway.address.iter().chain(&gateway.inner);
+        for address in moving.filter(|address| networks.has(**address)) {
+            say(&format!(
+                "Stop the member, and remove {address} from this host and its network configuration."
+            ));
+        }
         service::say_not_started();
         return pending.finish();
     }

@@ -89,7 +89,7 @@ pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
         return pending.finish();
     }
     let started = service::start(match is_arbiter {
-        true => service::arbiter_votes,
+        true => service::arbiter_has_leader,
         false => service::member_serves,
     });
     started.context(

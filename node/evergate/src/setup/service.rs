@@ -1,11 +1,12 @@
 //! Starts and stops the member's systemd service.
 
 use super::say;
-use crate::ctl;
+use crate::{ctl, service_manager::ARBITER_HAS_LEADER};
 use anyhow::{Context, anyhow, ensure};
 use std::{
     path::Path,
     process::Command,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -13,6 +14,9 @@ const UNIT: &str = "evergate.service";
 
 /// Time that a new member gets to catch up with its cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Pause before each look at an arbiter's status.
+const ARBITER_PAUSE: Duration = Duration::from_millis(250);
 
 /// Whether systemd manages this host.
 pub(super) fn has_systemd() -> bool {
@@ -33,8 +37,12 @@ fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
 }
 
 /// A property of the unit.
-pub(super) fn property(name: &str) -> anyhow::Result<String> {
+fn property(name: &str) -> anyhow::Result<String> {
     systemctl(&["show", "--value", "--property", name])
+}
+
+fn is_running() -> bool {
+    property("SubState").is_ok_and(|state| state == "running")
 }
 
 /// Checks that there is a service to start.
@@ -64,18 +72,33 @@ pub(super) fn start(is_ready: impl Fn() -> anyhow::Result<()>) -> anyhow::Result
             let Err(error) = is_ready() else {
                 return Ok(());
             };
-            ensure!(property("SubState")? == "running", "the member has stopped");
+            ensure!(is_running(), "the member has stopped");
             if began.elapsed() > START_TIMEOUT {
                 return Err(error);
             }
         }
     };
-    started().map_err(|error| anyhow!("{error:#}\n{}", last_lines()))
+    started().map_err(|error| {
+        let error = anyhow!("{error:#}\n{}", last_lines());
+        // A member that fails would be started again for ever. One that runs may have a vote.
+        if !is_running() {
+            drop(stop());
+        }
+        error
+    })
 }
 
 /// Waits a moment for a member that has the API.
 pub(super) fn member_serves() -> anyhow::Result<()> {
-    ctl::output_of(&["wait", "--timeout", "2"]).map(drop)
+    ctl::output_of(&["wait", "--for", "ready", "--timeout", "2"]).map(drop)
+}
+
+/// Waits a moment for an arbiter, which has no API, to hear from its leader.
+pub(super) fn arbiter_has_leader() -> anyhow::Result<()> {
+    thread::sleep(ARBITER_PAUSE);
+    let status = property("StatusText")?;
+    ensure!(status.starts_with(ARBITER_HAS_LEADER), "{status}");
+    Ok(())
 }
 
 /// Says how to start a member whose files were only written.
