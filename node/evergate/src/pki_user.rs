@@ -130,7 +130,7 @@ pub(crate) fn run(command: &UserPkiCommand) -> anyhow::Result<()> {
             write!(out, "{}", table(&Authority::open(directory)?.revoke(name)?))?;
             writeln!(
                 io::stderr(),
-                "to put crl.pem into force, run `evergate ctl config apply`"
+                "to put crl.pem into force, run `evergate ctl set authority NAME crl=FILE`, or `evergate ctl config apply`"
             )?;
         }
         UserPkiCommand::List { directory } => {

@@ -10,7 +10,7 @@ use super::{
     timed,
 };
 use evergate_config::{
-    ConfigLoadError, Problem, Sources,
+    ConfigLoadError, PolicyTable, Problem, Sources,
     changes::{self, TableChange, by_kind},
     locate, parse_local,
 };
@@ -171,28 +171,94 @@ async fn apply(
 ) -> Result<ApplyConfigResponse, CtlError> {
     let wrong = |e| CtlError::file("read", file.display(), e);
     let name = file.display().to_string();
-    let invalid = |problems: &str| CtlError::InvalidDocument {
-        name: name.clone(),
-        lines: problems.lines().map(|line| locate(&name, line)).collect(),
-    };
-    let rejected = |problems: Vec<Problem>| {
-        invalid(
-            &problems
-                .iter()
-                .map(|p| format!("{p}\n"))
-                .collect::<String>(),
-        )
-    };
     let sources = match name == "-" {
         true => Sources::read_from(std::io::stdin().lock(), file),
         false => Sources::read(file),
     };
     let sources = sources.map_err(|error| match error {
         ConfigLoadError::Unreadable { error, .. } => wrong(error),
-        ConfigLoadError::Invalid { problems, .. } => rejected(problems),
+        ConfigLoadError::Invalid { problems, .. } => rejected(&name, &problems),
     })?;
     let directory = std::path::absolute(file).map_err(wrong)?.with_file_name("");
-    let (config, files) = parse_local(&sources, &directory).map_err(rejected)?;
+    send(client, arguments, (&name, &directory), sources, terms).await
+}
+
+/// Adds entries to the policy in one change, so that none is added without the others. Relative
+/// paths start from the working directory. Returns the warnings about the resulting policy.
+pub(super) async fn add_entries(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    entries: Vec<(PolicyTable, &str, toml::Table)>,
+) -> Result<Vec<String>, CtlError> {
+    let view = ResourceView::default();
+    let (mut document, expected_version) = resources::tables(client, arguments, None, view).await?;
+    for (table, name, settings) in entries {
+        if document
+            .get(table.key())
+            .and_then(|all| all.get(name))
+            .is_some()
+        {
+            let kind = table.key();
+            return Err(CtlError::Refused(format!(
+                "the {} {name:?} exists already, and nothing was changed; `ctl set {kind} {name}` changes it, and `ctl delete {kind} {name}` removes it",
+                table.noun()
+            )));
+        }
+        table.add_to(&mut document, name, Some(settings));
+    }
+    let terms = Terms {
+        expected_version,
+        ..Terms::default()
+    };
+    // The operator never sees the document, so its lines and columns would mean nothing.
+    let without_place = |line: &String| {
+        let begins = ["error: ", "warning: "].map(|word| line.find(word).map(|at| at + word.len()));
+        line[begins.into_iter().flatten().min().unwrap_or(0)..].to_owned()
+    };
+    let directory =
+        std::env::current_dir().map_err(|e| CtlError::file("find", "the working directory", e))?;
+    match send(
+        client,
+        arguments,
+        ("", &directory),
+        document.to_string().into(),
+        &terms,
+    )
+    .await
+    {
+        Ok(done) => Ok(done.warnings.iter().map(without_place).collect()),
+        Err(CtlError::InvalidDocument { lines, .. }) => {
+            let errors = lines.iter().filter(|line| !line.contains("warning: "));
+            let errors = Vec::from_iter(errors.map(without_place)).join("\n");
+            Err(CtlError::Refused(format!("nothing was changed\n{errors}")))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn invalid(name: &str, problems: &str) -> CtlError {
+    CtlError::InvalidDocument {
+        name: name.to_owned(),
+        lines: problems.lines().map(|line| locate(name, line)).collect(),
+    }
+}
+
+fn rejected(name: &str, problems: &[Problem]) -> CtlError {
+    invalid(
+        name,
+        &Vec::from_iter(problems.iter().map(Problem::to_string)).join("\n"),
+    )
+}
+
+/// Sends a document of this name, with the files that it names.
+async fn send(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    (name, directory): (&str, &Path),
+    sources: Sources,
+    terms: &Terms,
+) -> Result<ApplyConfigResponse, CtlError> {
+    let (config, files) = parse_local(&sources, directory).map_err(|all| rejected(name, &all))?;
     let included = sources.included.into_iter().map(|file| IncludedFile {
         name: file.name,
         toml: file.text,
@@ -220,7 +286,9 @@ async fn apply(
             done.warnings.extend(own);
             Ok(done)
         }
-        Err(status) if status.code() == Code::InvalidArgument => Err(invalid(status.message())),
+        Err(status) if status.code() == Code::InvalidArgument => {
+            Err(invalid(name, status.message()))
+        }
         Err(status) => Err(error_message(arguments, &status)),
     }
 }

@@ -41,6 +41,8 @@ pub(super) enum CtlError {
     Profile(#[from] evergate_provision::profile::ProfileError),
     #[error(transparent)]
     ProfileFile(#[from] evergate_provision::files::FileError),
+    #[error(transparent)]
+    Authority(#[from] evergate_provision::AuthorityError),
     #[error("the member's settings cannot be read: {0}")]
     Settings(String),
     /// The report of a doctor that has found an error.

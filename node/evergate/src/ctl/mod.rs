@@ -10,13 +10,16 @@ mod connect;
 mod connections;
 mod error;
 mod events;
+mod gateway_addresses;
 mod inventory;
 mod listed;
 mod log_level;
 mod losses;
 mod profile;
 mod redirect;
+mod remote_access;
 mod resources;
+mod site;
 mod tables;
 mod top;
 mod upgrade;
@@ -100,6 +103,12 @@ enum CtlCommand {
     Rekey(Rekey),
     /// Capture the packets of an SA, in the clear and encrypted, as a file for Wireshark
     Capture(capture::Options),
+    /// Set up a site-to-site tunnel
+    #[command(subcommand)]
+    Site(site::SiteCommand),
+    /// Set up access for phones and laptops
+    #[command(subcommand)]
+    RemoteAccess(remote_access::RemoteAccessCommand),
     /// Manage the users who log in by EAP
     #[command(subcommand)]
     User(users::UserCommand),
@@ -296,6 +305,10 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Access(command) => access::run(&mut client, arguments, command).await,
         CtlCommand::Initiate { connection, child } => {
             initiate(&mut client, arguments, connection, child.as_deref()).await
+        }
+        CtlCommand::Site(command) => return site::run(&mut client, arguments, command).await,
+        CtlCommand::RemoteAccess(command) => {
+            return remote_access::run(&mut client, arguments, command).await;
         }
         CtlCommand::User(command) => return users::run(&mut client, arguments, command).await,
         CtlCommand::Profile(wanted) => return profile::run(&mut client, arguments, wanted).await,

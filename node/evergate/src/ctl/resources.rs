@@ -196,6 +196,21 @@ pub(super) async fn document(
     only: Option<PolicyTable>,
     view: ResourceView,
 ) -> Result<String, CtlError> {
+    let (document, version) = tables(client, arguments, only, view).await?;
+    if arguments.json {
+        return Ok(serde_json::to_string_pretty(&document).unwrap_or_default() + "\n");
+    }
+    let version = version.map(|version| format!("# version {version} of the policy\n"));
+    Ok(format!("{}{document}", version.unwrap_or_default()))
+}
+
+/// One table of the policy, or all, and the policy's version unless there is no entry.
+pub(super) async fn tables(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    only: Option<PolicyTable>,
+    view: ResourceView,
+) -> Result<(Table, Option<u64>), CtlError> {
     let failed = |status: Status| error_message(arguments, &status);
     let request = ListResourcesRequest {
         kind: only.map_or("", PolicyTable::key).to_owned(),
@@ -217,13 +232,7 @@ pub(super) async fn document(
             table.add_to(&mut document, &resource.name, Some(settings));
         }
     }
-    if arguments.json {
-        return Ok(serde_json::to_string_pretty(&document).unwrap_or_default() + "\n");
-    }
-    let version = resources
-        .first()
-        .map(|r| format!("# version {} of the policy\n", r.version));
-    Ok(format!("{}{document}", version.unwrap_or_default()))
+    Ok((document, resources.first().map(|resource| resource.version)))
 }
 
 /// Parses settings. The error does not quote the line, which may hold a secret.

@@ -1,0 +1,195 @@
+//! `evergate ctl remote-access enable`: a connection for the built-in clients of phones and
+//! laptops, with its pool and its certificate.
+
+use super::{
+    Client, CtlArgs,
+    config::add_entries,
+    error::CtlError,
+    gateway_addresses::{GatewayAddresses, networks},
+    tables::either,
+    warned, with_remarks,
+};
+use evergate_config::PolicyTable;
+use evergate_provision::{
+    AuthorityError,
+    authority::{Authority, KeyType, MAX_GATEWAY_DAYS, Terms},
+};
+use ipnet::IpNet;
+use serde_json::json;
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
+use toml::{Table, toml};
+
+/// The name of the connection, and of its pool, key and ACME certificate.
+const NAME: &str = "people";
+
+/// The name of the users' CA in the policy.
+const AUTHORITY: &str = "users";
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum RemoteAccessCommand {
+    /// Add the connection "people", for users with a password, and get a certificate for it
+    Enable(Box<EnableArgs>),
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct EnableArgs {
+    /// The host name or address that devices connect to; by default the gateway's address
+    #[arg(long)]
+    name: Option<String>,
+    /// The networks that users reach; by default those of the gateway's inner addresses
+    #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
+    local_net: Vec<IpNet>,
+    /// The addresses that devices get
+    #[arg(long, value_name = "NETWORK", default_value = "10.99.0.0/22")]
+    pool: IpNet,
+    /// The DNS servers that devices use
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    dns: Vec<IpAddr>,
+    /// Give the devices' packets the member's address, so that no route to the pool is needed
+    #[arg(long)]
+    masquerade: bool,
+    /// The CA that certifies the gateway unless --acme or --gateway-cert is given; created if
+    /// missing
+    #[arg(
+        long,
+        value_name = "DIRECTORY",
+        default_value = "/etc/evergate/users-ca"
+    )]
+    ca_directory: PathBuf,
+    /// The gateway's certificate with its intermediate ones, in PEM
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "gateway_key",
+        conflicts_with = "acme"
+    )]
+    gateway_cert: Option<PathBuf>,
+    /// The private key of that certificate
+    #[arg(long, value_name = "FILE", requires = "gateway_cert")]
+    gateway_key: Option<PathBuf>,
+    /// Order the certificate by ACME; the CA must reach TCP port 80 at the name
+    #[arg(long, requires_all = ["name", "accept_terms"])]
+    acme: bool,
+    /// Agree to the terms of service of the ACME CA
+    #[arg(long, requires = "acme")]
+    accept_terms: bool,
+    /// The URL of the ACME directory; by default that of Let's Encrypt
+    #[arg(long, value_name = "URL", requires = "acme")]
+    acme_directory: Option<String>,
+    /// The CA that is trusted for TLS with that directory; by default those of the members' hosts
+    #[arg(long, value_name = "FILE", requires = "acme_directory")]
+    acme_ca: Option<PathBuf>,
+}
+
+/// Entries for the policy.
+type Entries = Vec<(PolicyTable, &'static str, Table)>;
+
+pub(super) async fn run(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    RemoteAccessCommand::Enable(wanted): &RemoteAccessCommand,
+) -> Result<String, CtlError> {
+    let gateway = GatewayAddresses::of(client, arguments).await?;
+    let address = gateway.outer.first().map(|net| net.addr().to_string());
+    let name = wanted.name.clone().or(address).ok_or(CtlError::Usage(
+        "--name is needed, with the host name or address that devices connect to",
+    ))?;
+    let (local, pool) = (
+        gateway.protected(&wanted.local_net)?,
+        networks(&[wanted.pool]),
+    );
+    let (mut connection, mut entries) = wanted.authentication(&name)?;
+    connection.extend(toml! {
+        pools = [NAME]
+        children = { net = { local_ts = (local.clone()) } }
+    });
+    let (addrs, masquerade) = (&pool[0][..], wanted.masquerade);
+    let mut settings = toml! { addrs = addrs masquerade = masquerade };
+    if !wanted.dns.is_empty() {
+        let dns = Vec::from_iter(wanted.dns.iter().map(IpAddr::to_string));
+        settings.insert("dns".into(), dns.into());
+    }
+    entries.push((PolicyTable::Pools, NAME, settings));
+    entries.push((PolicyTable::Connections, NAME, connection));
+    let warnings = add_entries(client, arguments, entries).await?;
+    let mut remarks = warned(&warnings);
+    if !masquerade {
+        remarks += &gateway.route_advice(&pool);
+    }
+    if wanted.acme {
+        remarks += "The certificate is being ordered; `evergate ctl certificates` shows when it is there.\n";
+    }
+    remarks += "`evergate ctl user add NAME` adds a user, and `evergate ctl profile` writes the profile for a device.\n";
+    let value = json!({
+        "connection": NAME, "name": name, "local_networks": local, "pool": addrs,
+        "warnings": warnings,
+    });
+    let text = format!(
+        "Devices connect to {name} by IKEv2, with a user name and password, and reach {}.\n",
+        local.join(", ")
+    );
+    Ok(either(
+        arguments.json,
+        &value,
+        with_remarks(arguments, text, &remarks),
+    ))
+}
+
+impl EnableArgs {
+    /// The connection's `local` and `remote`, and the entries that they need.
+    fn authentication(&self, name: &str) -> Result<(Table, Entries), CtlError> {
+        let text = |path: &Path| path.display().to_string();
+        let mut connection = toml! { remote = { auth = "eap-mschapv2" } };
+        if self.acme {
+            let mut acme = toml! { names = [name] accept_terms = true };
+            let optional = [
+                ("directory", self.acme_directory.clone()),
+                ("cacert", self.acme_ca.as_deref().map(text)),
+            ];
+            acme.extend(
+                optional
+                    .into_iter()
+                    .filter_map(|(key, value)| Some((key.to_owned(), value?.into()))),
+            );
+            connection.extend(toml! { local = { acme = NAME } });
+            return Ok((connection, vec![(PolicyTable::Acme, NAME, acme)]));
+        }
+        let mut entries = Entries::new();
+        let [certificate, key] = match self.gateway_cert.clone().zip(self.gateway_key.clone()) {
+            Some(given) => given.into(),
+            None => {
+                let [cacert, crl] = ["ca.pem", "crl.pem"].map(|f| text(&self.ca_directory.join(f)));
+                let cacerts = vec![cacert.clone()];
+                connection = toml! { remote = { auth = "eap-dynamic", cacerts = cacerts } };
+                entries.push((
+                    PolicyTable::Authorities,
+                    AUTHORITY,
+                    toml! { cacert = cacert crl = crl },
+                ));
+                self.issue(name)?
+            }
+        };
+        let (certificate, key) = (text(&certificate), text(&key));
+        connection.extend(toml! { local = { auth = "pubkey", id = name, certs = [certificate] } });
+        entries.push((PolicyTable::Secrets, NAME, toml! { file = key }));
+        Ok((connection, entries))
+    }
+
+    /// Issues the gateway's certificate from the users' CA, and returns its file and its key's.
+    fn issue(&self, name: &str) -> Result<[PathBuf; 2], AuthorityError> {
+        let authority = match Authority::open(&self.ca_directory) {
+            Err(AuthorityError::Missing(_)) => {
+                Authority::create(&self.ca_directory, "Evergate users", KeyType::Rsa, &[])
+            }
+            opened => opened,
+        };
+        let terms = Terms {
+            days: MAX_GATEWAY_DAYS,
+            renew: true,
+        };
+        authority?.issue_gateway(&[name.to_owned()], terms)
+    }
+}
