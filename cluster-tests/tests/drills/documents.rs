@@ -234,7 +234,7 @@ fn systemd_accepts(name: &str) -> Result<()> {
     let file = directory.path().join(name);
     let program = fs::canonicalize(binary()?)?.display().to_string();
     let unit = pages::read(&format!("packaging/{name}"))?;
-    fs::write(&file, unit.replace("/usr/local/bin/evergate", &program))?;
+    fs::write(&file, unit.replace("/usr/bin/evergate", &program))?;
     let path = file.to_str().context("path")?;
     let verdict = output(&["systemd-analyze", "verify", "--man=no", path], &[])?;
     // An unknown key is only a warning.
@@ -243,6 +243,9 @@ fn systemd_accepts(name: &str) -> Result<()> {
         verdict.status.success() && !said.contains("evergate"),
         "{said}"
     );
+    // The threshold is ten times the exposure that may be reached.
+    let security = "systemd-analyze security --offline=true --threshold=25";
+    run(&Vec::from_iter(security.split(' ').chain([path])))?;
     let start = unit
         .lines()
         .find_map(|line| line.strip_prefix("ExecStart="));
