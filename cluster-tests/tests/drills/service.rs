@@ -1,10 +1,10 @@
-//! What a service manager and a package need of the program, shown without either.
+//! What a service manager and a package need of the program, shown without a service manager.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::duo::{Duo, Setup};
 use evergate_cluster_tests::lab::{Family::V4, walk};
 use evergate_cluster_tests::member::{Member, binary};
-use evergate_cluster_tests::process::output;
+use evergate_cluster_tests::process::{output, run};
 use evergate_cluster_tests::{Result, secs};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -86,6 +86,12 @@ fn a_member_reports_to_its_manager_and_can_be_cleaned_up_after() -> Result<()> {
     root_restores_for_the_service(&duo.member, &backup.stdout)?;
     duo.lab.passed();
     Ok(())
+}
+
+#[test]
+fn the_package_and_the_workflow_pass_their_linters() -> Result<()> {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/check-packaging");
+    run(&[script, &binary()?]).map(drop)
 }
 
 fn root_restores_for_the_service(member: &Member, backup: &[u8]) -> Result<()> {

@@ -19,6 +19,7 @@ mod kubernetes;
 mod load;
 mod measure;
 mod project;
+mod release;
 mod runner;
 mod simulate;
 #[cfg(test)]
@@ -50,6 +51,14 @@ enum Task {
     Fuzz(fuzz::Args),
     /// Print the line coverage of each crate by the tests that need no root
     Coverage(coverage::Args),
+    /// Build the packages, the tarball, the image and the chart, with checksums and a bill of
+    /// materials
+    ///
+    /// Needs Debian and root, to install the tools and to make the image. The results are in
+    /// target/dist.
+    Release(release::Args),
+    /// Cross-compile the unit tests that need no kernel for aarch64, and run them under qemu-user
+    TestAarch64,
     /// Run every interoperability scenario with strongSwan 5.9 and 6.1, and write
     /// docs/reference/interop.md
     Interop {
@@ -118,6 +127,8 @@ fn main() -> Result<ExitCode> {
         Task::Simulate(args) => args.run(),
         Task::Fuzz(args) => args.run(),
         Task::Coverage(args) => args.run(),
+        Task::Release(args) => args.run(),
+        Task::TestAarch64 => release::test_aarch64(),
         Task::Interop { jobs } => write_interop_page(jobs),
         Task::Guest(args) => args.run(),
         Task::GuestDrills(args) => args.run(),
