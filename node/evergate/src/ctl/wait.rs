@@ -1,11 +1,13 @@
 //! `evergate ctl wait`: waits until a member or its cluster is in a given condition.
 
-use super::{CtlArgs, connect::connect_from, error::CtlError, tables::either};
-use evergate_proto::admin::{GetClusterHealthRequest, GetClusterHealthResponse};
+use super::{Client, CtlArgs, connect::connect_from, error::CtlError, tables::either};
+use evergate_proto::admin::{
+    GetClusterHealthRequest, GetClusterHealthResponse, ListKeysRequest, MemberKey,
+};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use tonic::Code;
+use tonic::{Code, Status};
 
 /// Pause between two questions. The member cannot report a change while it has no socket.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -29,6 +31,8 @@ enum Condition {
     Ready,
     /// So have all voters, and every gateway is served: a member may be restarted
     Healthy,
+    /// All members use a new cluster key, and none needs the former one, which may be pruned
+    Rotated,
 }
 
 impl Condition {
@@ -37,6 +41,7 @@ impl Condition {
             Self::Started => "started",
             Self::Ready => "ready",
             Self::Healthy => "healthy",
+            Self::Rotated => "rotated",
         }
     }
 }
@@ -46,7 +51,7 @@ impl WaitArgs {
     fn missing(&self, health: GetClusterHealthResponse) -> Vec<String> {
         let mut missing = match self.condition {
             Condition::Ready if !health.not_ready.is_empty() => vec![health.not_ready],
-            Condition::Started | Condition::Ready => Vec::new(),
+            Condition::Started | Condition::Ready | Condition::Rotated => Vec::new(),
             Condition::Healthy => health.problems,
         };
         let voters = health.voters;
@@ -55,6 +60,33 @@ impl WaitArgs {
         }
         missing
     }
+
+    async fn ask(&self, client: &mut Client) -> Result<Vec<String>, Status> {
+        let health = client
+            .get_cluster_health(GetClusterHealthRequest {})
+            .await?;
+        let mut missing = self.missing(health.into_inner());
+        if matches!(self.condition, Condition::Rotated) {
+            let listed = client.list_keys(ListKeysRequest {}).await?;
+            missing.extend(unrotated(&listed.get_ref().keys));
+        }
+        Ok(missing)
+    }
+}
+
+/// A sentence for each member that has not finished a rotation of the cluster key.
+fn unrotated(keys: &[MemberKey]) -> Vec<String> {
+    let members = keys.chunk_by(|a, b| a.member == b.member);
+    let missing = members.filter_map(|keys| {
+        let what = match keys {
+            [] | [_] => "has no new key",
+            [new, ..] if !new.used => "does not use its first key yet",
+            [_, former @ ..] if former.iter().any(|key| key.needed) => "still needs the former key",
+            _ => return None,
+        };
+        Some(format!("{} {what}", keys.first()?.member))
+    });
+    missing.collect()
 }
 
 pub(super) async fn run(arguments: &CtlArgs, wanted: &WaitArgs) -> Result<String, CtlError> {
@@ -63,8 +95,8 @@ pub(super) async fn run(arguments: &CtlArgs, wanted: &WaitArgs) -> Result<String
     let asking = async {
         let mut failures = 0;
         loop {
-            missing = match ask(arguments, failures).await? {
-                Ok(health) => wanted.missing(health),
+            missing = match ask(arguments, wanted, failures).await? {
+                Ok(missing) => missing,
                 Err(why) => {
                     failures += 1;
                     vec![why]
@@ -92,16 +124,17 @@ pub(super) async fn run(arguments: &CtlArgs, wanted: &WaitArgs) -> Result<String
 /// error is one that may pass.
 async fn ask(
     arguments: &CtlArgs,
+    wanted: &WaitArgs,
     server: usize,
-) -> Result<Result<GetClusterHealthResponse, String>, CtlError> {
+) -> Result<Result<Vec<String>, String>, CtlError> {
     let mut client = match connect_from(arguments, server).await {
         Err(error @ (CtlError::Unreachable { .. } | CtlError::NoServer(_))) => {
             return Ok(Err(error.to_string()));
         }
         connected => connected?,
     };
-    let status = match client.get_cluster_health(GetClusterHealthRequest {}).await {
-        Ok(health) => return Ok(Ok(health.into_inner())),
+    let status = match wanted.ask(&mut client).await {
+        Ok(missing) => return Ok(Ok(missing)),
         Err(status) => status,
     };
     let why = status.message().to_owned();

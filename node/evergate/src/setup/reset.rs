@@ -4,7 +4,7 @@ use super::{
     files::{self, PENDING, Pending, STATE, WRITTEN},
     say, service,
 };
-use crate::ctl;
+use crate::{ctl, run::DEFAULT_CONFIG};
 use anyhow::{bail, ensure};
 use std::path::Path;
 
@@ -38,6 +38,9 @@ pub(crate) fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
         ctl::output_of(&["status"]).is_err(),
         "the member still runs: stop it first"
     );
+    if let Ok(config) = evergate_config::load(Path::new(DEFAULT_CONFIG)) {
+        evergate_member::cleanup::remove_kernel_state(&config)?;
+    }
     files::empty(Path::new(STATE))?;
     written.into_iter().try_for_each(files::remove)?;
     say(&format!("Deleted {all}."));
