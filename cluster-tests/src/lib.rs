@@ -26,6 +26,7 @@ pub mod flow;
 pub mod freeradius;
 pub mod frozen;
 pub mod hook;
+pub mod hosts;
 pub mod knot;
 pub mod kubernetes;
 pub mod lab;

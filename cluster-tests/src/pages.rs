@@ -18,13 +18,24 @@ impl Block {
     /// The commands of a `console` or `sh` block, each on one line, without prompts or output.
     #[must_use]
     pub fn commands(&self) -> Vec<String> {
+        self.steps().into_iter().map(|(_, line)| line).collect()
+    }
+
+    /// The same, each after the host that its prompt names, as in `m1#`; empty if it names none.
+    #[must_use]
+    pub fn steps(&self) -> Vec<(String, String)> {
         let text = self.text.replace("\\\n", " ");
-        let commands = text.lines().filter_map(|line| match &self.kind[..] {
-            "sh" => Some(line).filter(|line| !line.is_empty() && !line.starts_with('#')),
-            "console" => line.strip_prefix("# ").or(line.strip_prefix("$ ")),
+        let is_host = |host: &str| host.bytes().all(|c| c.is_ascii_alphanumeric());
+        let steps = text.lines().filter_map(|line| match &self.kind[..] {
+            "sh" => Some(("", line)).filter(|_| !line.is_empty() && !line.starts_with('#')),
+            "console" => {
+                let as_root = line.split_once("# ").filter(|(host, _)| is_host(host));
+                as_root.or(line.strip_prefix("$ ").map(|command| ("", command)))
+            }
             _ => None,
         });
-        commands.map(str::to_owned).collect()
+        let owned = |(host, command): (&str, &str)| (host.to_owned(), command.to_owned());
+        steps.map(owned).collect()
     }
 }
 

@@ -71,6 +71,7 @@ mod hooks;
 mod ikev1;
 mod import;
 mod initiation;
+mod installed;
 mod ipseckey;
 mod iptfs;
 mod kernel_marks;

@@ -1,0 +1,290 @@
+//! The package on three hosts with systemd, and the commands of the manual as they are printed.
+
+use anyhow::ensure;
+use evergate_cluster_tests::cluster::host;
+use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::hosts::{Hosts, PASSWORD};
+use evergate_cluster_tests::lab::{PROTECTED, inside};
+use evergate_cluster_tests::pages::{self, Block};
+use evergate_cluster_tests::sa::{Endpoint, Spis};
+use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
+use evergate_cluster_tests::{Result, millis, secs, until};
+use std::fs;
+use std::net::UdpSocket;
+
+const ALL: [&str; 3] = ["m1", "m2", "m3"];
+const CLUSTER: &str = "start/first-cluster.md";
+const PHONE: &str = "start/first-phone.md";
+const MEMBERS: &str = "how-to/members.md";
+const RECOVERY: &str = "how-to/recovery.md";
+const UPGRADES: &str = "how-to/upgrades.md";
+
+/// strongSwan as its package ships it, with the file that `ctl site add` has printed.
+struct Branch {
+    flow: Flow,
+    peer: StrongSwan,
+    sas: Spis,
+}
+
+impl Branch {
+    fn connect(hosts: &Hosts) -> Result<Self> {
+        let settings = fs::read_to_string(hosts.home("m1")?.join("branch.conf"))?;
+        let peer = StrongSwan::shipped(&hosts.lab, "peer1", Esp::InUdp, &settings)?;
+        let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
+        let flow = Flow::start(&hosts.lab, ends.0, ends.1, millis(50), 200)?;
+        flow.runs(10, secs(60))?;
+        // Both ends may have initiated, and one of the two tunnels is then closed.
+        until(secs(60), "there is one tunnel", || {
+            let sas = Spis::of(&peer.sas()?);
+            Ok(sas.ike.len() == 1 && sas.child.len() == 1)
+        })?;
+        let sas = Spis::of(&peer.sas()?);
+        Ok(Self { flow, peer, sas })
+    }
+
+    fn has_its_tunnel(&self) -> Result<()> {
+        self.flow.runs(10, secs(60))?;
+        Spis::of(&self.peer.sas()?).are_still(&self.sas)
+    }
+}
+
+fn install(hosts: &mut Hosts, name: &str) -> Result<()> {
+    let said = hosts.follow(name, "start/install.md", "Debian and Ubuntu")?;
+    ensure!(said.contains("evergate init"), "{said}");
+    Ok(())
+}
+
+fn is_well(hosts: &mut Hosts, name: &str) -> Result<()> {
+    hosts
+        .run(name, "evergate ctl wait --voters 3 && evergate ctl doctor")
+        .map(drop)
+}
+
+/// A user connects by password and by certificate, and loses each way in.
+fn people_come_and_go(hosts: &mut Hosts) -> Result<()> {
+    for heading in [
+        "Enable remote access",
+        "Add a user",
+        "A certificate instead of a password",
+    ] {
+        hosts.follow("m1", PHONE, heading)?;
+    }
+    let phone = StrongSwan::start(&hosts.lab, "peer3", Esp::InUdp, &[])?;
+    let directory = hosts.lab.dir_of("peer3")?.display().to_string();
+    let connects = |hosts: &mut Hosts, login: &str| {
+        let profile = format!(
+            "evergate ctl profile --format strongswan --title office --password-file - --out - {login}"
+        );
+        hosts.run(
+            "",
+            &format!("echo {PASSWORD} | ssh root@m1 {profile} | tar -xC {directory}"),
+        )?;
+        phone.load_files()?;
+        phone.initiate("office", "office")?;
+        let ping = ["ping", "-c1", "-W1", PROTECTED[0]];
+        until(secs(20), "the host answers", || {
+            hosts.lab.exec("peer3", &ping).map(|_| true)
+        })
+    };
+    let is_cut_off = || until(secs(60), "the tunnel ends", || Ok(phone.sas()?.is_empty()));
+    connects(hosts, "--user carol")?;
+    hosts.follow("m1", PHONE, "Take access away")?;
+    is_cut_off()?;
+    // The page's certificate has a password that only its reader knows.
+    let issue =
+        "evergate pki user issue /etc/evergate/users-ca --name dave --renew --password-file -";
+    hosts.run("m1", issue)?;
+    connects(
+        hosts,
+        "--user dave --certificate /etc/evergate/users-ca/users/dave.pem",
+    )?;
+    hosts.follow("m1", PHONE, "A lost device")?;
+    is_cut_off()
+}
+
+#[test]
+fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Result<()> {
+    let mut hosts = Hosts::boot()?;
+    ALL.into_iter()
+        .try_for_each(|name| install(&mut hosts, name))?;
+    let mut typed = ALL.len();
+    for heading in [
+        "Start the first member",
+        "Join the other two",
+        "Add a tunnel",
+    ] {
+        hosts.follow("", CLUSTER, heading)?;
+        let blocks = pages::section(&format!("docs/{CLUSTER}"), heading)?;
+        let steps = blocks.iter().flat_map(Block::steps);
+        typed += steps.filter(|(name, _)| ALL.contains(&&name[..])).count();
+    }
+    ensure!(typed <= 8, "the first cluster takes {typed} commands");
+    let branch = Branch::connect(&hosts)?;
+    hosts.run("m2", "evergate ctl move default m1")?;
+    let said = hosts.follow("", CLUSTER, "Kill the active member")?;
+    ensure!(said.contains("takes over from m1"), "{said}");
+    branch.has_its_tunnel()?;
+    is_well(&mut hosts, "m2")?;
+
+    people_come_and_go(&mut hosts)?;
+    hosts.follow("", "how-to/keys.md", "Rotating the cluster key")?;
+    hosts.provide_package("99.0.0")?;
+    for name in ALL {
+        let started = "systemctl show --property InvocationID evergate";
+        let before = hosts.run(name, started)?;
+        hosts.follow(name, UPGRADES, "Upgrading the members")?;
+        ensure!(
+            hosts.run(name, started)? != before,
+            "{name} was not restarted"
+        );
+    }
+    hosts.follow("m1", UPGRADES, "Finalising")?;
+    branch.has_its_tunnel()?;
+    hosts.follow("", RECOVERY, "Backing up")?;
+
+    for lost in [0, 1] {
+        hosts.replace(lost)?;
+        install(&mut hosts, ALL[lost])?;
+    }
+    hosts.follow("", RECOVERY, "After the loss of a majority")?;
+    is_well(&mut hosts, "m3")?;
+    branch.flow.runs(10, secs(90))?;
+
+    (0..ALL.len()).try_for_each(|lost| hosts.replace(lost))?;
+    install(&mut hosts, "m1")?;
+    hosts.follow("", RECOVERY, "Restoring a backup")?;
+    branch.flow.runs(10, secs(90))?;
+    drop(branch);
+    hosts.finish();
+    Ok(())
+}
+
+/// Each of these leaves the host as it was.
+fn wrong_commands_are_refused(hosts: &mut Hosts) -> Result<()> {
+    let taken = hosts
+        .lab
+        .on(&host(1), || Ok(UdpSocket::bind("0.0.0.0:500")?))?;
+    hosts.refuses("m2", "evergate init --standalone", "UDP port 500 is in use")?;
+    drop(taken);
+    let invite = "evergate ctl member invite";
+    hosts.run(
+        "m3",
+        "evergate init --address 192.0.2.9 --listen 10.10.2.13 >other-token",
+    )?;
+    // The members of one cluster, at the addresses of another.
+    hosts.run(
+        "m3",
+        "evergate reset --yes && evergate init --address 192.0.2.9 --listen 10.10.2.13",
+    )?;
+    let other = fs::read_to_string(hosts.home("m3")?.join("other-token"))?;
+    hosts.refuses("m2", &other, "the token is for another cluster")?;
+    hosts.refuses("m3", "evergate reset", "nothing was changed")?;
+    hosts.run("m3", "evergate reset --yes")?;
+    hosts.run("m1", &format!("{invite} --valid-for 1s"))?;
+    let is_listed = |hosts: &mut Hosts| hosts.run("m1", "evergate ctl members | grep -c invited");
+    until(secs(60), "the token expires", || {
+        Ok(is_listed(hosts)? == "1\n")
+    })?;
+    for (name, line, words) in [
+        ("m2", "evergate join TOKEN", "has expired"),
+        (
+            "m2",
+            "evergate join $(echo TOKEN | head -c 140)",
+            "not a whole token",
+        ),
+        ("m2", "evergate init", "This host has 192.0.2.12/24 on up0"),
+        (
+            "m2",
+            "evergate init --address 192.0.2.12",
+            "this host's own address",
+        ),
+        (
+            "m2",
+            "evergate init --address 192.0.2.1",
+            "another host on up0 has",
+        ),
+        ("m1", "evergate init --standalone", "has been set up before"),
+    ] {
+        hosts.refuses(name, line, words)?;
+    }
+    ensure!(
+        hosts
+            .run("m2", "find /etc/evergate /var/lib/evergate -type f")?
+            .is_empty()
+    );
+    Ok(())
+}
+
+/// A join ends after its first file, and again while the others cannot reach the new member.
+fn an_interrupted_join_is_repeated(hosts: &mut Hosts) -> Result<()> {
+    hosts.run("m1", "evergate ctl member invite")?;
+    let used = hosts.token.clone();
+    hosts.refuses(
+        "m2",
+        "mkdir /etc/evergate/evergate.toml.draft; evergate join TOKEN",
+        "draft",
+    )?;
+    hosts.refuses("m3", "evergate join TOKEN", "belongs to the member \"m2\"")?;
+    let cut = "rmdir /etc/evergate/evergate.toml.draft
+        nft 'add table ip cut; add chain ip cut in { type filter hook input priority 0; }'
+        nft add rule ip cut in tcp dport 4510 drop
+        evergate join TOKEN & join=$!
+        for _ in {1..600}; do [ ! -e /var/lib/evergate/meta ] || break; sleep 0.1; done
+        kill -9 $join; nft delete table ip cut";
+    hosts.run("m2", cut)?;
+    hosts.run("m2", "evergate join TOKEN")?;
+    hosts.refuses("m3", &format!("evergate join {used}"), "was used already")
+}
+
+#[test]
+fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> Result<()> {
+    let mut hosts = Hosts::boot()?;
+    let kernel = "ip rule; ip -6 rule; ip -4 -brief addr; ip route show table all | grep -v fe80; nft list tables";
+    let untouched = hosts.run("m2", kernel)?;
+    ALL.into_iter()
+        .try_for_each(|name| install(&mut hosts, name))?;
+    hosts.run(
+        "m1",
+        "ip addr del 192.0.2.11/24 dev up0; ip addr add 192.0.2.2/24 dev up0",
+    )?;
+    hosts.run("m1", "ip addr add 10.10.2.1/24 dev in0")?;
+    for heading in ["Start the gateway", "Add the tunnel"] {
+        hosts.follow("m1", "start/first-tunnel.md", heading)?;
+    }
+    let branch = Branch::connect(&hosts)?;
+    hosts.follow("m1", "start/first-tunnel.md", "Look at it")?;
+    hosts.run("m1", "ip addr add 192.0.2.11/24 dev up0")?;
+    hosts.follow("", MEMBERS, "From one host to a cluster")?;
+    branch.has_its_tunnel()?;
+
+    wrong_commands_are_refused(&mut hosts)?;
+    an_interrupted_join_is_repeated(&mut hosts)?;
+    hosts.follow("", MEMBERS, "Adding an arbiter")?;
+    hosts.run("m3", "! grep -rl 'PRIVATE KEY' /etc/evergate | grep -v member.key && [ ! -e /etc/evergate/cluster.key ]")?;
+    is_well(&mut hosts, "m1")?;
+    hosts.run("m1", "evergate ctl move default m1")?;
+    hosts.replace(0)?;
+    branch.has_its_tunnel()?;
+    install(&mut hosts, "m1")?;
+    hosts.follow("", MEMBERS, "Replacing a lost host")?;
+    is_well(&mut hosts, "m1")?;
+
+    let break_file = "echo 'mistake = 1' >>/etc/evergate/evergate.toml";
+    hosts.refuses(
+        "m1",
+        &format!("{break_file}; evergate ctl doctor"),
+        "mistake",
+    )?;
+    hosts.refuses("m1", "systemctl restart evergate", "failed")?;
+    ensure!(
+        hosts
+            .run("m1", "journalctl --unit evergate --priority err")?
+            .contains("mistake")
+    );
+    branch.has_its_tunnel()?;
+    hosts.follow("m2", "start/install.md", "Removing")?;
+    ensure!(hosts.run("m2", kernel)? == untouched, "something is left");
+    drop(branch);
+    hosts.finish();
+    Ok(())
+}
