@@ -200,6 +200,43 @@ pub struct ClientSettings {
     pub domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetUpgradeStatusRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeRequest {}
+/// The progress of an upgrade.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpgradeStatus {
+    /// The version of the replicated format that the cluster uses.
+    #[prost(uint32, tag = "1")]
+    pub format_version: u32,
+    /// All members, arbiters too, sorted by name.
+    #[prost(message, repeated, tag = "2")]
+    pub members: ::prost::alloc::vec::Vec<MemberRelease>,
+    /// Whether FinalizeUpgrade would raise the format now.
+    #[prost(bool, tag = "3")]
+    pub can_finalize: bool,
+    /// What the operator should do next, in words; empty if the upgrade is complete.
+    #[prost(string, tag = "4")]
+    pub next_step: ::prost::alloc::string::String,
+}
+/// The release that a member runs.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberRelease {
+    /// The member's name.
+    #[prost(string, tag = "1")]
+    pub member: ::prost::alloc::string::String,
+    /// The release, such as 0.1.0; empty if the member does not answer.
+    #[prost(string, tag = "2")]
+    pub release: ::prost::alloc::string::String,
+    /// The highest version of the replicated format that the member supports; zero if it does not
+    /// answer.
+    #[prost(uint32, tag = "3")]
+    pub format_version: u32,
+    /// Whether another member runs a later release.
+    #[prost(bool, tag = "4")]
+    pub behind: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListKeysRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListKeysResponse {
@@ -228,7 +265,8 @@ pub struct MemberKey {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMemberRequest {
-    /// The member's name, which its certificate must have.
+    /// The member's name, which its certificate must have. If name and address are empty, the token is
+    /// for the first host that gives it to `evergate join`; the members then need `ca_key`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The member's cluster address: host and port.
@@ -243,6 +281,9 @@ pub struct AddMemberRequest {
     /// The member to remove once the new one has caught up; empty if none.
     #[prost(string, tag = "5")]
     pub replaces: ::prost::alloc::string::String,
+    /// Make a token for which `evergate join` gets only the certificate of an arbiter, and no key.
+    #[prost(bool, tag = "6")]
+    pub arbiter: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMemberResponse {
@@ -287,6 +328,21 @@ pub struct RemoveMemberResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetClusterHealthRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetClusterHealthResponse {
+    /// Why this member could not serve a gateway or take its place in the majority; empty if it could.
+    #[prost(string, tag = "1")]
+    pub not_ready: ::prost::alloc::string::String,
+    /// Why no member should be restarted now, one sentence for each reason. Empty if this member and
+    /// all voters are ready and have caught up, and every virtual gateway is served.
+    #[prost(string, repeated, tag = "2")]
+    pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Number of voters, arbiters included.
+    #[prost(uint32, tag = "3")]
+    pub voters: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListMembersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListMembersResponse {
@@ -315,10 +371,11 @@ pub struct Member {
     /// Number of virtual gateways the member owns.
     #[prost(uint32, tag = "6")]
     pub gateways: u32,
-    /// Milliseconds since the member's last acknowledgement to the leader. Known only on the leader.
+    /// Milliseconds since the member's last acknowledgement to the leader. Unset if there was none,
+    /// or if no leader answers.
     #[prost(uint64, optional, tag = "7")]
     pub acknowledged_ms: ::core::option::Option<u64>,
-    /// Number of log entries the member is behind the leader. Known only on the leader.
+    /// Number of log entries the member is behind the leader. Unset if no leader answers.
     #[prost(uint64, optional, tag = "8")]
     pub lag: ::core::option::Option<u64>,
     /// The member's failure domain; empty if not configured.
@@ -1074,7 +1131,8 @@ pub struct PolicyChange {
     /// Number of IKE SAs of a removed virtual gateway or connection.
     #[prost(uint32, tag = "4")]
     pub ike_sas: u32,
-    /// The settings that differ, for the first hundred changed items. Secrets are never shown.
+    /// The settings that differ, for the first hundred added or changed items. Secrets are never
+    /// shown.
     #[prost(message, repeated, tag = "5")]
     pub settings: ::prost::alloc::vec::Vec<SettingChange>,
 }
@@ -1575,10 +1633,41 @@ pub struct Certificate {
     /// company".
     #[prost(string, repeated, tag = "9")]
     pub used_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The certificate in DER.
+    /// The certificate in DER. Empty for an ACME certificate that has not been issued yet, which has
+    /// only `names`, `used_by` and `acme`.
     #[prost(bytes = "vec", tag = "10")]
     pub der: ::prost::alloc::vec::Vec<u8>,
+    /// Set if the cluster orders this certificate by ACME.
+    #[prost(message, optional, tag = "11")]
+    pub acme: ::core::option::Option<AcmeStatus>,
 }
+/// The state of the orders of an ACME certificate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeStatus {
+    /// The certificate's name in the policy.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether an order is in progress.
+    #[prost(bool, tag = "2")]
+    pub ordering: bool,
+    /// When the next order begins: milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub next_order_ms: u64,
+    /// The number of consecutive orders that have failed.
+    #[prost(uint32, tag = "4")]
+    pub failures: u32,
+    /// The reason for the last of these failures; empty without any.
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewCertificateRequest {
+    /// The name of the ACME certificate in the policy.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewCertificateResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuthoritiesRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1763,8 +1852,8 @@ pub struct GetResourceRequest {
 /// An entry of a table of the policy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resource {
-    /// The table: connections, secrets, pools, gateways, radius, users, ppks, authorities, interfaces
-    /// or retransmit. Requests may also use the singular.
+    /// The table: connections, secrets, pools, gateways, radius, users, ppks, authorities, acme,
+    /// interfaces or retransmit. Requests may also use the singular.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The name of the entry; empty for retransmit, which has no entries.
@@ -2633,7 +2722,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ApplyConfig"));
             self.inner.unary(req, path, codec).await
         }
-        /// The members of the cluster, as this one sees them.
+        /// The members of the cluster, as this one sees them. A follower asks the leader for what only the
+        /// leader knows, with a timeout of one second.
         pub async fn list_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMembersRequest>,
@@ -2656,6 +2746,32 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListMembers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports what keeps this member from being ready, and the cluster from being healthy. Queries
+        /// all members, with a timeout of one second.
+        pub async fn get_cluster_health(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetClusterHealthRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetClusterHealthResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetClusterHealth",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetClusterHealth"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the cluster's virtual gateways and their owners.
@@ -2864,6 +2980,53 @@ pub mod admin_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Backup"));
             self.inner.server_streaming(req, path, codec).await
+        }
+        /// Reports the release of each member, and the cluster's format. Queries all members, with a
+        /// timeout of one second.
+        pub async fn get_upgrade_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetUpgradeStatusRequest>,
+        ) -> std::result::Result<tonic::Response<super::UpgradeStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetUpgradeStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetUpgradeStatus"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Raises the replicated format to the version that all members support. Earlier releases can no
+        /// longer be used then. FAILED_PRECONDITION, with their names, if members run an earlier release
+        /// than others or do not answer.
+        pub async fn finalize_upgrade(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinalizeUpgradeRequest>,
+        ) -> std::result::Result<tonic::Response<super::UpgradeStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/FinalizeUpgrade",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "FinalizeUpgrade"));
+            self.inner.unary(req, path, codec).await
         }
         /// Lists the cluster keys that members have, and whether they still need them.
         pub async fn list_keys(
@@ -3365,6 +3528,33 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListCertificates"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Has an ACME certificate ordered now, with a new key, also during the pause after a failed
+        /// order. Returns before the order ends; ListCertificates shows its state. NOT_FOUND if the policy
+        /// has no such certificate.
+        pub async fn renew_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewCertificateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/RenewCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "RenewCertificate"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the certification authorities of the policy.
         pub async fn list_authorities(
             &mut self,
@@ -3842,12 +4032,22 @@ pub mod admin_server {
             tonic::Response<super::ApplyConfigResponse>,
             tonic::Status,
         >;
-        /// The members of the cluster, as this one sees them.
+        /// The members of the cluster, as this one sees them. A follower asks the leader for what only the
+        /// leader knows, with a timeout of one second.
         async fn list_members(
             &self,
             request: tonic::Request<super::ListMembersRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListMembersResponse>,
+            tonic::Status,
+        >;
+        /// Reports what keeps this member from being ready, and the cluster from being healthy. Queries
+        /// all members, with a timeout of one second.
+        async fn get_cluster_health(
+            &self,
+            request: tonic::Request<super::GetClusterHealthRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetClusterHealthResponse>,
             tonic::Status,
         >;
         /// Lists the cluster's virtual gateways and their owners.
@@ -3933,6 +4133,19 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
+        /// Reports the release of each member, and the cluster's format. Queries all members, with a
+        /// timeout of one second.
+        async fn get_upgrade_status(
+            &self,
+            request: tonic::Request<super::GetUpgradeStatusRequest>,
+        ) -> std::result::Result<tonic::Response<super::UpgradeStatus>, tonic::Status>;
+        /// Raises the replicated format to the version that all members support. Earlier releases can no
+        /// longer be used then. FAILED_PRECONDITION, with their names, if members run an earlier release
+        /// than others or do not answer.
+        async fn finalize_upgrade(
+            &self,
+            request: tonic::Request<super::FinalizeUpgradeRequest>,
+        ) -> std::result::Result<tonic::Response<super::UpgradeStatus>, tonic::Status>;
         /// Lists the cluster keys that members have, and whether they still need them.
         async fn list_keys(
             &self,
@@ -4121,6 +4334,16 @@ pub mod admin_server {
             request: tonic::Request<super::ListCertificatesRequest>,
         ) -> std::result::Result<
             tonic::Response<Self::ListCertificatesStream>,
+            tonic::Status,
+        >;
+        /// Has an ACME certificate ordered now, with a new key, also during the pause after a failed
+        /// order. Returns before the order ends; ListCertificates shows its state. NOT_FOUND if the policy
+        /// has no such certificate.
+        async fn renew_certificate(
+            &self,
+            request: tonic::Request<super::RenewCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RenewCertificateResponse>,
             tonic::Status,
         >;
         /// Lists the certification authorities of the policy.
@@ -4722,6 +4945,51 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/evergate.admin.v1.Admin/GetClusterHealth" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetClusterHealthSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::GetClusterHealthRequest>
+                    for GetClusterHealthSvc<T> {
+                        type Response = super::GetClusterHealthResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetClusterHealthRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_cluster_health(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetClusterHealthSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/evergate.admin.v1.Admin/ListGateways" => {
                     #[allow(non_camel_case_types)]
                     struct ListGatewaysSvc<T: Admin>(pub Arc<T>);
@@ -5075,6 +5343,96 @@ pub mod admin_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/GetUpgradeStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetUpgradeStatusSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::GetUpgradeStatusRequest>
+                    for GetUpgradeStatusSvc<T> {
+                        type Response = super::UpgradeStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetUpgradeStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_upgrade_status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetUpgradeStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/FinalizeUpgrade" => {
+                    #[allow(non_camel_case_types)]
+                    struct FinalizeUpgradeSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::FinalizeUpgradeRequest>
+                    for FinalizeUpgradeSvc<T> {
+                        type Response = super::UpgradeStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FinalizeUpgradeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::finalize_upgrade(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FinalizeUpgradeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -5962,6 +6320,51 @@ pub mod admin_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/RenewCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenewCertificateSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RenewCertificateRequest>
+                    for RenewCertificateSvc<T> {
+                        type Response = super::RenewCertificateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RenewCertificateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::renew_certificate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenewCertificateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -61,6 +61,56 @@ pub struct HelloReply {
     /// The responder's generation, unless its log is empty.
     #[prost(message, optional, tag = "3")]
     pub generation: ::core::option::Option<Generation>,
+    /// The responder's release, such as 0.1.0.
+    #[prost(string, tag = "4")]
+    pub release: ::prost::alloc::string::String,
+    /// The highest version of the replicated format that the responder supports.
+    #[prost(uint32, tag = "5")]
+    pub format_version: u32,
+}
+/// A host without credentials asks for them. This is no gRPC call: see the module `enrolment` of
+/// evergate-interconnect.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnrolRequest {
+    /// The join token.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub token: ::prost::bytes::Bytes,
+    /// The new member's name, and the host and port at which the others reach it.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    /// An arbiter's SubjectPublicKeyInfo in DER; empty for a member that serves gateways.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub arbiter_key: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnrolReply {
+    /// The reason for a refusal; empty if the other fields are set.
+    #[prost(string, tag = "1")]
+    pub refusal: ::prost::alloc::string::String,
+    /// Whether the refused request may succeed later, or at another member.
+    #[prost(bool, tag = "2")]
+    pub may_retry: bool,
+    /// The files `ca` and `crl` of \[cluster\].
+    #[prost(bytes = "bytes", tag = "3")]
+    pub authority: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub crl: ::prost::bytes::Bytes,
+    /// The members' addresses.
+    #[prost(string, repeated, tag = "5")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For an arbiter: its certificate, in PEM.
+    #[prost(string, tag = "6")]
+    pub certificate: ::prost::alloc::string::String,
+    /// For other members: the files `ca_key` and `key_file`, and the addresses of the virtual gateways
+    /// with their prefix lengths.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub authority_key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "8")]
+    pub cluster_keys: ::prost::bytes::Bytes,
+    #[prost(string, repeated, tag = "9")]
+    pub gateway_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
@@ -97,7 +147,8 @@ pub mod member_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Payloads are values of the Raft library, encoded with postcard. State in them is sealed.
+    /// Payloads are encoded with postcard, and grow by the rules of node/model/src/wire.rs. State in
+    /// them is sealed.
     #[derive(Debug, Clone)]
     pub struct MemberClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -590,7 +641,8 @@ pub mod member_server {
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status>;
     }
-    /// Payloads are values of the Raft library, encoded with postcard. State in them is sealed.
+    /// Payloads are encoded with postcard, and grow by the rules of node/model/src/wire.rs. State in
+    /// them is sealed.
     #[derive(Debug)]
     pub struct MemberServer<T> {
         inner: Arc<T>,

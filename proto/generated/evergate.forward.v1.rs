@@ -3,7 +3,7 @@
 pub struct CallRequest {
     #[prost(
         oneof = "call_request::Call",
-        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41"
+        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 50, 51"
     )]
     pub call: ::core::option::Option<call_request::Call>,
 }
@@ -42,6 +42,12 @@ pub mod call_request {
         /// Requests the counters of this member's data plane.
         #[prost(message, tag = "41")]
         Traffic(crate::admin::ListTrafficRequest),
+        /// Requests the members as the leader sees them.
+        #[prost(message, tag = "50")]
+        Members(crate::admin::ListMembersRequest),
+        /// Asks whether this member is ready, and which gateways it serves.
+        #[prost(message, tag = "51")]
+        Readiness(super::ReadinessRequest),
     }
 }
 /// The reply to a forwarded call, including any refusal. A gRPC error status means that the call
@@ -50,7 +56,7 @@ pub mod call_request {
 pub struct CallReply {
     #[prost(
         oneof = "call_reply::Result",
-        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41"
+        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 50, 51"
     )]
     pub result: ::core::option::Option<call_reply::Result>,
 }
@@ -84,6 +90,10 @@ pub mod call_reply {
         ConnectionFailures(super::ConnectionFailures),
         #[prost(message, tag = "41")]
         Traffic(crate::admin::MemberTraffic),
+        #[prost(message, tag = "50")]
+        Members(crate::admin::ListMembersResponse),
+        #[prost(message, tag = "51")]
+        Readiness(super::Readiness),
     }
 }
 /// The error that this member's administration API would have returned.
@@ -154,6 +164,17 @@ pub struct RedirectPeer {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedirectCommitted {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadinessRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Readiness {
+    /// Why the member is not ready, in words that follow its name; unset if it is ready.
+    #[prost(string, optional, tag = "1")]
+    pub not_ready: ::core::option::Option<::prost::alloc::string::String>,
+    /// The IDs of the virtual gateways that the member serves with a valid lease.
+    #[prost(uint32, repeated, tag = "2")]
+    pub gateways: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExamineRequest {}
 /// The result of a member's self-check.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -181,12 +202,6 @@ pub struct Examination {
     pub free_bytes: u64,
     #[prost(uint64, tag = "8")]
     pub total_bytes: u64,
-    /// The program version.
-    #[prost(string, tag = "9")]
-    pub version: ::prost::alloc::string::String,
-    /// The highest version of the replicated format that the member supports.
-    #[prost(uint32, tag = "10")]
-    pub format_version: u32,
     /// The reason the member stopped serving; empty if it is healthy.
     #[prost(string, tag = "11")]
     pub failure: ::prost::alloc::string::String,
