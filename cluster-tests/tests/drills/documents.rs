@@ -154,7 +154,7 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
         "{said}"
     );
     shell.follow("docs/how-to/terminal.md", "Completions and manual pages", 0)?;
-    shell.follow("docs/how-to/cluster.md", "A cluster", 0)?;
+    shell.follow("docs/how-to/members.md", "With your own CA", 0)?;
     shell.write("/etc/swanctl/swanctl.conf", &theirs)?;
     shell.follow("docs/how-to/migration.md", "Steps", 0)?;
     shell.follow("docs/how-to/migration.md", "Steps", 1)?;
@@ -173,10 +173,12 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
     ] {
         shell.follow("docs/how-to/policy.md", heading, 0)?;
     }
-    shell.follow(RUNNING, "Backups", 0)?;
+    // installed.rs follows docs/how-to/recovery.md with a cluster. This gateway is standalone.
+    shell.run("evergate ctl backup /var/backups/evergate")?;
     shell.member = None;
     fs::remove_dir_all(shell.root.join("var/lib/evergate"))?;
-    shell.follow(RUNNING, "Backups", 1)?;
+    let restore = "evergate restore --config /etc/evergate/evergate.toml --the-others-are-gone";
+    shell.run(&format!("{restore} /var/backups/evergate"))?;
     shell.run("evergate run --config /etc/evergate/evergate.toml")?;
     ensure!(shell.run("evergate ctl pools")?.contains("10.99.0."));
     drop(peer);
