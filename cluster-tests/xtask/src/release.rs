@@ -42,7 +42,8 @@ pub(crate) struct Args {
     /// The project's home page, for the packages
     #[arg(long, env = "EVERGATE_URL")]
     url: Option<String>,
-    /// The packages' maintainer, as "NAME <ADDRESS>" [default: the author of the last commit]
+    /// The packages' maintainer, as a name and an e-mail address in angle brackets [default: the
+    /// author of the last commit]
     #[arg(long, env = "EVERGATE_MAINTAINER")]
     maintainer: Option<String>,
 }

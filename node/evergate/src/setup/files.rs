@@ -83,7 +83,7 @@ impl Pending {
 
     /// Notes the request, and removes these files, which an unfinished command may have left.
     pub(super) fn begin(&self, leftovers: &[&str]) -> anyhow::Result<()> {
-        leftovers.iter().try_for_each(|path| remove(path))?;
+        leftovers.iter().try_for_each(remove)?;
         Ok(write_private(Path::new(PENDING), self.request.as_bytes())?)
     }
 
