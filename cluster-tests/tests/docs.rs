@@ -1,6 +1,8 @@
 //! Checks the documentation against the source: names exist, examples are valid, links resolve, and
 //! all operator features are documented.
 
+#[path = "docs/book.rs"]
+mod book;
 #[path = "docs/comparison.rs"]
 mod comparison;
 #[path = "docs/recipes.rs"]

@@ -1,4 +1,4 @@
-//! Each row of the README's table of features names a command that shows the feature.
+//! Each row of the comparison with other implementations names a command that shows the feature.
 
 use super::{files, has_test, quoted, read, rows, verdict};
 use anyhow::ensure;
@@ -23,7 +23,7 @@ fn selects_a_drill(filter: &str) -> Result<bool> {
 
 #[test]
 fn each_compared_feature_has_a_command_that_exists() -> Result<()> {
-    let (text, program) = (read("README.md")?, binary()?);
+    let (text, program) = (read("docs/reference/comparison.md")?, binary()?);
     let rows = rows(&text, &["feature", "Evergate"]);
     ensure!(rows.len() > 10, "only {} rows were found", rows.len());
     let mut complaints = Vec::new();

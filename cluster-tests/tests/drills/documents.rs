@@ -114,13 +114,8 @@ impl Shell {
 }
 
 #[test]
-fn the_quick_start_works() -> Result<()> {
-    let (mut shell, blocks) = (Shell::new()?, section("README.md", "Quick start")?);
-    shell.write("/etc/evergate/evergate.toml", &blocks[0].text)?;
-    shell.write("/etc/evergate/branch.psk", "a secret of a drill\n")?;
-    shell.follow("README.md", "Quick start", 1)?;
-    shell.finish();
-    Ok(())
+fn the_manual_builds_without_a_warning() -> Result<()> {
+    run(&[concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/book")]).map(drop)
 }
 
 #[test]

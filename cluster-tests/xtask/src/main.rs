@@ -51,6 +51,11 @@ enum Task {
     Fuzz(fuzz::Args),
     /// Print the line coverage of each crate by the tests that need no root
     Coverage(coverage::Args),
+    /// Build the manual into target/book
+    ///
+    /// Links to source files lead to the repository on GitHub that EVERGATE_URL names. Without that
+    /// variable they become plain text.
+    Book,
     /// Build the packages, the tarball, the image and the chart, with checksums and a bill of
     /// materials
     ///
@@ -127,6 +132,7 @@ fn main() -> Result<ExitCode> {
         Task::Simulate(args) => args.run(),
         Task::Fuzz(args) => args.run(),
         Task::Coverage(args) => args.run(),
+        Task::Book => exec(&mut script("book")),
         Task::Release(args) => args.run(),
         Task::TestAarch64 => release::test_aarch64(),
         Task::Interop { jobs } => write_interop_page(jobs),
