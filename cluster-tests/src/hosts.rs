@@ -36,16 +36,22 @@ impl Container {
     fn boot(name: &str, namespace: String, directory: &Path) -> Result<Self> {
         let script = format!("{TOP}/cluster-tests/scripts/container");
         let path = directory.to_str().context("path")?;
-        let command = ["unshare", "--mount", &script, name, &namespace, path];
+        // systemd would outlive a killed systemd-nspawn, but not the end of this PID namespace.
+        let unshare = ["unshare", "--pid", "--kill-child", "--mount-proc"];
+        let command = [&unshare[..], &[&script, name, &namespace, path]].concat();
         let process = Process::start(&command, &[], &directory.join("container.log"))?;
-        let children = format!("/proc/{0}/task/{0}/children", process.pid());
+        let outermost = process.pid().to_string();
+        let child_of = |pid: &str| {
+            let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
+            children.map(|child| child.trim().to_owned())
+        };
         let mut container = Self {
             process: Some(process),
             init: String::new(),
             namespace,
         };
         until(secs(120), "systemd has booted", || {
-            container.init = fs::read_to_string(&children)?.trim().to_owned();
+            container.init = child_of(&child_of(&outermost)?)?;
             let name = fs::read_to_string(format!("/proc/{}/comm", container.init))?;
             let is_up = || container.shell("systemctl is-active multi-user.target");
             Ok(name == "systemd\n" && is_up()?.status.success())

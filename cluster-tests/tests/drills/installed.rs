@@ -30,14 +30,13 @@ impl Branch {
     fn connect(hosts: &Hosts) -> Result<Self> {
         let settings = fs::read_to_string(hosts.home("m1")?.join("branch.conf"))?;
         let peer = StrongSwan::shipped(&hosts.lab, "peer1", Esp::InUdp, &settings)?;
-        let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
-        let flow = Flow::start(&hosts.lab, ends.0, ends.1, millis(50), 200)?;
-        flow.runs(10, secs(60))?;
-        // Both ends may have initiated, and one of the two tunnels is then closed.
         until(secs(60), "there is one tunnel", || {
             let sas = Spis::of(&peer.sas()?);
             Ok(sas.ike.len() == 1 && sas.child.len() == 1)
         })?;
+        let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
+        let flow = Flow::start(&hosts.lab, ends.0, ends.1, millis(50), 200)?;
+        flow.runs(10, secs(60))?;
         let sas = Spis::of(&peer.sas()?);
         Ok(Self { flow, peer, sas })
     }

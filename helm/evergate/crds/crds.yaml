@@ -300,8 +300,13 @@ spec:
                   aaaId:
                     description: "The name in the certificate of the EAP-TLS server, if that is not the gateway. Default: the peer's identity."
                     type: string
+                  acme:
+                    description: >-
+                      The name of an `[acme.NAME]` table. Once its certificate is issued, it comes
+                      before `certs`.
+                    type: string
                   auth:
-                    description: "How we authenticate: `\"psk\"`, a kind of signature such as `\"pubkey\"`, `\"eap-mschapv2\"`, `\"eap-tls\"` or `\"eap\"`. `\"eap\"` is either method, as far as there is a password or a certificate. On a gateway, EAP here means that the gateway signs nothing (EAP-only). Default: `\"pubkey\"` with `certs` or `pubkeys`, else `\"psk\"`."
+                    description: "How we authenticate: `\"psk\"`, a kind of signature such as `\"pubkey\"`, `\"eap-mschapv2\"`, `\"eap-tls\"` or `\"eap\"`. `\"eap\"` is either method, as far as there is a password or a certificate. On a gateway, EAP here means that the gateway signs nothing (EAP-only). Default: `\"pubkey\"` with `acme`, `certs` or `pubkeys`, else `\"psk\"`."
                     type: string
                   certs:
                     description: "Our certificates, for signature authentication and EAP-TLS. The first one compatible with the peer and `auth` is used, preferring one that the peer requests. Each file is PEM, with the intermediates in any order unless they are in `[authorities]`, a single DER certificate, or a PKCS #12 file that `[secrets]` names too. The private key must be in a `[secrets.NAME]` table."
@@ -322,7 +327,7 @@ spec:
                     description: "Our user name in EAP. Default: our identity."
                     type: string
                   id:
-                    description: "Our identity. The certificate should contain it, or peers will reject the certificate. If this key is omitted, an initiator may also ask for any name or address that is in all our `certs`. Default: the subject of our certificate, or our outer address."
+                    description: "Our identity. The certificate should contain it, or peers will reject the certificate. If this key is omitted, an initiator may also ask for any name or address that is in all our `certs`, unless there is `acme`. Default: the first name of `acme`, the subject of our certificate, or our outer address."
                     type: string
                   passwordFile:
                     description: File with our password for EAP-MSCHAPv2.
@@ -645,7 +650,7 @@ spec:
             properties:
               conditions:
                 default: []
-                description: "Accepted: the spec is in force. Up, except for pools: the object has a tunnel."
+                description: "Accepted: the spec is in force. Up, for connections and users: the object has a tunnel."
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -710,6 +715,161 @@ spec:
         required:
         - spec
         title: VpnConnection
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: vpnauthorities.evergate.io
+spec:
+  group: evergate.io
+  names:
+    categories:
+    - evergate
+    kind: VpnAuthority
+    plural: vpnauthorities
+    singular: vpnauthority
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Accepted")].status
+      name: Accepted
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: >-
+          A certification authority of the cluster that its label evergate.io/cluster
+          names.
+        properties:
+          spec:
+            description: A CA that certifies peers, and its revocations.
+            properties:
+              cacert:
+                description: >-
+                  CA certificate, in PEM or DER; all certificates in the file are used. One whose
+                  issuer is also configured is an intermediate that peers need not send; the
+                  others are trust anchors.
+                properties:
+                  key:
+                    description: The key within that Secret.
+                    type: string
+                  name:
+                    description: The name of a Secret.
+                    type: string
+                required:
+                - key
+                - name
+                type: object
+              crl:
+                description: >-
+                  One CRL signed by this CA, in PEM or DER, of up to 1 MiB. It becomes part of
+                  the policy, so every member has it, and always counts; apply the file again to
+                  renew it. An intermediate CA needs a table of its own for its CRL.
+                properties:
+                  key:
+                    description: The key within that Secret.
+                    type: string
+                  name:
+                    description: The name of a Secret.
+                    type: string
+                required:
+                - key
+                - name
+                type: object
+              crlUris:
+                description: "CRL locations for this or other CAs, in addition to those in certificates: `\"http://…\"`. Only the own file of a standalone member may also name `\"file:/…\"`; a cluster refuses that, since a path is not replicated. Of several CRLs in one file only the first is read."
+                items:
+                  type: string
+                type: array
+              ocspUris:
+                description: >-
+                  OCSP responders (`"http://…"`) for certificates issued by this CA. They are
+                  queried before those listed in certificates.
+                items:
+                  type: string
+                type: array
+            required:
+            - cacert
+            type: object
+          status:
+            description: The status of an object in the cluster.
+            nullable: true
+            properties:
+              conditions:
+                default: []
+                description: "Accepted: the spec is in force. Up, for connections and users: the object has a tunnel."
+                items:
+                  description: >-
+                    Condition contains details for one aspect of the current state of this API
+                    Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: >-
+                        lastTransitionTime is the last time the condition transitioned from one status
+                        to another. This should be when the underlying condition changed.  If that is not
+                        known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: >-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      type: string
+                    observedGeneration:
+                      description: >-
+                        observedGeneration represents the .metadata.generation that the condition was
+                        set based upon. For instance, if .metadata.generation is currently 12, but the
+                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
+                        respect to the current state of the instance.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: >-
+                        reason contains a programmatic identifier indicating the reason for the
+                        condition's last transition. Producers of specific condition types may define expected
+                        values and meanings for this field, and whether the values are considered a
+                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              ikeSas:
+                description: The number of the object's established IKE SAs.
+                format: int64
+                nullable: true
+                type: integer
+              lastAcceptedSpec:
+                description: >-
+                  The last spec that was accepted, as JSON. It stays in force while a later one
+                  is invalid.
+                nullable: true
+                type: string
+            type: object
+        required:
+        - spec
+        title: VpnAuthority
         type: object
     served: true
     storage: true
@@ -888,7 +1048,7 @@ spec:
             properties:
               conditions:
                 default: []
-                description: "Accepted: the spec is in force. Up, except for pools: the object has a tunnel."
+                description: "Accepted: the spec is in force. Up, for connections and users: the object has a tunnel."
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1049,7 +1209,7 @@ spec:
             properties:
               conditions:
                 default: []
-                description: "Accepted: the spec is in force. Up, except for pools: the object has a tunnel."
+                description: "Accepted: the spec is in force. Up, for connections and users: the object has a tunnel."
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API

@@ -363,8 +363,8 @@ mod tests {
         };
         assert_eq!(listed("[connections.a.children.y]"), ["children.y = {}"]);
         assert_eq!(
-            listed("[connections.a.children.y]\nstart_action = 'trap'"),
-            ["children.y.start_action = \"trap\""]
+            listed("[connections.a.children.y]\nlocal_ts = ['10.1.0.0/16']"),
+            ["children.y.local_ts = [\"10.1.0.0/16\"]"]
         );
         assert_eq!(
             listed("[connections.c]\nmobike = false"),

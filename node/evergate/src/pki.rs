@@ -13,7 +13,7 @@ use std::{
 /// Subcommands of `evergate pki`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum PkiCommand {
-    /// Create a CA: ca.pem, an empty ca.crl, and ca.key, which no member needs
+    /// Create a CA: ca.pem, an empty ca.crl, and ca.key, which can stay off the members
     Init {
         /// The directory to create the CA in
         directory: PathBuf,

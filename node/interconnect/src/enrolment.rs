@@ -30,7 +30,7 @@ use zeroize::Zeroizing;
 pub(crate) const LABEL: &[u8; 8] = b"EVGJOIN1";
 
 evergate_catalog::limits! {
-    /// Bytes of a request for enrolment, which anybody can send to the cluster port.
+    /// Bytes of a request for enrolment. Anybody can send one to the cluster port.
     const MAX_REQUEST: u32 = 4096;
 }
 

@@ -57,7 +57,12 @@ fn errors(table: PolicyTable, name: &str, edit: Edit) -> String {
 fn an_edit_changes_its_entry_and_nothing_else() {
     let new = || Edit::Create("children.net = {}".parse().unwrap());
     for (table, name, edit, expected) in [
-        (Connections, "a.b", new(), "adds connection \"a.b\""),
+        (
+            Connections,
+            "a.b",
+            new(),
+            "adds connection \"a.b\" children.net={}",
+        ),
         (Pools, "doh", Edit::Delete, "removes pool \"doh\""),
         (
             Connections,

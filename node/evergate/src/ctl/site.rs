@@ -149,7 +149,8 @@ impl Site {
     fn connection(&self) -> toml::Table {
         let (own_id, peer_id) = (&self.address[..], &self.peer_id[..]);
         let (local, remote) = (self.local.clone(), self.remote.clone());
-        let start_action = if self.peer.is_some() { "start" } else { "none" };
+        // The other end starts the tunnel. If both did, there would be two.
+        let start_action = if self.peer.is_some() { "trap" } else { "none" };
         let mut connection = toml! {
             proposals = [IKE_PROPOSAL]
             dpd_delay = "30s"
