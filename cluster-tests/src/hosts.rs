@@ -116,9 +116,15 @@ impl Hosts {
             lab,
             token: String::new(),
         };
+        // Each installation copies the program, and most of it is information for debuggers.
+        run(&["strip", "-o", &hosts.program(), &binary()?])?;
         hosts.provide_package(env!("CARGO_PKG_VERSION"))?;
         (0..MEMBERS).try_for_each(|n| hosts.replace(n))?;
         Ok(hosts)
+    }
+
+    fn program(&self) -> String {
+        self.lab.dir().join("evergate").display().to_string()
     }
 
     /// Puts a package of this version into each `/root`, in place of any other.
@@ -136,7 +142,7 @@ impl Hosts {
             "deb",
             "--quick",
             "--binary",
-            &binary()?,
+            &self.program(),
             "--output",
             directory,
             "--version",

@@ -44,6 +44,16 @@ pub fn write(path: &Path, content: &[u8], readers: Readers) -> io::Result<()> {
     File::open(parent(path))?.sync_all()
 }
 
+/// Creates a file, or replaces it by one that counts as new. This is for a member's own files: a
+/// member has given up the capability to keep another owner.
+///
+/// # Errors
+/// If the file cannot be written. An earlier file then stays as it was.
+pub fn write_anew(path: &Path, content: &[u8], readers: Readers) -> io::Result<()> {
+    draft(path, content, readers, None)?.persist(path)?;
+    File::open(parent(path))?.sync_all()
+}
+
 /// Creates a file that must not exist, with the directories above it.
 ///
 /// # Errors

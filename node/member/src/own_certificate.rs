@@ -3,9 +3,10 @@
 use anyhow::Context;
 use evergate_catalog::log;
 use evergate_config::ClusterConfig;
+use evergate_files::{Readers, write_anew};
 use evergate_model::UnixMillis;
 use evergate_provision::{
-    files::{self, Readers, read_certificate},
+    files::read_certificate,
     pki::{self, PemPair},
 };
 use std::{fs, time::Duration};
@@ -32,11 +33,8 @@ pub(crate) fn renew_if_due(config: &ClusterConfig, name: &str, now: UnixMillis) 
         let key = fs::read_to_string(&config.key).map(Zeroizing::new);
         let key = key.with_context(|| config.key.display().to_string())?;
         let certificate = pki::certify_member(&PemPair::read(&config.ca, ca_key)?, name, &key)?;
-        anyhow::Ok(files::write(
-            &config.cert,
-            certificate.as_bytes(),
-            Readers::Everybody,
-        )?)
+        write_anew(&config.cert, certificate.as_bytes(), Readers::Everybody)
+            .with_context(|| config.cert.display().to_string())
     };
     match renew() {
         Ok(()) => log!(
@@ -60,7 +58,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         pki::init(directory.path()).unwrap();
         let key = pki::generate_key().unwrap().0;
-        files::write_private(&directory.path().join("m.key"), key.as_bytes()).unwrap();
+        write_anew(
+            &directory.path().join("m.key"),
+            key.as_bytes(),
+            Readers::Owner,
+        )
+        .unwrap();
         let text = "[member]\nname = 'm'\n[cluster]\nlisten = '[::1]:1'\njoin = ['[::1]:2']\n\
                     ca = 'ca.pem'\nca_key = 'ca.key'\ncert = 'm.pem'\nkey = 'm.key'";
         let config = evergate_config::parse(text, directory.path()).unwrap();

@@ -17,10 +17,10 @@ use evergate_config::{
     changes::{self, TableChange},
     renewal::{declined, renewed},
 };
+use evergate_files::{Readers, write_anew};
 use evergate_gateway::clock::calendar;
 use evergate_ike::policy::{DEFAULT_GATEWAY, Policy};
 use evergate_model::GatewayId;
-use evergate_provision::files::write_private;
 use evergate_state::{AuditEntry, AuditResult, Command, Outcome, Refusal, State};
 use serde::{Deserialize, Serialize};
 use std::{fs, path::Path, sync::Arc};
@@ -68,7 +68,12 @@ pub fn has_changed(config: &Config, member: &MemberTable) -> bool {
 /// If the state directory cannot be written.
 pub fn note(config: &Config, member: &MemberTable) -> anyhow::Result<()> {
     let path = member.state_dir.join(SEEN);
-    write_private(&path, &serde_json::to_vec(&SeenFile::of(config)?)?).context("cannot write")
+    write_anew(
+        &path,
+        &serde_json::to_vec(&SeenFile::of(config)?)?,
+        Readers::Owner,
+    )
+    .with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// The policy that results from the file. A table that was removed from the file of a standalone
