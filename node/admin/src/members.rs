@@ -90,7 +90,7 @@ async fn at_leader(node: &Arc<RunningMember>, call: Call) -> Result<Answer, Admi
     let cluster = &node.coordinator.cluster;
     if !cluster.has_interconnect() {
         return Err(AdminError::Refused(
-            "this member has no [cluster] table: other members cannot join it".into(),
+            "this member has no [cluster] table, so no other member can join it: see `evergate grow`".into(),
         ));
     }
     let deadline = Instant::now() + LEADER_TIMEOUT;
@@ -389,7 +389,13 @@ impl MembershipEditor<'_> {
             return Err(no_member(name));
         }
         self.check_quiet(name)?;
-        let voters = check_majority(&members, name)?;
+        // A voter that has stopped a moment ago would still count as live.
+        let asked = Instant::now();
+        let has_answered = |m: &MemberStatus| {
+            !m.voter || m.name == *name || m.acknowledged.is_some_and(|ago| ago <= asked.elapsed())
+        };
+        (self.wait(DEAD, || self.members().iter().all(has_answered))).await;
+        let voters = check_majority(&self.members(), name)?;
         let moved = self.drain(name, *force).await?;
         let cluster = &self.node.coordinator.cluster;
         if nodes.contains(&cluster.id()) {
