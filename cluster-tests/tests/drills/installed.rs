@@ -126,6 +126,35 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
     is_well(&mut hosts, "m2")?;
 
     people_come_and_go(&mut hosts)?;
+    for (line, words) in [
+        (
+            "site add again --peer 192.0.2.1 --remote-net 10.10.5.0/24",
+            "this peer already",
+        ),
+        (
+            "site add part --remote-net 10.10.1.128/25",
+            "leads to 10.10.1.0/24 already",
+        ),
+        (
+            "site add part --remote-net 10.99.0.0/24",
+            "the pool \"people\" has",
+        ),
+        ("remote-access enable", "enabled already"),
+    ] {
+        hosts.refuses("m2", &format!("evergate ctl {line}"), words)?;
+    }
+    let site = "evergate ctl site add far --remote-net 10.10.5.0/24; evergate ctl site remove far";
+    hosts.run(
+        "m2",
+        &format!("{site}; {site}; [ ! -e /etc/evergate/users-ca ]"),
+    )?;
+    hosts.run("m2", "systemctl stop evergate")?;
+    hosts.refuses(
+        "m1",
+        "evergate ctl member remove m3",
+        "would lose the quorum",
+    )?;
+    hosts.run("m2", "systemctl start evergate")?;
     hosts.follow("", "how-to/keys.md", "Rotating the cluster key")?;
     hosts.provide_package("99.0.0")?;
     for name in ALL {

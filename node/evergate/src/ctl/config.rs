@@ -10,7 +10,7 @@ use super::{
     timed,
 };
 use evergate_config::{
-    ConfigLoadError, PolicyTable, Problem, Sources,
+    ConfigLoadError, Problem, Sources,
     changes::{self, TableChange, by_kind},
     locate, parse_local,
 };
@@ -75,13 +75,13 @@ pub(super) struct Terms {
     pub(super) expected_version: Option<u64>,
     /// Show the changes, and who would lose access, without applying them
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     /// Apply even if it removes virtual gateways that have IKE SAs
     #[arg(long)]
-    force: bool,
+    pub(super) force: bool,
     /// Roll the change back unless `config confirm` follows within this time, such as 60s
     #[arg(long, value_name = "TIME", value_parser = super::seconds)]
-    confirm_within: Option<u32>,
+    pub(super) confirm_within: Option<u32>,
 }
 
 impl Terms {
@@ -183,59 +183,6 @@ async fn apply(
     send(client, arguments, (&name, &directory), sources, terms).await
 }
 
-/// Adds entries to the policy in one change, so that none is added without the others. Relative
-/// paths start from the working directory. Returns the warnings about the resulting policy.
-pub(super) async fn add_entries(
-    client: &mut Client,
-    arguments: &CtlArgs,
-    entries: Vec<(PolicyTable, &str, toml::Table)>,
-) -> Result<Vec<String>, CtlError> {
-    let view = ResourceView::default();
-    let (mut document, expected_version) = resources::tables(client, arguments, None, view).await?;
-    for (table, name, settings) in entries {
-        if document
-            .get(table.key())
-            .and_then(|all| all.get(name))
-            .is_some()
-        {
-            let kind = table.key();
-            return Err(CtlError::Refused(format!(
-                "the {} {name:?} exists already, and nothing was changed; `ctl set {kind} {name}` changes it, and `ctl delete {kind} {name}` removes it",
-                table.noun()
-            )));
-        }
-        table.add_to(&mut document, name, Some(settings));
-    }
-    let terms = Terms {
-        expected_version,
-        ..Terms::default()
-    };
-    // The operator never sees the document, so its lines and columns would mean nothing.
-    let without_place = |line: &String| {
-        let begins = ["error: ", "warning: "].map(|word| line.find(word).map(|at| at + word.len()));
-        line[begins.into_iter().flatten().min().unwrap_or(0)..].to_owned()
-    };
-    let directory =
-        std::env::current_dir().map_err(|e| CtlError::file("find", "the working directory", e))?;
-    match send(
-        client,
-        arguments,
-        ("", &directory),
-        document.to_string().into(),
-        &terms,
-    )
-    .await
-    {
-        Ok(done) => Ok(done.warnings.iter().map(without_place).collect()),
-        Err(CtlError::InvalidDocument { lines, .. }) => {
-            let errors = lines.iter().filter(|line| !line.contains("warning: "));
-            let errors = Vec::from_iter(errors.map(without_place)).join("\n");
-            Err(CtlError::Refused(format!("nothing was changed\n{errors}")))
-        }
-        Err(error) => Err(error),
-    }
-}
-
 fn invalid(name: &str, problems: &str) -> CtlError {
     CtlError::InvalidDocument {
         name: name.to_owned(),
@@ -251,7 +198,7 @@ fn rejected(name: &str, problems: &[Problem]) -> CtlError {
 }
 
 /// Sends a document of this name, with the files that it names.
-async fn send(
+pub(super) async fn send(
     client: &mut Client,
     arguments: &CtlArgs,
     (name, directory): (&str, &Path),

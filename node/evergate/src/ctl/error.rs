@@ -7,7 +7,7 @@ use std::{fmt::Display, io, path::PathBuf};
 pub(super) enum CtlError {
     #[error(transparent)]
     Runtime(io::Error),
-    #[error("cannot reach a member at {}: {cause}", socket.display())]
+    #[error("cannot reach a member at {}: {cause}. `systemctl status evergate` shows whether one runs here; an arbiter has no socket", socket.display())]
     Unreachable { socket: PathBuf, cause: String },
     #[error("cannot reach a member at {}", .0.join("; nor at "))]
     NoServer(Vec<String>),

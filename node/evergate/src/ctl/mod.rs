@@ -8,6 +8,7 @@ mod commits;
 mod config;
 mod connect;
 mod connections;
+mod draft;
 mod error;
 mod events;
 mod gateway_addresses;
@@ -265,7 +266,10 @@ pub(crate) fn run(arguments: &CtlArgs) -> ExitCode {
     match done {
         Ok(text) => match write!(std::io::stdout(), "{text}") {
             Ok(()) => ExitCode::SUCCESS,
-            Err(_) => ExitCode::FAILURE,
+            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::FAILURE,
+            Err(error) => crate::exit::finish(Err(
+                anyhow::Error::from(error).context("cannot print the result")
+            )),
         },
         Err(CtlError::Unhealthy(report)) => {
             let _ = write!(std::io::stdout(), "{report}");
@@ -487,7 +491,8 @@ fn timed<T>(arguments: &CtlArgs, message: T) -> Request<T> {
 
 fn error_message(arguments: &CtlArgs, status: &Status) -> CtlError {
     match status.code() {
-        Code::Cancelled | Code::DeadlineExceeded => CtlError::TimedOut {
+        // With DEADLINE_EXCEEDED, the member itself has stopped waiting, and says for what.
+        Code::Cancelled => CtlError::TimedOut {
             seconds: arguments.timeout,
         },
         _ => CtlError::Refused(status.message().to_owned()),

@@ -3,7 +3,7 @@
 
 use super::{
     Client, CtlArgs,
-    config::add_entries,
+    draft::Draft,
     error::CtlError,
     gateway_addresses::{GatewayAddresses, networks},
     tables::either,
@@ -92,6 +92,13 @@ pub(super) async fn run(
     arguments: &CtlArgs,
     RemoteAccessCommand::Enable(wanted): &RemoteAccessCommand,
 ) -> Result<String, CtlError> {
+    let mut draft = Draft::read(client, arguments).await?;
+    // This comes first, so that no second CA is created on another host.
+    if draft.has(PolicyTable::Connections, NAME) || draft.has(PolicyTable::Authorities, AUTHORITY) {
+        return Err(CtlError::Refused(format!(
+            "remote access is enabled already, and nothing was changed: there is the connection {NAME:?} or the authority {AUTHORITY:?}. `ctl set` changes them"
+        )));
+    }
     let gateway = GatewayAddresses::of(client, arguments).await?;
     let address = gateway.outer.first().map(|net| net.addr().to_string());
     let name = wanted.name.clone().or(address).ok_or(CtlError::Usage(
@@ -114,7 +121,10 @@ pub(super) async fn run(
     }
     entries.push((PolicyTable::Pools, NAME, settings));
     entries.push((PolicyTable::Connections, NAME, connection));
-    let warnings = add_entries(client, arguments, entries).await?;
+    for (table, name, settings) in entries {
+        draft.add(table, name, settings)?;
+    }
+    let warnings = draft.apply_harmless(client, arguments).await?;
     let mut remarks = warned(&warnings);
     if !masquerade {
         remarks += &gateway.route_advice(&pool);

@@ -14,6 +14,7 @@ use evergate_provision::pki;
 use evergate_store::ClusterKey;
 use ipnet::IpNet;
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, IsTerminal, Write},
     net::{IpAddr, SocketAddr},
@@ -69,6 +70,11 @@ impl Founding {
         let place = |all: &[IpAddr]| -> anyhow::Result<Vec<IpNet>> {
             all.iter().map(|address| networks.place(*address)).collect()
         };
+        let all = [&gateway.address[..], &gateway.inner].concat();
+        ensure!(
+            BTreeSet::from_iter(&all).len() == all.len(),
+            "an address is given twice"
+        );
         let first = gateway.inner.iter().chain(&gateway.address).next();
         let own = networks.beside(*first.context("no address")?)?.1.addr();
         let founding = Self {

@@ -109,7 +109,9 @@ fn read_invitation(argument: &str) -> anyhow::Result<Invitation> {
         "-" => drop(io::stdin().take(MAX_TOKEN).read_to_string(&mut text)?),
         _ => text.push_str(argument),
     }
-    Invitation::parse(&text).context(
+    // A terminal or a mail may have broken the line, and the command may have been copied whole.
+    text.retain(|c| !c.is_whitespace());
+    Invitation::parse(text.trim_start_matches("evergatejoin")).context(
         "this is not a whole token from `evergate init` or `evergate ctl member invite`. Nothing was changed",
     )
 }
@@ -122,7 +124,7 @@ fn report(name: &str) -> anyhow::Result<()> {
     let counted = ctl::counted(voters, "voter");
     if voters >= ENOUGH_VOTERS {
         say(&format!(
-            "{name} has joined. With {counted}, the cluster survives the loss of a host."
+            "{name} has joined, and the cluster has {counted}."
         ));
         return Ok(());
     }

@@ -43,6 +43,9 @@ pub(crate) fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
     }
     files::empty(Path::new(STATE))?;
     written.into_iter().try_for_each(files::remove)?;
-    say(&format!("Deleted {all}."));
+    say(&format!(
+        "Deleted {all}. Anything else in {}, such as the users' CA, is kept.",
+        files::DIRECTORY
+    ));
     Ok(())
 }

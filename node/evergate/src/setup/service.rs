@@ -67,7 +67,7 @@ pub(super) fn stop() -> anyhow::Result<()> {
 pub(super) fn start(is_ready: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let began = Instant::now();
     let started = || {
-        systemctl(&["enable", "--now"])?;
+        systemctl(&["enable", "--now", "--quiet"])?;
         loop {
             let Err(error) = is_ready() else {
                 return Ok(());

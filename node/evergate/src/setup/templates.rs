@@ -17,7 +17,8 @@ fn list(items: &[impl ToString]) -> toml::Value {
 pub(super) fn member(name: &str) -> String {
     format!(
         "# The settings of this host. `evergate ctl` changes connections, users and pools, and\n\
-         # `evergate ctl config show` prints them.\n\n\
+         # `evergate ctl config show` prints them. Do not add such tables here: on a standalone\n\
+         # member they would replace those of `evergate ctl`.\n\n\
          [member]\nname = \"{name}\"\n"
     )
 }

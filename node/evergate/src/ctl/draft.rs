@@ -1,0 +1,117 @@
+//! A change of several entries of the policy, which is applied as a whole or not at all.
+
+use super::{
+    Client, CtlArgs,
+    config::{Terms, send},
+    error::CtlError,
+    losses, resources,
+};
+use evergate_config::PolicyTable;
+use evergate_proto::admin::{ApplyConfigResponse, ResourceView};
+use toml::{Table, Value};
+
+/// The policy as a document, and the version that it was read at.
+pub(super) struct Draft {
+    document: Table,
+    version: Option<u64>,
+}
+
+impl Draft {
+    pub(super) async fn read(client: &mut Client, arguments: &CtlArgs) -> Result<Self, CtlError> {
+        let view = ResourceView::default();
+        let (document, version) = resources::tables(client, arguments, None, view).await?;
+        Ok(Self { document, version })
+    }
+
+    /// The entries of a table, with their names.
+    pub(super) fn entries(&self, table: PolicyTable) -> impl Iterator<Item = (&String, &Value)> {
+        let all = self.document.get(table.key()).and_then(Value::as_table);
+        all.into_iter().flatten()
+    }
+
+    pub(super) fn has(&self, table: PolicyTable, name: &str) -> bool {
+        self.entries(table).any(|(own, _)| own == name)
+    }
+
+    /// Adds an entry whose name is free. Relative paths start from the working directory.
+    pub(super) fn add(
+        &mut self,
+        table: PolicyTable,
+        name: &str,
+        settings: Table,
+    ) -> Result<(), CtlError> {
+        if self.has(table, name) {
+            return Err(CtlError::Refused(format!(
+                "the {} {name:?} exists already, and nothing was changed",
+                table.noun()
+            )));
+        }
+        table.add_to(&mut self.document, name, Some(settings));
+        Ok(())
+    }
+
+    /// Removes an entry, and says whether there was one.
+    pub(super) fn remove(&mut self, table: PolicyTable, name: &str) -> bool {
+        let all = self
+            .document
+            .get_mut(table.key())
+            .and_then(Value::as_table_mut);
+        all.and_then(|all| all.remove(name)).is_some()
+    }
+
+    /// Applies the draft unless an SA would end, and returns the warnings about the new policy.
+    pub(super) async fn apply_harmless(
+        &self,
+        client: &mut Client,
+        arguments: &CtlArgs,
+    ) -> Result<Vec<String>, CtlError> {
+        let trial = self.apply(client, arguments, true).await?;
+        if trial.loss_count > 0 {
+            let losses = losses::text(&trial, true);
+            return Err(CtlError::Refused(format!(
+                "nothing was changed: {}",
+                losses.trim_end()
+            )));
+        }
+        let done = self.apply(client, arguments, false).await?;
+        Ok(done
+            .warnings
+            .iter()
+            .map(|line| without_place(line))
+            .collect())
+    }
+
+    /// Applies the draft, unless the policy has changed since it was read.
+    pub(super) async fn apply(
+        &self,
+        client: &mut Client,
+        arguments: &CtlArgs,
+        dry_run: bool,
+    ) -> Result<ApplyConfigResponse, CtlError> {
+        let terms = Terms {
+            expected_version: self.version,
+            dry_run,
+            ..Terms::default()
+        };
+        let directory = std::env::current_dir();
+        let directory =
+            directory.map_err(|e| CtlError::file("find", "the working directory", e))?;
+        let sources = self.document.to_string().into();
+        match send(client, arguments, ("", &directory), sources, &terms).await {
+            Err(CtlError::InvalidDocument { lines, .. }) => {
+                let errors = lines.iter().filter(|line| !line.contains("warning: "));
+                let mut errors = Vec::from_iter(errors.map(|line| without_place(line)));
+                errors.dedup();
+                let errors = errors.join("\n");
+                Err(CtlError::Refused(format!("nothing was changed\n{errors}")))
+            }
+            done => done,
+        }
+    }
+}
+
+/// The message of a problem. The operator never sees the document, so its lines would mean nothing.
+fn without_place(line: &str) -> String {
+    let begins = ["error: ", "warning: "].map(|word| line.find(word).map(|at| at + word.len()));
+    line[begins.into_iter().flatten().min().unwrap_or(0)..].to_owned()
+}
