@@ -120,7 +120,9 @@ fn refused(refusal: &Refusal) -> AdminError {
             format!("{refusal}: if this host is that member, add --name {name}; else {new_token}")
         }
         Refusal::ChangeUnderWay(name) => {
-            format!("{name:?} has begun to join before: run `evergate ctl member remove {name}`")
+            format!(
+                "a host named {name:?} is joining with another token: give this one another --name, or run `evergate ctl member remove {name}`"
+            )
         }
         _ => format!("{refusal}: {new_token}"),
     })

@@ -171,7 +171,8 @@ impl State {
     /// The enrolment whose token has this SHA-256, if a member of this name may claim it.
     ///
     /// # Errors
-    /// If the token is unknown, has expired, or belongs to another name.
+    /// If the token is unknown, has expired or belongs to another name, or if the name has another
+    /// token.
     pub fn claimable(
         &self,
         name: &str,
@@ -187,6 +188,10 @@ impl State {
         }
         if !enrolment.is_open() && holder != name {
             return Err(Refusal::TokenOfOther(holder.to_owned()));
+        }
+        let is_taken = self.enrolment(name).is_some_and(|e| !e.has_expired(now));
+        if holder != name && is_taken {
+            return Err(Refusal::ChangeUnderWay(name.to_owned()));
         }
         Ok((holder, enrolment))
     }

@@ -63,6 +63,19 @@ fn an_open_token_belongs_to_the_first_host_that_claims_it() {
         at(&mut state, 3, claim("m4", DIGEST)).unwrap();
     }
     assert!(state.enrolments().map(|(name, _)| name).eq(["m4"]));
+    let mut twice = state.clone();
+    let enrolment = Enrolment {
+        address: String::new(),
+        stage: EnrolmentStage::Invited {
+            digest: [9; 32],
+            until: UnixMillis(100),
+        },
+        ..state.enrolment("m4").unwrap().clone()
+    };
+    let member = "token:2".into();
+    at(&mut twice, 4, Command::Invite { member, enrolment }).unwrap();
+    let namesake = at(&mut twice, 4, claim("m4", [9; 32]));
+    assert_eq!(namesake, Err(Refusal::ChangeUnderWay("m4".into())));
     let second = at(&mut state, 4, claim("m5", DIGEST));
     assert_eq!(second, Err(Refusal::TokenOfOther("m4".into())));
     let late = at(&mut state.clone(), 100, claim("m4", DIGEST));
