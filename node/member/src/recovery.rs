@@ -79,7 +79,7 @@ impl RecoveryContext {
             generation = number,
             member = name,
             policy = seed.state.policy_version(),
-            "generation {number} of the cluster begins with {name} alone: start it, and let others join (evergate ctl member add)"
+            "generation {number} of the cluster begins with {name} alone: start it, and let others join (evergate ctl member invite)"
         );
         Ok(())
     }
@@ -245,7 +245,7 @@ fn describe_old(stored: &OfflineStore, name: &str) -> String {
         members.len(),
         names.join(", ")
     );
-    let sas = stored.read(|s| s.sas().len());
+    let sas: u32 = stored.read(|s| s.gateways().map(|(id, _)| s.established(id)).sum());
     text += &format!("{sas} IKE SAs end: their peers set up new ones\n");
     if let Some(later) = stored.superseded() {
         text += &format!(
