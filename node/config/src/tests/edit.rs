@@ -80,7 +80,7 @@ fn an_edit_changes_its_entry_and_nothing_else() {
             Radius,
             "corp",
             update(&["dae"], ""),
-            "changes RADIUS group \"corp\" dae=false dae_port=",
+            "changes RADIUS group \"corp\" dae=false",
         ),
         (
             Secrets,
