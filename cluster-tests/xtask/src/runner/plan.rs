@@ -48,7 +48,8 @@ const TIMED: [&str; 11] = [
 const DRILLS_PER_CPU: usize = 4;
 
 /// The longest drills start first, so that they do not delay the end of the run.
-const LONG: [&str; 10] = [
+const LONG: [&str; 11] = [
+    "installed::",
     "acme::",
     "cluster_fencer",
     "ciphers",
