@@ -166,11 +166,16 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     trio.start_again(active)?;
     is_well(&trio, active)?;
     // An invalid file is rejected, and nothing changes.
-    fs::write(old.join(format!("m{}.pem", other + 1)), "nothing")?;
+    let certificate = format!("m{}.pem", other + 1);
+    fs::write(old.join(&certificate), "nothing")?;
     trio.signal(other, Signal::SIGHUP)?;
     until(secs(20), "the file is refused", || {
         Ok(trio.members[other].log()?.contains("credentials-refused"))
     })?;
+    flow.runs(50, secs(20))?;
+    let said = trio.members[other].ctl(&["doctor"])?;
+    ensure!(said.contains("a restart would fail"), "{said}");
+    fs::copy(new.join(&certificate), old.join(&certificate))?;
     is_well(&trio, other)?;
     flow.runs(50, secs(20))?;
     flow.stop().has_no_duplicate()?;
