@@ -93,15 +93,19 @@ fn build_commit(commit: &str) -> Result<PathBuf> {
     let (tree, output) = (work.path().join("tree"), work.path().join("target"));
     unpack(&hash, &tree)?;
     // The selection gives libraries the features that they have in this tree's build, so they are
-    // shared. The one test target makes cargo build the binary, and little else.
-    run(cargo(&["test", "--no-run", "--test", "demo"])
-        .args(ALL_PACKAGES)
-        .current_dir(&tree)
-        .env("CARGO_BUILD_BUILD_DIR", target(""))
-        .env("CARGO_TARGET_DIR", &output)
-        .env("CARGO_INCREMENTAL", "0")
-        // Cargo gives the crates of both trees the same file names, unless their wrappers differ.
-        .env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env"))?;
+    // shared. The test `demo` makes cargo build the binary, and little else. Without the test
+    // `api`, cargo would compile derive macros differently, and so all that uses them.
+    run(
+        cargo(&["test", "--no-run", "--test", "demo", "--test", "api"])
+            .args(ALL_PACKAGES)
+            .current_dir(&tree)
+            .env("CARGO_BUILD_BUILD_DIR", target(""))
+            .env("CARGO_TARGET_DIR", &output)
+            .env("CARGO_INCREMENTAL", "0")
+            // Cargo gives the crates of both trees the same file names, unless their wrappers
+            // differ.
+            .env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env"),
+    )?;
     fs::create_dir_all(kept("upgrade-from"))?;
     let unfinished = binary.with_extension("part");
     fs::copy(output.join("debug/evergate"), &unfinished)?;
