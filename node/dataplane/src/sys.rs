@@ -61,7 +61,7 @@ pub(crate) fn attach_tun(fd: BorrowedFd<'_>, name: &str, queue: TunQueueRole) ->
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     }
     for (to, from) in request.ifr_name.iter_mut().zip(name.bytes()) {
-        *to = from.cast_signed();
+        *to = libc::c_char::from_ne_bytes([from]);
     }
     let flags = libc::IFF_TUN
         | libc::IFF_NO_PI
