@@ -487,6 +487,32 @@ pub mod member_client {
                 .insert(GrpcMethod::new("evergate.cluster.v1.Member", "Relay"));
             self.inner.streaming(req, path, codec).await
         }
+        /// Streams state that is replicated outside the log, from the owner of gateways to another member.
+        /// The first payload names the kind of state. The replies confirm what the receiver has.
+        pub async fn stream_state(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::Payload>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::Payload>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.cluster.v1.Member/StreamState",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.cluster.v1.Member", "StreamState"));
+            self.inner.streaming(req, path, codec).await
+        }
         /// Queries another member's state, so that a new member can decide what to do.
         pub async fn hello(
             &mut self,
@@ -630,6 +656,21 @@ pub mod member_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::Payload>>,
         ) -> std::result::Result<tonic::Response<Self::RelayStream>, tonic::Status>;
+        /// Server streaming response type for the StreamState method.
+        type StreamStateStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::Payload, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams state that is replicated outside the log, from the owner of gateways to another member.
+        /// The first payload names the kind of state. The replies confirm what the receiver has.
+        async fn stream_state(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::Payload>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::StreamStateStream>,
+            tonic::Status,
+        >;
         /// Queries another member's state, so that a new member can decide what to do.
         async fn hello(
             &self,
@@ -1184,6 +1225,50 @@ pub mod member_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RelaySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.cluster.v1.Member/StreamState" => {
+                    #[allow(non_camel_case_types)]
+                    struct StreamStateSvc<T: Member>(pub Arc<T>);
+                    impl<T: Member> tonic::server::StreamingService<super::Payload>
+                    for StreamStateSvc<T> {
+                        type Response = super::Payload;
+                        type ResponseStream = T::StreamStateStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::Payload>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Member>::stream_state(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = StreamStateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

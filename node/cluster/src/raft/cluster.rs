@@ -562,20 +562,25 @@ impl Cluster {
         packets: mpsc::Receiver<Bytes>,
         deadline: Duration,
     ) -> Result<BoxFuture<'static, ()>, ClusterError> {
-        let members = self.serving_members();
-        let member = members.into_iter().find(|m| m.name == member);
-        let member = member.filter(|m| m.id != self.0.id);
-        let member = member.ok_or_else(|| failed("there is no such other member"))?;
-        let peers = self.0.peers.as_ref().ok_or_else(|| failed("no peers"))?;
-        let mut peer = peers.relay(&RaftNode {
-            name: member.name,
-            address: member.address,
-        });
+        let (peers, node) = self.other_member(member)?;
+        let mut peer = peers.relay(&node);
         self.spawn(async move {
             let end = peer.relay(first, packets, deadline).await.map_err(failed)?;
             Ok(end.boxed())
         })
         .await
+    }
+
+    /// Finds another member that serves gateways, and the clients that reach it.
+    pub(super) fn other_member(
+        &self,
+        name: &str,
+    ) -> Result<(&MemberClients, RaftNode), ClusterError> {
+        let mut members = self.serving_members().into_iter();
+        let member = members.find(|m| m.name == name && m.id != self.0.id);
+        let member = member.ok_or_else(|| failed("there is no such other member"))?;
+        let peers = self.0.peers.as_ref().ok_or_else(|| failed("no peers"))?;
+        Ok((peers, member.node()))
     }
 
     /// Runs a future on Raft's runtime, because connections belong to the runtime that first uses

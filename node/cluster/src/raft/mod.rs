@@ -5,6 +5,7 @@
 //! - `machine`: applies the log to the state; snapshots.
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
 //! - `transport`: RPC between members. `liveness`: keeps connections open, and probes them.
+//!   `state_stream`: carries state that is replicated outside the log.
 //! - `lease_heartbeat`: keeps the leader's quorum lease while Raft is busy, and ranks its
 //!   successors.
 //! - `promises`: keep an owner's gateways from being reassigned while no leader grants leases.
@@ -59,6 +60,7 @@ mod reseal;
 mod rollback;
 #[cfg(feature = "testing")]
 mod samples;
+mod state_stream;
 mod succession;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
@@ -76,9 +78,10 @@ pub use log::sealed_proposals;
 pub use measurements::Measured;
 pub use recovery::{NewGeneration, OfflineStore};
 pub use releases::Release;
+pub use state_stream::StreamError;
 pub use transport::{
     DeathHandler, EnrolmentHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler,
-    StepDownHandler,
+    StateStreamHandler, StepDownHandler,
 };
 pub use types::is_arbiter;
 

@@ -154,7 +154,10 @@ impl Caller {
                 .await
                 .err(),
         ];
-        refusals.into_iter().flatten().map(Status::from).collect()
+        let mut peer = self.0.state_stream(member);
+        let streamed = peer.state_stream(empty(), mpsc::channel(1).1, deadline);
+        let refusals = refusals.into_iter().flatten().map(Status::from);
+        refusals.chain(streamed.await.err()).collect()
     }
 
     /// Forwards an operator request to a member.

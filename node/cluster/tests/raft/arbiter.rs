@@ -75,7 +75,7 @@ async fn an_arbiters_certificate_permits_no_call_beyond_voting() {
             .count()
     };
     // On a slow machine, a connection may time out.
-    until(async || denials("m2").await == 5).await;
+    until(async || denials("m2").await == 6).await;
     assert_eq!(denials("m1").await, 0);
 }
 

@@ -91,6 +91,8 @@ pub(super) enum Purpose {
     Forward,
     /// Packets of gateways that were handed over.
     Relay,
+    /// State that is replicated outside the log.
+    State,
 }
 
 /// Connections kept open in advance, so that an election needs no handshakes.
@@ -280,6 +282,11 @@ impl MemberClients {
     /// For packets.
     pub(crate) fn relay(&self, node: &RaftNode) -> RemoteMember {
         self.remote(self.choose(node), &node.address, Purpose::Relay)
+    }
+
+    /// For state that is replicated outside the log.
+    pub(crate) fn state_stream(&self, node: &RaftNode) -> RemoteMember {
+        self.remote(self.choose(node), &node.address, Purpose::State)
     }
 
     /// Sends a request to the leader on all its paths at once, and returns the first answer.
@@ -491,16 +498,24 @@ impl RemoteMember {
         packets: mpsc::Receiver<Bytes>,
         deadline: Duration,
     ) -> Result<impl Future<Output = ()> + Send + 'static, MemberCallError> {
-        let payload = |value| Payload { value };
-        let first = stream::once(std::future::ready(payload(first)));
-        let stream = first.chain(ReceiverStream::new(packets).map(payload));
-        let mut end = within(deadline, self.client.relay(stream))
+        let mut end = within(deadline, self.client.relay(payloads(first, packets)))
             .await?
             .into_inner();
         Ok(async move {
             // Any message or error ends the relay.
             let _ = end.message().await;
         })
+    }
+
+    /// Streams state, in order. Returns the answers once the member has accepted the stream.
+    pub(crate) async fn state_stream(
+        &mut self,
+        first: Bytes,
+        rest: mpsc::Receiver<Bytes>,
+        deadline: Duration,
+    ) -> Result<stream::BoxStream<'static, Bytes>, Status> {
+        let opened = self.client.stream_state(payloads(first, rest));
+        Ok(super::values(within(deadline, opened).await?.into_inner()))
     }
 
     /// Sends a lease request.
@@ -513,6 +528,15 @@ impl RemoteMember {
         let reply = within(deadline, self.client.renew_leases(Payload { value })).await;
         Ok(self.note(Some(asked), reply)?.value)
     }
+}
+
+/// A stream whose first payload says what the rest are.
+fn payloads(
+    first: Bytes,
+    rest: mpsc::Receiver<Bytes>,
+) -> impl futures::Stream<Item = Payload> + Send {
+    let all = stream::iter([first]).chain(ReceiverStream::new(rest));
+    all.map(|value| Payload { value })
 }
 
 pub(super) async fn within<T>(

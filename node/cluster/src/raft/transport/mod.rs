@@ -22,11 +22,14 @@ pub(crate) use network::Network;
 pub(crate) use server::RpcHandler;
 pub(crate) use services::Services;
 pub use services::{
-    DeathHandler, EnrolmentHandler, HandlerRefusal, LeaseHandler, RelayHandler, StepDownHandler,
+    DeathHandler, EnrolmentHandler, HandlerRefusal, LeaseHandler, RelayHandler, StateStreamHandler,
+    StepDownHandler,
 };
 
 use super::copy_guard::Unconfirmed;
 use evergate_model::wire;
+use evergate_proto::cluster::Payload;
+use futures::{StreamExt, future::ready, stream::BoxStream};
 use serde::{Serialize, de::DeserializeOwned};
 use tonic::{
     Status,
@@ -100,4 +103,10 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
     wire::decode(bytes).map_err(|_| {
         Status::invalid_argument("the message cannot be decoded; a later release may have sent it")
     })
+}
+
+/// The values of a stream of payloads, up to its first error.
+fn values(payloads: tonic::Streaming<Payload>) -> BoxStream<'static, bytes::Bytes> {
+    let values = payloads.scan((), |(), payload| ready(payload.ok().map(|p| p.value)));
+    values.boxed()
 }

@@ -440,22 +440,31 @@ impl Member for RpcHandler {
             .relays
             .get()
             .ok_or_else(|| Status::unavailable("relayed packets are not accepted here"))?;
-        let mut payloads = request.into_inner();
-        let first = time::timeout(STALL, payloads.message())
-            .await
-            .map_err(|_| Status::deadline_exceeded("no message received"))??
-            .ok_or_else(|| Status::invalid_argument("no message received"))?;
-        // The stream ends at the first connection error.
-        let rest = payloads.scan((), |(), payload| {
-            std::future::ready(payload.ok().map(|p| p.value))
-        });
-        let taken = handler(caller, first.value, rest.boxed())
-            .map_err(|e| Status::failed_precondition(e.to_string()))?;
+        let (first, rest) = split_first(request.into_inner()).await?;
+        let taken =
+            handler(caller, first, rest).map_err(|e| Status::failed_precondition(e.to_string()))?;
         let end = stream::once(async move {
             taken.await;
             Ok(RelayEnd {})
         });
         Ok(Response::new(end.boxed()))
+    }
+
+    type StreamStateStream = BoxStream<'static, Result<Payload, Status>>;
+
+    async fn stream_state(
+        &self,
+        request: Request<Streaming<Payload>>,
+    ) -> Result<Response<Self::StreamStateStream>, Status> {
+        let caller = self.serving_caller(&request)?;
+        let handler = self.services.state_streams.get();
+        let handler = handler.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        let (first, rest) = split_first(request.into_inner()).await?;
+        let answers =
+            handler(caller, first, rest).map_err(|e| Status::invalid_argument(e.to_string()))?;
+        Ok(Response::new(
+            answers.map(|value| Ok(Payload { value })).boxed(),
+        ))
     }
 
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
@@ -612,4 +621,15 @@ pub(crate) fn is_forming(raft: &Raft) -> bool {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     metrics.current_leader.is_none() && metrics.last_log_index.is_none_or(|index| index == 0)
+}
+
+/// Waits for the first payload of a stream, which says what the rest are.
+async fn split_first(
+    mut payloads: Streaming<Payload>,
+) -> Result<(bytes::Bytes, BoxStream<'static, bytes::Bytes>), Status> {
+    let first = time::timeout(STALL, payloads.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("no message received"))??
+        .ok_or_else(|| Status::aborted("no message received"))?;
+    Ok((first.value, super::values(payloads)))
 }

@@ -27,6 +27,18 @@ pub type RelayHandler = Arc<
         + Sync,
 >;
 
+/// Handles a stream of state. Receives the sender's name, the first payload and the remaining ones,
+/// and returns the answers.
+pub type StateStreamHandler = Arc<
+    dyn Fn(
+            String,
+            Bytes,
+            BoxStream<'static, Bytes>,
+        ) -> Result<BoxStream<'static, Bytes>, HandlerRefusal>
+        + Send
+        + Sync,
+>;
+
 /// Stops granting leases (`true`) before a leadership transfer, or resumes after the transfer
 /// failed.
 pub type StepDownHandler = Arc<dyn Fn(bool) + Send + Sync>;
@@ -75,6 +87,7 @@ pub(crate) struct Services {
     pub(crate) deaths: HandlerSlot<DeathHandler>,
     pub(crate) enrolments: HandlerSlot<EnrolmentHandler>,
     pub(crate) relays: HandlerSlot<RelayHandler>,
+    pub(crate) state_streams: HandlerSlot<StateStreamHandler>,
     pub(crate) step_down: HandlerSlot<StepDownHandler>,
     /// On an arbiter, stores the snapshots that leaders send.
     pub(crate) snapshots: HandlerSlot<Arc<SnapshotManager>>,
