@@ -10,6 +10,7 @@
 mod addresses;
 mod clock;
 mod config;
+pub mod conntrack;
 mod deadman;
 pub mod drift;
 mod error;

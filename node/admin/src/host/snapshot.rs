@@ -30,10 +30,7 @@ pub(crate) fn snapshot(
         setting(&format!("ipv4/conf/{tun}/forwarding")).or_else(|| setting("ipv4/ip_forward")),
         setting("ipv6/conf/all/forwarding"),
     ];
-    let tracking = |what: &str| {
-        let path = format!("/proc/sys/net/netfilter/nf_conntrack_{what}");
-        read::<u64>(&path)
-    };
+    let tracking = |what| evergate_host::conntrack::setting(what).map(u64::from);
     let mut ways = RouteLookup::open().ok();
     let mut backs = Vec::new();
     for &(local, peer) in peers.iter().take(SAMPLES) {
