@@ -265,6 +265,21 @@ tests:
               runbook_url: http://localhost:3000/how-to/runbooks.html#evergatekubernetesapidown
   - interval: 1m
     input_series:
+      - series: 'evergate_streamed_problems{job="vpn", instance="a", kind="flows"}'
+        values: 0x30 1x30
+      - series: 'evergate_streamed_problems{job="vpn", instance="b", kind="flows"}'
+        values: 0x30 2x30
+    alert_rule_test:
+      - {alertname: EvergateStateNotReplicated, eval_time: 29m}
+      - alertname: EvergateStateNotReplicated
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: vpn, kind: flows}
+            exp_annotations:
+              summary: "Not all flows are replicated: a takeover would lose the rest."
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatestatenotreplicated
+  - interval: 1m
+    input_series:
       - series: 'evergate_controller_policy_valid{job="vpn", instance="a"}'
         values: 1x30 0x30
       - series: 'evergate_controller_policy_valid{job="vpn", instance="b"}'

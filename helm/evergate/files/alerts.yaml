@@ -137,6 +137,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} drops more than one packet in a thousand as {{ $labels.reason }}."
           runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepacketsdropped
+      - alert: EvergateStateNotReplicated
+        expr: max by (namespace, job, kind) (evergate_streamed_problems) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Not all {{ $labels.kind }} are replicated: a takeover would lose the rest."
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatestatenotreplicated
       - alert: EvergateTracesLost
         expr: rate(evergate_trace_spans_total{result=~"failed|dropped"}[10m]) > 0
         for: 15m

@@ -55,6 +55,9 @@ subjects! {
     /// Changes are slow, or would fail after one more member failure. A member lags behind the
     /// replicated log.
     Replication = "replication",
+    /// No symptom yet. After a takeover, [connections](connections.md) would break or learnt routes
+    /// would be missing, for the reason given.
+    Streaming = "streaming",
     /// A gateway is unreachable. The gateway has no owner, or its owner does not answer.
     Gateway = "gateway",
     /// A gateway is unreachable. An address of the gateway is missing, or is on the wrong host.

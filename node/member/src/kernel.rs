@@ -8,20 +8,24 @@ use crate::{
     marked, own_certificate,
     privileges::Privileges,
     reload,
+    streamed::Streams,
     translation::Translation,
 };
 use anyhow::Context;
 use evergate_catalog::log;
-use evergate_cluster::raft::InterconnectSource;
+use evergate_cluster::{Replica, raft::InterconnectSource};
 use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FenceOrder, FencerError};
-use evergate_gateway::clock::calendar;
+use evergate_gateway::{clock::calendar, service::ServiceParts};
 use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
 use evergate_ike::policy::Policy;
 use evergate_interconnect::{FenceProof, TlsCredentials};
 use evergate_store::Storage;
-use std::{net::IpAddr, sync::OnceLock};
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+};
 
 // The configuration's worker limit must match the data plane's.
 const _: () = assert!(MAX_PLANE_WORKERS == MAX_WORKERS);
@@ -144,6 +148,11 @@ impl Machine for LinuxMachine<'_> {
 
     fn addresses(&self) -> Vec<IpAddr> {
         host_addresses(&self.config.dataplane.tun)
+    }
+
+    fn streams(&self, replica: &Replica, parts: &Arc<ServiceParts>) -> Streams {
+        let cluster = self.config.cluster.as_ref();
+        cluster.map_or_else(Streams::default, |c| Streams::start(c, replica, parts))
     }
 
     fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {

@@ -46,6 +46,7 @@ mod resolver;
 pub mod running;
 mod secrets;
 pub mod start;
+pub mod streamed;
 mod time;
 mod translation;
 pub mod uplinks;

@@ -87,6 +87,12 @@ evergate_catalog::events! {
     /// counted as `handover_failed`. The handover continues.
     /// Remedy: Check the network between the members.
     WARN RelayFailed = "relay-failed",
+    /// [Connections](../how-to/connections.md) or learnt routes are not replicated in full, for the
+    /// reason given. Tunnels are not affected.
+    /// Remedy: Do what the line says.
+    WARN StreamIncomplete = "stream-incomplete",
+    /// The problems that `stream-incomplete` reported are over.
+    INFO StreamComplete = "stream-complete",
     /// The duration of this member's leases was adapted to [round trips and sync
     /// times](../how-to/cluster.md#distance-and-slow-disks).
     INFO LeaseAdapted = "lease-adapted",

@@ -1,9 +1,10 @@
 //! A member's interface to its host. The simulation substitutes its own machine and runs the rest
 //! of the member unchanged.
 
-use crate::privileges::Privileges;
-use evergate_cluster::raft::InterconnectSource;
+use crate::{privileges::Privileges, streamed::Streams};
+use evergate_cluster::{Replica, raft::InterconnectSource};
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
+use evergate_gateway::service::ServiceParts;
 use evergate_host::{HostError, Switch};
 use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_interconnect::{FenceProof, TlsCredentials};
@@ -54,6 +55,11 @@ pub trait Machine: Send + Sync {
 
     /// Addresses that a peer could use.
     fn addresses(&self) -> Vec<IpAddr>;
+
+    /// Starts to replicate the kernel's state that belongs to gateways, on a machine that has any.
+    fn streams(&self, _replica: &Replica, _parts: &Arc<ServiceParts>) -> Streams {
+        Streams::default()
+    }
 
     /// Creates the manager that moves virtual gateway addresses, and the switch that blocks them
     /// without a lease. A member that is `alone` needs no switch if no address moves.

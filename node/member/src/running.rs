@@ -6,6 +6,7 @@ use crate::{
     gateways::Gateways,
     health::Health,
     radius::Radius,
+    streamed::Streams,
 };
 use evergate_catalog::log;
 use evergate_cluster::Replica;
@@ -35,6 +36,8 @@ pub struct RunningMember {
     pub radius: Arc<Radius>,
     /// Tracks outside changes to our kernel configuration.
     pub drift: Arc<DriftTracker>,
+    /// The state that is replicated outside the log.
+    pub streams: Streams,
     /// Whether the member may still serve gateways.
     pub health: Health,
     /// The directory of the member's log.
@@ -67,6 +70,7 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
         credentials,
         radius,
         drift,
+        streams,
         health,
         state_dir,
         stopping,
@@ -78,6 +82,7 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
         (name, replica, coordinator, gateways, credentials, radius),
         (
             drift,
+            streams,
             health,
             state_dir,
             stopping,

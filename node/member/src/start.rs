@@ -169,7 +169,10 @@ pub async fn start_on(
     let parts = &context.gateways.parts;
     (parts.plane).guard(&GuardSettings::of(config).rules(parts, &[]));
     let settings = config.cluster.as_ref();
-    let over = cluster::serve(&context, settings, machine, decorator, &stop, &tasks)?;
+    let streams = machine.streams(&context.replica, parts);
+    let over = cluster::serve(
+        &context, settings, &streams, machine, decorator, &stop, &tasks,
+    )?;
     // Gateways may have to be handed over after `stop`.
     tasks.spawn(dispatcher.run(from_plane, over));
     keep_up(&context, own.destinations, &stop, &tasks);
@@ -188,6 +191,7 @@ pub async fn start_on(
         credentials: own.credentials,
         radius: own.radius,
         drift: context.drift,
+        streams,
         health: context.health,
         state_dir: member.state_dir.clone(),
         stopping: stop,

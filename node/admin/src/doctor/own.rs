@@ -68,6 +68,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     );
     add(Subject::Kernel, leak_filter_failure(node));
     add(Subject::Link, uplinks(node));
+    add(Subject::Streaming, not_streamed(node));
     add(Subject::Lease, holdovers(node, &policy));
     let refusals = node.coordinator.realtime.refusals().into_iter();
     add(
@@ -100,6 +101,13 @@ pub(super) fn truncated(
     let rest = rest.filter(|_| more > 0);
     let rest = rest.map(|severity| (severity, format!("and {more} more like these")));
     found.into_iter().chain(rest)
+}
+
+/// Reports state that a successor would lack.
+fn not_streamed(node: &RunningMember) -> Vec<(Severity, String)> {
+    let all = node.streams.status().into_iter();
+    let problems = all.flat_map(|(_, status)| status.problems);
+    problems.map(|text| (Severity::Warning, text)).collect()
 }
 
 fn lost_lines(doctor: &Doctor) -> Vec<(Severity, String)> {

@@ -91,6 +91,10 @@ table! {
         /// The leader's setting counts, so give all members the same.
         #[default(true)]
         rebalance: bool,
+        /// Whether the kernel's connection tracking is replicated for traffic through tunnels, so that
+        /// [connections survive](../how-to/connections.md) a takeover. Give all members the same.
+        #[default(true)]
+        conntrack_sync: bool,
         /// Maximum number of other members' Child SAs that this member keeps [ready for a
         /// takeover](../how-to/cluster.md#warm-standby). The default takes some tens of megabytes
         /// when it is all used. 0 turns warm standby off.
@@ -176,6 +180,8 @@ pub struct ClusterConfig {
     pub realtime: RealtimeSetting,
     /// Whether gateways move to even out the members' shares, while this member leads.
     pub rebalance: bool,
+    /// Whether connection tracking is replicated.
+    pub conntrack_sync: bool,
     /// Maximum number of other members' Child SAs that are kept ready for a takeover.
     pub warm_standby: usize,
 }
@@ -254,6 +260,7 @@ impl Validator<'_> {
                 Some(false) => RealtimeSetting::Off,
             },
             rebalance: cluster.rebalance,
+            conntrack_sync: cluster.conntrack_sync,
             warm_standby: cluster.warm_standby,
             holdover: match cluster.without_quorum {
                 WithoutQuorum::Forward => cluster.holdover_time,

@@ -29,7 +29,7 @@ mod timeline;
 use crate::certificate_periods::CertificatePeriods;
 use crate::{
     decorator::PartDecorator, gateways::Gateways, health::Health, machine::Machine,
-    uplinks::Uplinks,
+    streamed::Streams, uplinks::Uplinks,
 };
 use arc_swap::ArcSwap;
 use deaths::Deaths;
@@ -335,6 +335,7 @@ pub(crate) fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConf
 pub(crate) fn serve(
     context: &MemberContext,
     config: Option<&ClusterConfig>,
+    streams: &Streams,
     machine: &dyn Machine,
     decorator: &dyn PartDecorator,
     stop: &CancellationToken,
@@ -361,7 +362,13 @@ pub(crate) fn serve(
         tasks.spawn(stop.clone().run_until_cancelled_owned(following));
     }
     let standby = WarmStandby::new(&context.gateways.parts, warm_standby);
-    let followed = supervisor::run(context.clone(), address_manager, standby, stop.clone());
+    let followed = supervisor::run(
+        context.clone(),
+        address_manager,
+        standby,
+        streams.clone(),
+        stop.clone(),
+    );
     let guard = over.clone().drop_guard();
     tasks.spawn(async move {
         followed.await;

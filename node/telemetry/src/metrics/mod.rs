@@ -10,6 +10,7 @@ mod faults;
 mod radius;
 mod server;
 mod state_counts;
+mod streamed;
 mod traffic;
 mod tunnels;
 mod writer;
@@ -109,6 +110,7 @@ impl Collector for MemberCollector {
         cluster::write(writer, member, &policy)?;
         state_counts.write(writer)?;
         tunnels::write(writer, member)?;
+        streamed::write(writer, member)?;
         radius::write(writer, member, &policy)?;
         self.events.write(writer)?;
         certificates.write(writer, member, &policy)?;

@@ -9,6 +9,7 @@ use evergate_gateway::{
     takeover::standby::Preinstalled,
 };
 use evergate_model::GatewayId;
+use futures::FutureExt;
 use std::{future::pending, panic::resume_unwind, sync::Arc, time::Instant};
 use tokio::task::{JoinError, spawn_blocking};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -32,6 +33,8 @@ impl GatewaySupervisor {
     pub(super) async fn prepare(&mut self, gateway: GatewayId, epoch: u32) {
         self.begun.insert(gateway, epoch);
         let started = Instant::now();
+        // A packet that came before its flow's entry would be refused, or translated anew.
+        let streamed = self.streams.acquire(gateway, epoch).shared();
         let preinstalled = self.standby.take(gateway);
         let service = preinstalled.new_service(&self.gateways.parts, gateway, epoch);
         // Hold packets that arrive before the lease.
@@ -42,9 +45,13 @@ impl GatewaySupervisor {
             handover.turn_back(&held);
         }
         let prepared = match self.may_announce_early(&service, &held) {
-            true => self.install_and_announce(&service, preinstalled).await,
+            true => {
+                self.install_and_announce(&service, preinstalled, streamed.clone())
+                    .await
+            }
             false => self.install(&service, preinstalled),
         };
+        streamed.await;
         self.gateways
             .parts
             .events
@@ -114,11 +121,13 @@ impl GatewaySupervisor {
         &mut self,
         service: &Arc<GatewayService>,
         preinstalled: Preinstalled,
+        streamed: impl Future<Output = ()>,
     ) -> PreparedGateway {
         self.register(service);
         let own = Arc::clone(service);
         let mut installing = spawn_blocking(move || prepare(&own, preinstalled));
         let leased = async {
+            streamed.await;
             while !service.may_send() || self.coordinator.is_in_holdover(service) {
                 self.coordinator.supervisor.arrival().await;
             }
@@ -159,6 +168,7 @@ impl GatewaySupervisor {
                 .take(&policy, *gateway, &assignment.service.passive);
             prepared.run(&assignment.stop, &assignment.tasks);
             assignment.held.resume(&assignment.service);
+            self.streams.serve(*gateway);
             let epoch = assignment.service.epoch;
             let (timeline, of) = (&self.coordinator.timeline, (*gateway, epoch));
             timeline.phase(of, TakeoverPhase::Announce, started..Instant::now());

@@ -14,7 +14,10 @@ use super::{
     Coordinator, MemberContext,
     handover_relay::{HandoverQueue, HandoverRelay},
 };
-use crate::{gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker};
+use crate::{
+    gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker,
+    streamed::Streams,
+};
 use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_gateway::{
@@ -78,6 +81,7 @@ struct GatewaySupervisor {
     address_manager: Box<dyn AddressManager>,
     outsiders: OutsiderTracker,
     standby: WarmStandby,
+    streams: Streams,
     assigned: BTreeMap<GatewayId, AssignedGateway>,
     /// Gateways that were handed over, but whose packets still arrive here.
     relays: BTreeMap<GatewayId, HandoverRelay>,
@@ -101,6 +105,7 @@ pub(super) async fn run(
     context: MemberContext,
     address_manager: Box<dyn AddressManager>,
     standby: WarmStandby,
+    streams: Streams,
     stop: CancellationToken,
 ) {
     let MemberContext {
@@ -124,6 +129,7 @@ pub(super) async fn run(
         address_manager,
         outsiders: OutsiderTracker::default(),
         standby,
+        streams,
         assigned: BTreeMap::new(),
         relays: BTreeMap::new(),
         begun: BTreeMap::new(),
@@ -294,6 +300,7 @@ impl GatewaySupervisor {
         self.address_manager
             .leave(&self.gateways.parts.policy.load(), gateway);
         self.gateways.unregister(gateway);
+        self.streams.release(gateway);
         // The lease keeper blocks the addresses of gateways that are not served.
         self.coordinator.leases.renew();
         if let GatewayStage::Prepared(prepared) =

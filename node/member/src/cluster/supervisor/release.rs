@@ -7,6 +7,7 @@ use crate::cluster::{
     message::LeaderRequest,
     relay::Relay,
 };
+use crate::streamed::{CATCH_UP_TIMEOUT, FLUSH_TIMEOUT};
 use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_gateway::{
@@ -59,6 +60,7 @@ impl GatewaySupervisor {
         });
         if serves {
             let name = self.gateways.parts.gateway_name(gateway);
+            self.streams.flush(&to.member, CATCH_UP_TIMEOUT).await;
             let relay = Relay::open(&self.coordinator, &to.member, gateway, epoch + 1).await;
             let relay = relay.inspect_err(|e| {
                 log!(
@@ -98,6 +100,13 @@ impl GatewaySupervisor {
         let name = service.name();
         held.packets(&service);
         service.stop_sending();
+        let successor = match &last {
+            Command::AssignGateway { member, .. } => Some(member.clone()),
+            _ => None,
+        };
+        let flushed = successor
+            .as_ref()
+            .map(|to| self.streams.flush(to, FLUSH_TIMEOUT));
         self.publish();
         // Addresses that were not blocked could send until the lease expires, so they must be
         // removed.
@@ -108,10 +117,9 @@ impl GatewaySupervisor {
             self.remove_addresses(gateway);
         }
         let records = records(&service);
-        let successor = match &last {
-            Command::AssignGateway { member, .. } => Some(member.clone()),
-            _ => None,
-        };
+        if let Some(flushed) = flushed {
+            flushed.await;
+        }
         let is_committed = self.end_epoch(&service, last).await;
         if let Some(to) = successor.filter(|_| is_committed) {
             let (timeline, of) = (&self.coordinator.timeline, (gateway, service.epoch + 1));
@@ -177,6 +185,7 @@ impl GatewaySupervisor {
         }
         self.coordinator.leases.drop_gateway(gateway);
         self.gateways.unregister(gateway);
+        self.streams.release(gateway);
         self.coordinator.leases.renew();
         self.assigned.remove(&gateway);
         done == Some(true)
