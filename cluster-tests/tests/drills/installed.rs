@@ -101,6 +101,16 @@ fn people_come_and_go(hosts: &mut Hosts) -> Result<()> {
     is_cut_off()
 }
 
+/// The founder loses its state while no other member runs.
+fn no_second_cluster_is_founded(hosts: &mut Hosts) -> Result<()> {
+    hosts.run("m1", "systemctl stop evergate && rm -r /var/lib/evergate/*")?;
+    hosts.refuses("m1", "systemctl start evergate", "failed")?;
+    until(secs(30), "the log says why", || {
+        let log = hosts.run("m1", "journalctl --unit evergate --priority err")?;
+        Ok(log.contains("founds no second cluster"))
+    })
+}
+
 #[test]
 fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Result<()> {
     let mut hosts = Hosts::boot()?;
@@ -118,6 +128,7 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
         typed += steps.filter(|(name, _)| ALL.contains(&&name[..])).count();
     }
     ensure!(typed <= 8, "the first cluster takes {typed} commands");
+    hosts.run("m1", "[ ! -e /var/lib/evergate/may-found ]")?;
     let branch = Branch::connect(&hosts)?;
     hosts.run("m2", "evergate ctl move default m1")?;
     let said = hosts.follow("", CLUSTER, "Kill the active member")?;
@@ -183,6 +194,7 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
     hosts.follow("", RECOVERY, "Restoring a backup")?;
     branch.flow.runs(10, secs(90))?;
     drop(branch);
+    no_second_cluster_is_founded(&mut hosts)?;
     hosts.finish();
     Ok(())
 }

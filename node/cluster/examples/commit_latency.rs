@@ -62,6 +62,7 @@ impl Cluster {
                 .map(|listener| InterconnectSource::Tcp(vec![listener])),
             members: self.members.clone(),
             arbiters: [].into(),
+            may_found: true,
             join: None,
             credentials: Some(TlsCredentials {
                 crl: None,

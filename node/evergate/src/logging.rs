@@ -5,6 +5,7 @@ use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use evergate_admin::LogFilter;
 use evergate_catalog::log;
+use evergate_cluster::raft::JoinError;
 use evergate_gateway::events::trace;
 use evergate_sync::{Mutex, MutexGuard};
 use evergate_telemetry::Telemetry;
@@ -159,9 +160,14 @@ pub(crate) fn exit_code(format: LogFormat, ended: anyhow::Result<ExitCode>) -> E
         }
         Err(e) => {
             last_words(format, &format_args!("{e:#}"));
+            let is_final = e.is::<UnusableFile>()
+                || matches!(
+                    e.downcast_ref::<JoinError>(),
+                    Some(JoinError::FoundedBefore(_))
+                );
             match e.is::<evergate_member::failure::RestartRequired>() {
                 true => evergate_fencer::TRY_AGAIN.into(),
-                false if e.is::<UnusableFile>() => UnusableFile::STATUS.into(),
+                false if is_final => UnusableFile::STATUS.into(),
                 false => ExitCode::FAILURE,
             }
         }

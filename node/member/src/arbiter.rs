@@ -56,6 +56,7 @@ pub async fn start_on(
         interconnect: Some(interconnect),
         members: cluster.members.clone(),
         arbiters: cluster.arbiters.clone(),
+        may_found: false,
         join: entrance(cluster)?,
         credentials: Some(credentials),
         timing: cluster.election,

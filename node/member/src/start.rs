@@ -286,13 +286,16 @@ async fn join_cluster(
     let raft = cluster::raft_config(member, config.cluster.as_ref(), keys, &clock, machine)?;
     let replica = Replica::join(decorator.raft(raft)).await;
     let replica = replica.map_err(|error| match error {
-        JoinError::Tls(_) | JoinError::Refused(_) => anyhow::Error::from(error),
+        JoinError::Tls(_) | JoinError::Refused(_) | JoinError::FoundedBefore(_) => {
+            anyhow::Error::from(error)
+        }
         _ => {
             let directory = member.state_dir.display();
             anyhow::Error::from(error)
                 .context(format!("cannot resume from the state in {directory}"))
         }
     })?;
+    crate::founding::use_permit(member)?;
     let (me, timing) = match &config.cluster {
         Some(cluster) => {
             let (me, proof) = register(&replica, &member.name, cluster.lease.terms()).await?;

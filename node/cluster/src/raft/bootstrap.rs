@@ -131,6 +131,9 @@ pub(super) async fn ensure_no_cluster(
     config: &RaftConfig,
     greeted: &watch::Sender<bool>,
 ) -> Result<(), JoinError> {
+    if !config.may_found {
+        return Err(JoinError::FoundedBefore(config.storage.to_string()));
+    }
     let mut heard = greeted.subscribe();
     match time::timeout(HELLO_WAIT, heard.wait_for(|greeted| *greeted)).await {
         Err(_) => Ok(()),

@@ -36,6 +36,9 @@ pub struct RaftConfig {
     /// The names of the arbiters among the initial members and this one. An arbiter does not use
     /// the key in `replica`, and its state stays empty.
     pub arbiters: BTreeSet<String>,
+    /// Whether a sole initial member with an empty log may form a cluster. False if it is known to
+    /// have formed one before.
+    pub may_found: bool,
     /// Settings for joining an existing cluster with an empty log.
     pub join: Option<JoinConfig>,
     /// Credentials for authenticating members; `None` on a standalone member.
@@ -99,6 +102,13 @@ pub enum JoinError {
     /// The cluster refused to admit this member.
     #[error("the cluster refuses this member: {0}")]
     Refused(String),
+    /// The founder of a cluster has an empty log in this storage: see [`RaftConfig::may_found`].
+    #[error(
+        "there is no state in {0}, and this member founds no second cluster. If other members \
+         have their state, replace `members` in the configuration with `join` and their \
+         addresses. If none has, see `evergate restore`, or run `evergate reset` and `evergate init`"
+    )]
+    FoundedBefore(String),
     /// This member's data belongs to a superseded generation of the cluster.
     #[error(
         "generation {later} of this cluster has begun, but this member belongs to generation \
@@ -133,6 +143,7 @@ impl RaftConfig {
                 address: String::new(),
             }],
             arbiters: BTreeSet::new(),
+            may_found: true,
             join: None,
             credentials: None,
             // Timing is irrelevant here: there are no followers, and the member elects itself at

@@ -121,6 +121,7 @@ impl Lab {
             interconnect: Some(InterconnectSource::Tcp(vec![listener])),
             members: self.members.clone(),
             arbiters: self.arbiters.clone(),
+            may_found: true,
             join: None,
             credentials: Some(self.credentials(&format!("m{n}"))),
             timing: self.timing,

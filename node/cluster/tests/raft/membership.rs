@@ -160,6 +160,25 @@ async fn a_founder_that_lost_its_disk_forms_no_second_cluster() {
     settled(&[&replicas[0], &replicas[1], &back], &[0, 1, 2], &[]).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_that_may_not_found_again_starts_only_with_its_state() {
+    let mut lab = Lab::new(1);
+    let founded = first(&mut lab).await;
+    within(founded.close()).await;
+    let mut config = lab.config(0);
+    config.may_found = false;
+    let resumed = within(Replica::join(config)).await.unwrap();
+    within(resumed.close()).await;
+    lab.wipe(0);
+    // The first refusal leaves a store behind.
+    for _ in 0..2 {
+        let mut config = lab.config(0);
+        config.may_found = false;
+        let error = within(Replica::join(config)).await.unwrap_err();
+        assert!(matches!(error, JoinError::FoundedBefore(_)), "{error}");
+    }
+}
+
 /// The leader joined after this member's configuration was written. The member learns of it from
 /// those it knows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

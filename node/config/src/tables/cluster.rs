@@ -38,7 +38,8 @@ table! {
         key: Spanned<PathBuf>,
         /// The private key of `ca`. A member that has it lets hosts
         /// [join](../how-to/cluster.md#adding-and-removing-members) with nothing but a token, and
-        /// issues and renews `cert` itself, which must then be in `state_dir`.
+        /// issues and renews `cert` itself, which must then be in `state_dir`. It founds a cluster
+        /// alone [only once](../how-to/members.md#a-member-that-has-lost-its-state).
         ca_key: Option<Spanned<PathBuf>>,
         /// CRLs in PEM, or one in DER, with [revoked certificates of
         /// members](../how-to/cluster.md#revoking-a-certificate) and of callers of the API.

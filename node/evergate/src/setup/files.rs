@@ -2,12 +2,13 @@
 
 use crate::run::DEFAULT_CONFIG;
 use anyhow::{Context, bail, ensure};
+use evergate_member::founding::PERMIT;
 use evergate_provision::files::write_private;
 use nix::unistd::{Group, geteuid};
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::{PermissionsExt, chown},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::Path,
 };
 
@@ -70,7 +71,8 @@ impl Pending {
     /// Checks that this host has no member. The files of an unfinished command do not count, unless
     /// a member has run with them.
     pub(super) fn check_unused(&self) -> anyhow::Result<()> {
-        let has_state = fs::read_dir(STATE).is_ok_and(|mut all| all.next().is_some());
+        let mut stored = fs::read_dir(STATE).into_iter().flatten().flatten();
+        let has_state = stored.any(|entry| entry.file_name() != PERMIT);
         let written = WRITTEN.into_iter().filter(|_| self.earlier.is_none());
         let mut found = written.filter(|path| *path != SYSCTL && Path::new(path).exists());
         if let Some(path) = found.next().or(has_state.then_some(STATE)) {
@@ -96,6 +98,14 @@ impl Pending {
 /// Writes a file of [`CLUSTER`].
 pub(super) fn write_credential(name: &str, content: &[u8]) -> anyhow::Result<()> {
     Ok(write_private(&Path::new(CLUSTER).join(name), content)?)
+}
+
+/// Lets the member's next start found a cluster.
+pub(super) fn permit_founding() -> anyhow::Result<()> {
+    let path = Path::new(STATE).join(PERMIT);
+    write_private(&path, b"")?;
+    let directory = fs::metadata(STATE).context(STATE)?;
+    chown(&path, Some(directory.uid()), Some(directory.gid())).context(STATE)
 }
 
 /// Writes the configuration, unless it has errors. The service can then read it and the keys.

@@ -98,10 +98,11 @@ impl Founding {
         self.outer.iter().chain(&self.inner).copied()
     }
 
-    /// Makes the CA and the member's key, and returns the tables for the configuration.
+    /// Makes the CA, the member's key and the permit, and returns the tables for the configuration.
     fn write(&self, name: &str) -> anyhow::Result<String> {
         pki::init(Path::new(CLUSTER))?;
         files::write_credential(templates::OWN_KEY, pki::generate_key()?.0.as_bytes())?;
+        files::permit_founding()?;
         files::enable_forwarding(self.addresses().any(|net| net.addr().is_ipv6()))?;
         Ok(templates::founder(
             name,

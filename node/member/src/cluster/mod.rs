@@ -301,6 +301,7 @@ pub(crate) fn raft_config(
         interconnect: Some(interconnect),
         members: config.members.clone(),
         arbiters: config.arbiters.clone(),
+        may_found: crate::founding::is_permitted(member, config),
         join: entrance(config)?,
         credentials: Some(credentials),
         timing: config.election,
