@@ -61,6 +61,11 @@ pub fn has_changed(config: &Config, member: &MemberTable) -> bool {
     SeenFile::read(member).is_some_and(|seen| SeenFile::of(config).is_ok_and(|now| now != seen))
 }
 
+/// Whether a file was [noted](note), as it is when a member first starts with its state.
+pub(crate) fn is_noted(member: &MemberTable) -> bool {
+    member.state_dir.join(SEEN).exists()
+}
+
 /// Notes that the policy in force is at least as new as this file, so that the file is not applied
 /// at the next start.
 ///

@@ -4,7 +4,7 @@
 use crate::{
     cluster::ADVICE,
     failure::{RETRY, ROOM, try_disk},
-    marked,
+    marked, policy_file,
 };
 use evergate_catalog::log;
 use evergate_config::{ClusterConfig, Config, MemberTable};
@@ -25,6 +25,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const REPEAT: Duration = Duration::from_secs(60);
 /// Timeout for connecting to another member.
 const CONNECT: Duration = Duration::from_secs(1);
+
+/// A warning against a recovery on the wrong one of two members.
+const PAIR: &str = "of two members, the one that was stopped last has the newer state and starts alone, and a recovery on the other loses that state";
 
 /// Keeps the doctor from removing the file with which the start probes the disk.
 static PROBING: Mutex<()> = Mutex::new(());
@@ -85,7 +88,7 @@ pub fn explain(config: &Config, reason: watch::Sender<String>) -> impl Future<Ou
                 ));
                 continue;
             }
-            let text = diagnosis(&absent);
+            let text = diagnosis(member, cluster, &absent);
             if reason.send_replace(text.clone()) != text || logged.elapsed() >= REPEAT {
                 logged = Instant::now();
                 log!(MajorityAwaited, "not started yet: {text}");
@@ -114,13 +117,34 @@ pub async fn absent(own: &str, cluster: &ClusterConfig) -> Vec<String> {
 }
 
 /// Describes what a start waits for while these members are [absent].
-pub fn diagnosis(absent: &[String]) -> String {
+pub fn diagnosis(member: &MemberTable, cluster: &ClusterConfig, absent: &[String]) -> String {
+    let has_joined = !cluster.join.is_empty();
+    if has_joined && !policy_file::is_noted(member) {
+        return awaited_admission(absent);
+    }
+    // These files do not list the present members, which the member has in its state.
+    if has_joined || cluster.members.len() == 1 {
+        return format!(
+            "waiting for a majority of the members that it last knew; {ADVICE}; {PAIR}"
+        );
+    }
     if absent.is_empty() {
         return "waiting for its cluster, whose members accept connections: compare their logs, certificates and lists of members; if half of the voters have lost their state, see `evergate recover`".to_owned();
     }
     let absent = absent.join(", ");
     format!(
-        "waiting for a majority of its cluster (at the very first start, for all members), with no response from {absent}; {ADVICE}; of two members, the one that was stopped last has the newer state and starts alone, and a recovery on the other loses that state"
+        "waiting for a majority of its cluster (at the very first start, for all members), with no response from {absent}; {ADVICE}; {PAIR}"
+    )
+}
+
+/// Describes the wait of a member with `join` that has no state. A recovery there cannot help.
+fn awaited_admission(absent: &[String]) -> String {
+    if absent.is_empty() {
+        return "waiting to be admitted to its cluster, whose members accept connections: they need a majority and must reach this member; compare their logs and certificates".to_owned();
+    }
+    let absent = absent.join(", ");
+    format!(
+        "waiting to be admitted to its cluster, with no response from {absent}; start those members, or if they have left, put the addresses from `evergate ctl members` into `join`, and restart this member"
     )
 }
 
@@ -153,5 +177,32 @@ async fn try_port(address: &str) -> PortState {
         Ok(Ok(_)) => PortState::Open,
         Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => PortState::Closed,
         _ => PortState::Unreachable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_with_an_old_list_is_told_to_update_it_unless_it_has_its_state() {
+        let directory = tempfile::tempdir().unwrap();
+        let text = "[member]\nname = 'm'\n[cluster]\nlisten = '192.0.2.12:4510'\n\
+                    join = ['192.0.2.11:4510']\nca = 'ca.pem'\ncert = 'm.pem'\nkey = 'm.key'\n";
+        let config = evergate_config::parse(text, directory.path()).unwrap();
+        let mut member = config.member.clone().unwrap();
+        member.state_dir = directory.path().to_owned();
+        let cluster = config.cluster.as_ref().unwrap();
+        let said = diagnosis(&member, cluster, &cluster.join);
+        assert!(
+            said.contains("into `join`") && !said.contains("recover"),
+            "{said}"
+        );
+        policy_file::note(&config, &member).unwrap();
+        let said = diagnosis(&member, cluster, &cluster.join);
+        assert!(
+            said.contains("majority") && !said.contains("192.0.2.11"),
+            "{said}"
+        );
     }
 }

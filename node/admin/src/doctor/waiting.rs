@@ -40,9 +40,11 @@ async fn awaited(own: &str, config: &Config) -> (Subject, String) {
     {
         return (Subject::Disk, why);
     }
-    let why = match &config.cluster {
-        Some(cluster) => waiting::diagnosis(&waiting::absent(own, cluster).await),
-        None => "reading its state".to_owned(),
+    let why = match (&config.member, &config.cluster) {
+        (Some(member), Some(cluster)) => {
+            waiting::diagnosis(member, cluster, &waiting::absent(own, cluster).await)
+        }
+        _ => "reading its state".to_owned(),
     };
     (Subject::Quorum, why)
 }
