@@ -158,6 +158,14 @@ impl Replica {
         reported || self.read(|state| state.dismissed(own).is_some())
     }
 
+    /// Like [`Replica::is_excluded`], but goes by Raft's membership, and so never waits for the
+    /// lock of the state. Also true of a new member until the membership with it has arrived.
+    pub fn is_outside(&self) -> bool {
+        let own = self.cluster().id();
+        let reported = self.0.shared.failed.is_excluded();
+        reported || self.cluster().members().iter().all(|m| m.id != own)
+    }
+
     /// The index of the last entry that was applied here.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.0.shared.applied.subscribe()

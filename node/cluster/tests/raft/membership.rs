@@ -136,6 +136,7 @@ async fn a_cluster_grows_from_one_to_seven_and_shrinks_again() {
             .unwrap()
             .clone();
         assert!(why.unwrap().contains("was removed from the cluster"));
+        assert!(replicas[n].is_outside() && !rest[0].is_outside());
     }
     same(&replicas[4..].iter().collect::<Vec<_>>()).await;
 }

@@ -2,6 +2,7 @@
 
 use super::{Coordinator, now};
 use evergate_catalog::log;
+use evergate_cluster::Replica;
 use evergate_ownership::lease::BootTime;
 use evergate_sync::Mutex;
 use std::time::{Duration, Instant};
@@ -63,7 +64,7 @@ impl Quorum {
     }
 
     /// Logs loss and recovery of quorum. A follower relies on its leader to count the majority.
-    pub(super) fn look(&self, coordinator: &Coordinator) {
+    pub(super) fn look(&self, coordinator: &Coordinator, replica: &Replica) {
         let leads = coordinator.leads();
         let counted = leads && (coordinator.is_alone() || coordinator.has_majority());
         let mut lost = self.0.lock();
@@ -77,7 +78,8 @@ impl Quorum {
             if since > takeover + coordinator.timing.election_timeout_max * 3 {
                 lost.long_lost = Some(now());
             }
-            if since > LONGER && !lost.said {
+            // No leader answers a member that was removed, but the cluster has its quorum.
+            if since > LONGER && !lost.said && !replica.is_outside() {
                 lost.said = true;
                 log!(
                     MajorityLost,

@@ -12,6 +12,7 @@ use crate::cluster::{
 use crate::{addresses::addresses, gateways::Gateways, health::Health, machine::ConflictDetector};
 use anyhow::Context as _;
 use evergate_catalog::log;
+use evergate_cluster::Replica;
 use evergate_gateway::service::GatewayService;
 use evergate_host::{
     Switch,
@@ -78,6 +79,7 @@ pub(in crate::cluster) fn spawn(
     let keeper = LeaseKeeper {
         holdovers: Holdovers::new(timing, leases.holdover, detector),
         coordinator: Arc::clone(&context.coordinator),
+        replica: context.replica.clone(),
         gateways: Arc::clone(&context.gateways),
         drift: Arc::clone(&context.drift),
         health: context.health.clone(),
@@ -131,6 +133,7 @@ pub(in crate::cluster) async fn at(time: Option<Instant>) {
 /// Renews leases.
 struct LeaseKeeper {
     coordinator: Arc<Coordinator>,
+    replica: Replica,
     gateways: Arc<Gateways>,
     drift: Arc<DriftTracker>,
     health: Health,
@@ -201,7 +204,7 @@ impl LeaseKeeper {
             }
             self.again = None;
             self.bound();
-            coordinator.quorum.look(&coordinator);
+            coordinator.quorum.look(&coordinator, &self.replica);
             if answers.len() < OUTSTANDING {
                 answers.extend(self.ask());
             }
