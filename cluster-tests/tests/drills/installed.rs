@@ -315,6 +315,9 @@ fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> 
         &format!("{break_file}; evergate ctl doctor"),
         "mistake",
     )?;
+    hosts.refuses("m1", "systemctl reload evergate", "failed")?;
+    hosts.run("m3", "systemctl reload evergate")?;
+    hosts.run("m2", "systemctl reload evergate")?;
     hosts.refuses("m1", "systemctl restart evergate", "failed")?;
     ensure!(
         hosts

@@ -18,6 +18,9 @@ pub(crate) struct CheckArgs {
     /// The configuration file; - is standard input
     #[arg(default_value = DEFAULT_CONFIG)]
     file: PathBuf,
+    /// Print nothing unless there is an error
+    #[arg(long)]
+    quiet: bool,
 }
 
 /// Prints problems, one per line, and fails if any is an error.
@@ -49,6 +52,9 @@ pub(crate) fn run(arguments: &CheckArgs) -> ExitCode {
             (format!("error: {error}"), ExitCode::FAILURE)
         }
     };
+    if arguments.quiet && code == ExitCode::SUCCESS {
+        return code;
+    }
     match writeln!(out, "{text}") {
         Ok(()) => code,
         Err(_) => ExitCode::FAILURE,
