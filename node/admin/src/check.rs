@@ -79,6 +79,7 @@ pub(crate) fn check_host_environment(config: &Config, member: &MemberTable) -> V
     let peers: Vec<(IpAddr, IpAddr)> = host::peers(policy, source).into_iter().collect();
     let mut picture = host::snapshot(policy, &plane.tun, &peers, &members);
     picture.heed_priority(plane.route_table);
+    picture.ignore_routes();
     found.extend(host::evaluate(&picture, policy, &plane.tun));
     found
 }

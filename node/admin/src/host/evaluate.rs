@@ -286,6 +286,12 @@ mod tests {
             "routing",
             "10.10.0.0/16 are routed via out",
         );
+        // A connection that is only in a file has no routes yet.
+        let only_in_a_file = |h: &mut Host| {
+            h.routes[0].1 = "out".into();
+            h.ignore_routes();
+        };
+        assert_eq!(found(only_in_a_file), []);
         // Giving the host's own routes precedence is deliberate.
         assert_eq!(
             found(|h| (h.routes[0].1 = "out".into(), h.heed_priority(40_000)).1),

@@ -42,6 +42,12 @@ impl Host {
     pub(crate) fn heed_priority(&mut self, priority: u32) {
         self.own_routes_first = priority >= MAIN_TABLE;
     }
+
+    /// Drops the routes, for a policy that may not be in force. Its networks get their routes to
+    /// the tunnel device only when a member applies it.
+    pub(crate) fn ignore_routes(&mut self) {
+        self.routes.clear();
+    }
 }
 
 /// Describes the on-link networks and members whose routing the policy changes. `tun` is the tunnel
