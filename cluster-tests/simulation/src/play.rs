@@ -34,14 +34,21 @@ const FAULTS: (u64, u64) = (4, 11);
 /// Time after the last fault within which every tunnel must carry traffic again (invariant 13).
 const HEALING: u64 = 45 * SECOND;
 
-/// Runs one seed to completion.
-pub(crate) fn play(seed: u64, loud: bool, log: &str) -> ExitCode {
+/// Creates the directory for the files of one simulation.
+pub(crate) fn new_directory() -> std::io::Result<tempfile::TempDir> {
+    tempfile::Builder::new()
+        .prefix("evergate-simulation")
+        .tempdir()
+}
+
+/// Runs one seed to completion, in a new directory unless one is given, and removes the directory.
+pub(crate) fn play(seed: u64, loud: bool, log: &str, directory: Option<&Path>) -> ExitCode {
     let made = trace::begin(loud, log).and_then(|()| {
-        let directory = tempfile::Builder::new()
-            .prefix("evergate-simulation")
-            .tempdir();
-        let directory = directory.context("no directory")?;
-        trace::hide(directory.path());
+        let directory = match directory {
+            Some(given) => given.to_owned(),
+            None => new_directory().context("no directory")?.keep(),
+        };
+        trace::hide(&directory);
         Ok(directory)
     });
     let directory = match made {
@@ -55,13 +62,12 @@ pub(crate) fn play(seed: u64, loud: bool, log: &str) -> ExitCode {
     conductor::begin(seed);
     trace::name(conductor::WORLD, "world");
     let mut random = Random::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
-    let (world, script) = match begin(seed, &mut random, directory.path()) {
+    let (world, script) = match begin(seed, &mut random, &directory) {
         Ok(begun) => begun,
         Err(e) => trace::fatal(&format!("{e:#}")),
     };
     let summary = run(world, Trial::of(seed), &script, &mut random);
-    // The directory holds only our own temporary files.
-    let _ = std::fs::remove_dir_all(directory.path());
+    trace::remove_directory();
     let happened = happened(world);
     println!(
         "seed {seed}: {summary}, digest {:016x}{FAULTS_WERE}{happened}",

@@ -8,6 +8,7 @@ use nix::{
 };
 use std::{
     collections::BTreeMap,
+    path::PathBuf,
     process::{Child, Command, ExitCode, Stdio},
     thread,
     time::{Duration, Instant},
@@ -33,10 +34,14 @@ const SOME: u64 = 500;
 /// total; a few seconds are normal. Elapsed time is meaningless on a busy machine.
 const TOO_LONG: Duration = Duration::from_secs(300);
 
+/// The variable that gives a simulation its directory.
+const DIRECTORY: &str = "EVERGATE_SIMULATION_DIRECTORY";
+
 /// Runs one seed in this process.
 pub(crate) fn one(seed: u64, loud: bool, log: &str) -> ExitCode {
     fix_addresses();
-    play::play(seed, loud, log)
+    let directory = std::env::var_os(DIRECTORY).map(PathBuf::from);
+    play::play(seed, loud, log, directory.as_deref())
 }
 
 /// Disables address space randomisation, so that addresses cannot change any ordering between runs.
@@ -76,13 +81,17 @@ struct Running {
     since: Instant,
     /// The CPU that it is pinned to.
     processor: Option<usize>,
+    /// Removed from here, because a simulation that is killed cannot do that.
+    _directory: tempfile::TempDir,
 }
 
 impl Running {
     fn start(seed: u64, range: &Range<'_>, processor: Option<usize>) -> std::io::Result<Self> {
+        let directory = play::new_directory()?;
         let mut command = Command::new(std::env::current_exe()?);
         command
             .args(["--quiet", "--seed", &seed.to_string(), "--log", range.log])
+            .env(DIRECTORY, directory.path())
             .stdout(Stdio::piped());
         if let Some(processor) = processor {
             stay_on(&mut command, processor);
@@ -93,6 +102,7 @@ impl Running {
             used: Duration::ZERO,
             since: Instant::now(),
             processor,
+            _directory: directory,
         })
     }
 

@@ -52,6 +52,13 @@ pub(crate) fn hide(directory: &Path) {
     DIRECTORY.get_or_init(|| directory.display().to_string());
 }
 
+/// Removes the directory of this run. The process ends without running destructors.
+pub(crate) fn remove_directory() {
+    if let Some(directory) = DIRECTORY.get() {
+        let _ = std::fs::remove_dir_all(directory);
+    }
+}
+
 /// Names a process.
 pub(crate) fn name(process: usize, name: &str) {
     let mut trace = trace();
@@ -161,5 +168,6 @@ pub(crate) fn fatal(what: &str) -> ! {
     );
     let _ = out.flush();
     drop(out);
+    remove_directory();
     crate::leave(crate::FOUND)
 }

@@ -1,4 +1,4 @@
-//! Tests that the seed fully determines a run.
+//! Tests that the seed fully determines a run, and that a run leaves no files.
 
 use nix::{
     sched::{CpuSet, sched_getaffinity, sched_setaffinity},
@@ -38,4 +38,24 @@ fn a_seed_played_twice_is_the_same_to_the_last_line() {
         "what happens depends on the processors that there are"
     );
     assert_ne!(first, play("3"));
+}
+
+#[test]
+fn a_simulation_that_fails_or_is_killed_leaves_no_files() {
+    // The first write to a file fails, or kills the process if it does not ignore the signal.
+    for script in [
+        "trap '' XFSZ; exec \"$0\" --seed 1",
+        "exec \"$0\" --seeds 1",
+    ] {
+        let directory = tempfile::tempdir().expect("there is room");
+        let played = Command::new("sh")
+            .args(["-c", &format!("ulimit -c 0; ulimit -f 0; {script}")])
+            .arg(env!("CARGO_BIN_EXE_simulate"))
+            .env("TMPDIR", directory.path())
+            .output()
+            .expect("it starts");
+        assert_eq!(played.status.code(), Some(1), "{played:?}");
+        let left = std::fs::read_dir(directory.path()).expect("it is there");
+        assert_eq!(left.count(), 0, "{script}");
+    }
 }
