@@ -53,7 +53,7 @@ const LONG: [&str; 11] = [
     "acme::",
     "cluster_fencer",
     "ciphers",
-    "_for_a_minute",
+    "_every_second",
     "liveness",
     "groups",
     "reauthentication",
