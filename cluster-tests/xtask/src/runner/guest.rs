@@ -6,8 +6,10 @@ use super::task::{Outcome, Part, Played, Task, logs};
 use crate::project::{script_path, xtask};
 use anyhow::{Context, bail, ensure};
 use evergate_cluster_tests::{Result, process::run};
+use nix::sys::socket::{setsockopt, sockopt::ReceiveTimestamp};
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -112,10 +114,20 @@ fn read(results: &Path) -> Result<Vec<Played>> {
     Ok(lines.collect())
 }
 
+/// Returns a socket that keeps the kernel's packet timestamps on. Otherwise the kernel patches its
+/// receive path at the start and end of captures. An emulated CPU that forwards packets meanwhile
+/// can run the stale breakpoint of such a patch, and the guest dies with `Oops: int3`.
+fn keep_timestamps_on() -> Result<UdpSocket> {
+    let socket = UdpSocket::bind("0.0.0.0:0")?;
+    setsockopt(&socket, ReceiveTimestamp, &true)?;
+    Ok(socket)
+}
+
 /// Runs the tasks listed in a file, inside the guest, and records each result.
 pub(crate) fn play_here(tasks: &Path, results: &Path) -> Result<()> {
     let tasks: Vec<Task> = serde_json::from_slice(&fs::read(tasks)?)?;
     ensure!(tasks.iter().all(|t| t.part == Part::Guest), "other tasks");
+    let _timestamps = keep_timestamps_on()?;
     let file = OpenOptions::new().append(true).open(results)?;
     // The drills for the newer kernel place their traffic on both CPUs.
     let lanes = std::env::var_os(OTHER_KERNEL).map_or(LANES, |_| 1);
