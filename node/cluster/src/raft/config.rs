@@ -106,7 +106,8 @@ pub enum JoinError {
     #[error(
         "there is no state in {0}, and this member founds no second cluster. If other members \
          have their state, replace `members` in the configuration with `join` and their \
-         addresses. If none has, see `evergate restore`, or run `evergate reset` and `evergate init`"
+         addresses. If none has, see `evergate restore`, or run `evergate reset` and \
+         `evergate init`. Only if this cluster has never run, create the file `may-found` there"
     )]
     FoundedBefore(String),
     /// This member's data belongs to a superseded generation of the cluster.
