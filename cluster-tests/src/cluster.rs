@@ -11,6 +11,7 @@
 mod arbiter;
 mod conditions;
 mod defaults;
+mod firewall;
 mod rollout;
 mod setup;
 mod sites;

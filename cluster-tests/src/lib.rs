@@ -27,6 +27,7 @@ pub mod freeradius;
 pub mod frozen;
 pub mod hook;
 pub mod hosts;
+pub mod inner;
 pub mod knot;
 pub mod kubernetes;
 pub mod lab;

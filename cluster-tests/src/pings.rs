@@ -30,6 +30,17 @@ impl Pings {
         Ok(log.matches(" bytes from ").count())
     }
 
+    /// Number of requests before the last answered one that have no reply.
+    pub fn lost(&self) -> Result<usize> {
+        let log = std::fs::read_to_string(self.process.log_path())?;
+        let replies = || log.lines().filter(|line| line.contains(" bytes from "));
+        let numbers = replies().filter_map(|line| {
+            let (_, rest) = line.split_once("icmp_seq=")?;
+            rest.split(' ').next()?.parse::<usize>().ok()
+        });
+        Ok(numbers.max().unwrap_or(0).saturating_sub(replies().count()))
+    }
+
     /// Waits for `more` answers.
     pub fn run(&self, more: usize, timeout: Duration) -> Result<()> {
         let before = self.answered()?;
