@@ -10,6 +10,7 @@ use evergate_cluster_tests::cluster::{Trio, host};
 use evergate_cluster_tests::connection::Plane::{Kernel, Userspace};
 use evergate_cluster_tests::fencer::logged;
 use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::inner::TcpConnections;
 use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::lab::{PROTECTED, inside};
@@ -32,6 +33,8 @@ struct Run {
     trio: Trio,
     spis: Spis,
     flow: Flow,
+    /// Idle connections, which the members' firewalls pass only with their conntrack entries.
+    connections: TcpConnections,
     started: Instant,
 }
 
@@ -49,6 +52,7 @@ impl Run {
         let started = Instant::now();
         let mut trio = Trio::start_in_kernels([Kernel, Kernel, Userspace])?;
         eprintln!("{:?}: the cluster serves", started.elapsed());
+        trio.install_firewalls()?;
         let flow = trio.traffic(V4, 50)?;
         trio.members[OTHER].ctl(&["drain", &name(OTHER)])?;
         until(secs(10), "a kernel has the gateway", || {
@@ -60,10 +64,12 @@ impl Run {
             is_told(&trio, OTHER, "abilities", &name(n), says)?;
         }
         let spis = trio.up(G)?;
+        let connections = trio.connect(V4, 2, secs(1))?;
         Ok(Self {
             trio,
             spis,
             flow,
+            connections,
             started,
         })
     }
@@ -75,9 +81,16 @@ impl Run {
         let taken = self.started.elapsed();
         self.flow.runs(SOME, secs(20))?;
         self.trio.keeps(G, &self.spis)?;
+        self.connections.survived(what)?;
         ensure!(self.trio.active(G)? == at, "somebody else has it: {what}");
         eprintln!("{taken:?}: {what}; {:?}: seen", self.started.elapsed());
         Ok(())
+    }
+
+    /// Waits until a member has the entries of the connections, as it needs to before a takeover.
+    fn is_prepared(&self, n: usize) -> Result<()> {
+        let (port, count) = (self.connections.port(), self.connections.count());
+        self.trio.tracks(n, port, count)
     }
 
     fn drain(&self, n: usize, undo: bool) -> Result<()> {
@@ -91,6 +104,7 @@ impl Run {
     /// states, but must be silent from the certificate on, seconds before the lease ends.
     fn kill(&mut self, n: usize) -> Result<()> {
         logged(&self.trio.members[n], "fencer-ready", 0)?;
+        KERNELS.into_iter().try_for_each(|n| self.is_prepared(n))?;
         let killed = now();
         self.trio.members[n].kill9()?;
         let other = &self.trio.members[(n + 1) % self.trio.members.len()];
@@ -153,6 +167,7 @@ impl Run {
     /// Suspends a member until its lease expires. Its kernel keeps processing packets, but the
     /// dead-man switch lets none out.
     fn freeze(&mut self, n: usize, successor: usize) -> Result<()> {
+        self.is_prepared(successor)?;
         self.trio.signal(n, Signal::SIGSTOP)?;
         until(secs(20), "another member takes over", || {
             self.trio.serves(successor, G)

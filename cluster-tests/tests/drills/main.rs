@@ -10,6 +10,7 @@ mod cluster_api;
 mod cluster_arbiter;
 mod cluster_availability;
 mod cluster_balance;
+mod cluster_connections;
 mod cluster_copies;
 mod cluster_crash_detection;
 mod cluster_cut;
