@@ -9,8 +9,10 @@ use crate::{
 };
 use anyhow::{Context, Result, ensure};
 use evergate_cluster_tests::{
-    cluster::{Build, Losses, MEMBERS, Pace, Rollout},
+    cluster::{Build, Losses, MEMBERS, Pace, Rollout, Trio},
+    lab::Family::V4,
     member::WITH_FENCER,
+    secs,
 };
 use std::{fs, path::PathBuf};
 
@@ -61,6 +63,7 @@ fn play<'a>(old: Build<'a>, new: Build<'a>) -> Result<Losses> {
     rollout.switch(0, new)?;
     rollout.kill_as_owner(0)?;
     rollout.switch(1, new)?;
+    connections_survive_beside_an_old_member(&rollout.trio)?;
     rollout.kill_as_owner(2)?;
     rollout.switch(2, new)?;
     for build in [old, new] {
@@ -74,6 +77,27 @@ fn play<'a>(old: Build<'a>, new: Build<'a>) -> Result<Losses> {
     let (trio, losses) = rollout.stop()?;
     trio.finish()?;
     Ok(losses)
+}
+
+/// Moves the gateway from m1 to m2, which have the new build, while m3 has the old one. A member
+/// that takes no copies of conntrack entries must neither prevent that nor cause repeated alerts.
+fn connections_survive_beside_an_old_member(trio: &Trio) -> Result<()> {
+    let alerts = |n: usize| -> Result<usize> {
+        let log = trio.members[n].log()?;
+        Ok(log.matches("event=\"stream-incomplete\"").count())
+    };
+    let before = [alerts(0)?, alerts(1)?];
+    trio.move_to(0, "g1", 0)?;
+    trio.install_firewalls()?;
+    let connections = trio.connect(V4, 20, secs(1))?;
+    trio.move_to(0, "g1", 1)?;
+    connections.survived("a move between two new members")?;
+    connections.close()?;
+    for (n, before) in before.into_iter().enumerate() {
+        let more = alerts(n)? - before;
+        ensure!(more <= 1, "m{} has logged {more} alerts", n + 1);
+    }
+    trio.remove_firewalls()
 }
 
 /// Returns the drills' binary of a commit, which is kept for the next run.
