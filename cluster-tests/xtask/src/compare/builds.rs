@@ -211,7 +211,7 @@ fn report(samples: Vec<Sample>) {
 
 /// The geometric mean of the ratios of new to old, and two standard errors of it. One round gives
 /// no error.
-fn ratio(old: &[f64], new: &[f64]) -> (f64, Option<f64>) {
+pub(crate) fn ratio(old: &[f64], new: &[f64]) -> (f64, Option<f64>) {
     let logs: Vec<f64> = old
         .iter()
         .zip(new)
@@ -228,7 +228,7 @@ fn mean(values: &[f64]) -> f64 {
 }
 
 /// The median of at least one value.
-fn median(values: &[f64]) -> f64 {
+pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
     f64::midpoint(sorted[(sorted.len() - 1) / 2], sorted[sorted.len() / 2])

@@ -3,6 +3,8 @@
 mod builds;
 mod compiles;
 
+pub(crate) use builds::{median, ratio};
+
 use anyhow::Result;
 
 #[derive(Debug, clap::Subcommand)]

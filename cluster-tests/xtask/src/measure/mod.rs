@@ -1,6 +1,7 @@
 //! Measurements of whole gateways, and the start of those that lie in single crates.
 
 mod availability;
+mod conntrack;
 mod distance;
 mod evenness;
 mod hostile_load;
@@ -38,6 +39,15 @@ pub(crate) enum Task {
     ///
     /// A kill takes five to ten seconds. The killed member is started again and rejoins.
     Kills(kills::Args),
+    /// The TCP connections that survive a move and a kill, behind masquerading and a firewall
+    Connections(conntrack::connections::Args),
+    /// CPU time per new flow with and without conntrack replication, and with conntrackd's
+    ///
+    /// Four clusters take turns. The time is that of all members and daemons of a cluster, and
+    /// includes their forwarding. Ratios are geometric means with two standard errors.
+    Flows(conntrack::flows::Args),
+    /// The effect of one user's flood of UDP flows on the members and on another user
+    FloodOfFlows(conntrack::flood::Args),
     /// The gap after the death of the owner's host, with distant members and slow disks
     Distance(distance::Args),
     /// The losses of peers while a cluster has no majority, and when an owner is cut off
@@ -104,6 +114,9 @@ impl Task {
             Self::Takeover(args) => takeover::run(args),
             Self::TakeoverOfMany(args) => takeover_of_many::run(args),
             Self::Kills(args) => kills::run(args),
+            Self::Connections(args) => conntrack::connections::run(&args),
+            Self::Flows(args) => conntrack::flows::run(&args),
+            Self::FloodOfFlows(args) => conntrack::flood::run(&args),
             Self::Distance(args) => distance::run(args),
             Self::Availability(args) => availability::run(args),
             Self::Leases(args) => leases::run(args),
