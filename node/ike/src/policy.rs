@@ -8,6 +8,7 @@ mod authentication;
 mod eap;
 mod id_index;
 mod interfaces;
+mod nat;
 mod pools;
 mod radius;
 mod redirect;
@@ -21,6 +22,7 @@ pub use authentication::*;
 pub use eap::*;
 pub(crate) use id_index::IdIndex;
 pub use interfaces::*;
+pub use nat::*;
 pub use pools::*;
 pub use radius::*;
 pub use redirect::*;
@@ -343,6 +345,9 @@ pub struct ChildConfig {
     /// Name of the [`TunnelInterface`] whose packets the Child SA carries, if it is route-based.
     #[serde(default)]
     pub interface: Option<String>,
+    /// The translation of our networks.
+    #[serde(default, skip_serializing_if = "ChildNat::is_empty")]
+    pub nat: ChildNat,
     /// Among Child SAs with the same selectors, the one with the lowest value sends.
     #[serde(default)]
     pub priority: u32,

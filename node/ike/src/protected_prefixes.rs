@@ -8,15 +8,16 @@ use std::{
     net::IpAddr,
 };
 
-/// Returns the networks of the local selectors.
+/// Returns the networks of the local selectors, and those that are translated into them.
 fn own_networks(policy: &Policy) -> BTreeSet<IpNet> {
     let children = policy.connections.iter().flat_map(|c| &c.children);
     let children = children.filter(|c| c.interface.is_none());
+    let real = children.clone().flat_map(|c| c.nat.real_networks());
     let networks = children.flat_map(|c| &c.local_ts).flat_map(|t| match t {
         SelectorTemplate::Fixed(ts) => ts.networks(),
         SelectorTemplate::Dynamic { .. } => Vec::new(),
     });
-    networks.collect()
+    networks.chain(real).collect()
 }
 
 /// Returns the prefixes a policy protects, and the exceptions.

@@ -89,6 +89,7 @@ pub fn child_config() -> ChildConfig {
         max_per_cpu_sas: 64,
         hw_offload: HwOffload::No,
         inactivity: Duration::ZERO,
+        nat: crate::policy::ChildNat::default(),
         updown: None,
     }
 }

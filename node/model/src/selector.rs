@@ -79,6 +79,14 @@ pub enum SelectorTemplate {
 pub struct SelectorError(pub String);
 
 impl SelectorTemplate {
+    /// The networks of a fixed selector. A dynamic one has none.
+    pub fn fixed_networks(&self) -> Vec<IpNet> {
+        match self {
+            Self::Fixed(selector) => selector.networks(),
+            Self::Dynamic { .. } => Vec::new(),
+        }
+    }
+
     /// The selectors that this stands for when the end in question has these addresses.
     pub fn resolve(&self, addresses: &[IpAddr]) -> Vec<TrafficSelector> {
         match *self {

@@ -7,6 +7,7 @@ mod certificates;
 mod connections;
 mod fallbacks;
 mod identities;
+mod masquerading;
 mod radius;
 mod secrets;
 
@@ -44,6 +45,7 @@ pub fn policy(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     all.extend(connections::review(policy));
     all.extend(fallbacks::review(policy));
     all.extend(identities::review(policy));
+    all.extend(masquerading::review(policy));
     all.extend(radius::review(policy));
     all.extend(certificates::review(policy, now));
     all

@@ -70,8 +70,8 @@ table! {
         /// do. See [operations](../how-to/data-planes.md#routes-and-failing-closed).
         #[default(true)]
         keep_closed: bool,
-        /// Give packets out of tunnels this host's own address, where the network [has no route
-        /// back](../how-to/containers.md#masquerading) to the peers' addresses.
+        /// Give packets out of tunnels an address of their gateway, or else of this host, where the
+        /// network [has no route back](../how-to/containers.md#masquerading) to the peers.
         masquerade: bool,
         /// Sources within tunnels that [may
         /// reach](../how-to/data-planes.md#what-peers-cannot-reach) the members' API, metrics and

@@ -6,6 +6,7 @@ mod errors;
 mod generated;
 mod includes;
 mod iptfs;
+mod nat;
 mod protected_prefixes;
 mod round_trip;
 

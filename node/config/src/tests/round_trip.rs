@@ -52,6 +52,7 @@ local = {}
 remote = {}
 children.net = { rekey_bytes = 90, rekey_packets = 90 }
 children.paced = { mode = "iptfs", iptfs_bandwidth = "1Mbit" }
+children.mapped = { local_ts = ["10.9.0.0/16"], remote_ts = ["10.6.0.0/16"] }
 children.bypass = { mode = "pass", remote_ts = ["10.7.0.0/16"] }
 
 [connections.mesh]
@@ -186,7 +187,7 @@ fn samples(shape: &Shape, range: Option<&KeyRange>) -> Vec<Value> {
             let table = |name: &str, value| Table::from_iter([(name.to_owned(), value)]).into();
             let values = samples(entry, None).into_iter();
             values
-                .flat_map(|v| [table("a.test", v.clone()), table("28672", v)])
+                .flat_map(|v| ["a.test", "28672", "10.5.0.0/24"].map(|name| table(name, v.clone())))
                 .collect()
         }
         // Their keys are changed one by one.

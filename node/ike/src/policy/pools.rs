@@ -65,7 +65,7 @@ pub struct Pool {
     /// Whether ARP requests and neighbour solicitations for leased addresses are answered.
     #[serde(default)]
     pub proxy_arp: bool,
-    /// Whether packets from the pool's addresses are masqueraded to the member's own address.
+    /// Whether packets from the pool's addresses are masqueraded.
     #[serde(default)]
     pub masquerade: bool,
     /// Whether packets between its addresses and those of any pool are dropped.
@@ -176,6 +176,11 @@ impl Policy {
     /// Whether a pool has firewall rules that depend on its peers' addresses.
     pub fn has_pool_rules(&self) -> bool {
         self.pools.iter().any(|p| p.isolated || p.masquerade)
+    }
+
+    /// Whether the address that a masqueraded peer gets depends on which gateway serves the peer.
+    pub fn masquerades_by_gateway(&self) -> bool {
+        self.gateways.len() > 1 && self.gateways.iter().any(|g| g.forwarded.is_none())
     }
 
     /// The local selectors of a child for the peer of a record: those configured, and the broadcast

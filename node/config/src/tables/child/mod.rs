@@ -3,6 +3,7 @@
 mod iptfs;
 mod marks;
 mod mesh;
+mod nat;
 
 pub(crate) use mesh::Reach;
 
@@ -21,9 +22,10 @@ use evergate_ike::{
 use evergate_model::{
     HeaderPolicy, HwOffload, IptfsSettings, Mark, Marks, selector::SelectorTemplate,
 };
+use ipnet::IpNet;
 use iptfs::Bandwidth;
 use marks::SetMark;
-use std::{ops::Range, time::Duration};
+use std::{net::IpAddr, ops::Range, time::Duration};
 use toml::Spanned;
 
 evergate_catalog::limits! {
@@ -164,6 +166,13 @@ table! {
         /// Makes the child [route-based](../how-to/route-based.md): it carries what is routed into
         /// this one of `[interfaces]`, and no routes are made for `remote_ts`.
         interface: Option<Spanned<String>>,
+        /// [Source NAT](../how-to/nat.md#source-nat): networks of ours, each with the address in
+        /// `local_ts` that the peer sees in its place: `{ "10.0.0.0/16" = "172.31.0.1" }`.
+        snat: Named<Spanned<IpAddr>>,
+        /// [One-to-one NAT](../how-to/nat.md#overlapping-networks): networks of ours, each with the
+        /// prefix of the same length in `local_ts` that the peer sees in its place: `{
+        /// "10.0.0.0/24" = "172.31.1.0/24" }`.
+        netmap: Named<Spanned<IpNet>>,
         /// Of the Child SAs with the same selectors that are up, the one with the lowest value
         /// sends. Narrower selectors still come first.
         #[default(0)]
@@ -278,7 +287,7 @@ impl Validator<'_> {
         self.name(&name, "child");
         self.check_plane_support(&c);
         self.check_sides_differ(&c);
-        let marks = marks::of(&c);
+        let (marks, nat) = (marks::of(&c), self.child_nat(&c));
         let mode = self.child_mode(&c);
         let [start_action, close_action, dpd_action] = self.actions(&mut c, reach);
         if start_action == StartAction::Start && !c.inactivity.value.is_zero() {
@@ -330,6 +339,7 @@ impl Validator<'_> {
             },
             marks,
             interface: c.interface.map(|name| self.interface_of_child(name)),
+            nat,
             priority: c.priority,
             per_cpu_sas: c.per_cpu_sas,
             max_per_cpu_sas: c.max_per_cpu_sas,
@@ -359,10 +369,7 @@ impl Validator<'_> {
             return;
         }
         let networks = |side: &[SelectorTemplate]| -> Vec<_> {
-            let each = side.iter().flat_map(|template| match template {
-                SelectorTemplate::Fixed(ts) => ts.networks(),
-                SelectorTemplate::Dynamic { .. } => Vec::new(),
-            });
+            let each = side.iter().flat_map(SelectorTemplate::fixed_networks);
             each.filter(|net| net.prefix_len() > 0).collect()
         };
         let ours = networks(&c.local_ts.value);
@@ -376,7 +383,7 @@ impl Validator<'_> {
                 false => format!("local_ts (line {first}) and in remote_ts (line {second})"),
             };
             let what = format!(
-                "{net} is in {keys}, so packets for local hosts would go into the tunnel, expected different networks: renumber one site, or translate its addresses"
+                "{net} is in {keys}, so packets for local hosts would go into the tunnel, expected different networks: renumber one site, or translate its addresses (netmap)"
             );
             self.error(c.remote_ts.span(), what);
         }
@@ -523,6 +530,7 @@ impl Exporter<'_> {
             headers,
             marks,
             interface,
+            nat,
             priority,
             per_cpu_sas,
             max_per_cpu_sas,
@@ -609,6 +617,8 @@ impl Exporter<'_> {
             wesp: Tracked::set(wesp),
             replay_window: Tracked::set(replay_window),
             interface: interface.map(unplaced),
+            snat: nat::written(nat.snat),
+            netmap: nat::written(nat.netmap),
             priority,
             per_cpu_sas,
             max_per_cpu_sas,

@@ -96,7 +96,7 @@ table! {
         /// solicitations for leased addresses.
         proxy_arp: bool,
         /// [Masquerade](../how-to/addresses.md#masquerading) packets from the pool's addresses
-        /// with the member's own address.
+        /// with an address of the peer's gateway, or else of the member.
         masquerade: bool,
         /// Whether the peers of this pool and those of any pool [reach each
         /// other](../how-to/addresses.md#between-clients), where their selectors allow it.
