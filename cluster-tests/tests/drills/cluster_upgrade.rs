@@ -15,9 +15,9 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 
 const G: &str = "g1";
 
-/// Environment that makes a member act as a newer release, supporting another version of the
-/// replicated format that adds nothing.
-const NEWER: [(&str, &str); 1] = [("EVERGATE_LEVEL", "2")];
+/// Environment that makes a member act as release 0.1.0, which supports only the first version of
+/// the replicated format.
+const OLDER: [(&str, &str); 1] = [("EVERGATE_LEVEL", "1")];
 
 fn key_file(trio: &Trio, n: usize) -> PathBuf {
     trio.members[n].dir().join("cluster.key")
@@ -197,11 +197,11 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
     let old = Build {
         name: "old",
         program: &program,
-        env: &[],
+        env: &OLDER,
     };
     let new = Build {
         name: "new",
-        env: &NEWER,
+        env: &[],
         ..old
     };
     let mut rollout = Rollout::start(old)?;
@@ -211,6 +211,22 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
     rollout.switch(1, new)?;
     rollout.switch(2, new)?;
     rollout.trio.doctor_says(2, &["not finalised"])?;
+    let snat = "local_ts = ['10.99.0.1']\nremote_ts = ['10.98.0.0/24']\n\
+                snat.'10.10.2.0/24' = '10.99.0.1'";
+    let file = rollout.trio.lab.dir().join("nat.toml");
+    fs::write(&file, format!("[connections.n.children.x]\n{snat}"))?;
+    let apply = [
+        "config",
+        "apply",
+        "--dry-run",
+        file.to_str().context("path")?,
+    ];
+    says(
+        &rollout.trio,
+        1,
+        &apply,
+        &["failed", "x.snat", "--finalize"],
+    )?;
     // Until then, a member can go back.
     rollout.switch(2, old)?;
     rollout.switch(2, new)?;
@@ -221,6 +237,7 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
         &["upgrade"],
         &["format 2", "nothing is left"],
     )?;
+    rollout.trio.members[0].ctl(&apply)?;
     says(&rollout.trio, 0, &["audit"], &["FinalizeUpgrade"])?;
     let (mut trio, losses) = rollout.stop()?;
     trio.lost_nothing(&losses.report)?;
@@ -230,7 +247,7 @@ fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
     }
     // Now going back is refused with an explanation.
     trio.members[0].stop()?;
-    trio.members[0].spawn(&[])?;
+    trio.members[0].spawn(&OLDER)?;
     until(secs(20), "the older version says what is wrong", || {
         let log = trio.members[0].log()?;
         Ok(log.contains("this program knows up to"))

@@ -8,7 +8,7 @@ use evergate_config::{
     changes::{self, TableChange},
 };
 use evergate_ike::policy::Policy;
-use evergate_state::{Command, Outcome, Refusal};
+use evergate_state::{Command, FormatVersion, Outcome, Refusal, State};
 use std::{sync::Arc, time::Duration};
 
 /// Refuses a policy in which a child's interface is missing, which a file with only `[interfaces]`
@@ -26,6 +26,14 @@ pub(crate) fn check_interfaces(policy: &Policy) -> Result<(), ApplyError> {
         }
     }
     Ok(())
+}
+
+/// Refuses a policy with a setting that members of an earlier release could not read.
+pub(crate) fn check_format(policy: &Policy, in_use: FormatVersion) -> Result<(), ApplyError> {
+    match FormatVersion::needed_by(policy) {
+        Some((needed, setting)) if needed > in_use => Err(ApplyError::NotYet { setting, needed }),
+        _ => Ok(()),
+    }
 }
 
 /// The result of applying a policy.
@@ -70,6 +78,16 @@ pub enum ApplyError {
         /// The name of the child's connection.
         connection: String,
     },
+    /// The policy has a setting of a format version that the cluster does not use yet.
+    #[error(
+        "{setting} needs {needed} of the replicated format; nothing was changed, upgrade all members and run `evergate ctl upgrade --finalize` first"
+    )]
+    NotYet {
+        /// The setting, as a file spells it.
+        setting: String,
+        /// The version that introduced the setting.
+        needed: FormatVersion,
+    },
     /// The log failed.
     #[error("{0}")]
     Log(String),
@@ -102,6 +120,7 @@ pub async fn apply(
         .into());
     }
     check_interfaces(&policy)?;
+    check_format(&policy, log.read(State::format_version))?;
     if terms.dry_run || changes.is_empty() {
         return Ok(Applied { version, changes });
     }
@@ -146,6 +165,31 @@ mod tests {
     use super::*;
     use evergate_config::parse;
     use std::path::Path;
+
+    #[test]
+    fn a_new_setting_waits_for_its_format_and_is_not_encoded_unless_it_is_used() {
+        let plain = "[secrets.s]\nsecret = 'k'\n[connections.c.children.x]\n\
+                     local_ts = ['10.9.0.1']\nremote_ts = ['10.1.0.0/24']\n";
+        let policy = parse(plain, Path::new(".")).unwrap().policy;
+        assert!(check_format(&policy, FormatVersion::FIRST).is_ok());
+        assert!(!serde_json::to_string(&policy).unwrap().contains("snat"));
+        let text = format!("{plain}snat.'10.2.0.0/24' = '10.9.0.1'");
+        let policy = parse(&text, Path::new(".")).unwrap().policy;
+        let said = check_format(&policy, FormatVersion::FIRST)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            said.starts_with("connections.c.children.x.snat needs version 2"),
+            "{said}"
+        );
+        assert!(check_format(&policy, FormatVersion::SECOND).is_ok());
+        let command = Command::SetPolicy {
+            expected: 0,
+            policy: Arc::new(policy),
+            author: String::new(),
+        };
+        assert_eq!(command.format_version(), FormatVersion::SECOND);
+    }
 
     #[test]
     fn a_child_keeps_its_interface() {

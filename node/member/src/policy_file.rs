@@ -5,7 +5,7 @@
 //! the policy last did. Each version that comes from a file is in the audit log.
 
 use crate::{
-    policy::{ApplyError, check_interfaces},
+    policy::{ApplyError, check_format, check_interfaces},
     running::RunningMember,
 };
 use anyhow::{Context, ensure};
@@ -119,7 +119,8 @@ pub(crate) async fn at_start(
             Ok(_) => return note(config, member),
             // Another member was faster.
             Err(ApplyError::Refused(Refusal::StalePolicy { .. })) => {}
-            Err(error @ ApplyError::NoInterface { .. }) => {
+            // The member must run for an operator to finalise its upgrade.
+            Err(error @ (ApplyError::NoInterface { .. } | ApplyError::NotYet { .. })) => {
                 log!(PolicyKept, version, "the file is not applied: {error}");
                 return Ok(());
             }
@@ -251,6 +252,7 @@ async fn replace(
     occasion: &str,
 ) -> Result<String, ApplyError> {
     check_interfaces(&policy)?;
+    check_format(&policy, replica.read(State::format_version))?;
     let present = replica.read(|state| Arc::clone(state.policy()));
     let mut changes = changes::describe(&changes::between(&present, &policy));
     if replica.read(|state| state.policy_trial().is_some()) {

@@ -17,10 +17,7 @@
 //! - a state field goes into a struct for that version, which follows the earlier versions' data in
 //!   the snapshot and is written from that version on;
 //! - a policy field has `#[serde(default, skip_serializing_if = …)]`, because the policy names its
-//!   fields (see the module `document`), and
-//!   [`Command::format_version`](crate::Command::format_version) of
-//!   [`SetPolicy`](crate::Command::SetPolicy) returns the version required by a policy that uses
-//!   it;
+//!   fields (see the module `document`), and [`FormatVersion::needed_by`] lists it;
 //! - any other change must keep the old form beside the new one, and be able to write both. That
 //!   includes what apply does with an existing command.
 //!
@@ -30,6 +27,7 @@ use crate::{
     command::{Command, Outcome, Refusal},
     state::State,
 };
+use evergate_ike::policy::Policy;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -40,8 +38,31 @@ pub struct FormatVersion(pub u16);
 impl FormatVersion {
     /// The first version, and the oldest that can be read.
     pub const FIRST: Self = Self(1);
+    /// The version that adds the first policy settings after release 0.1.0.
+    pub const SECOND: Self = Self(2);
     /// The latest version that this program understands.
-    pub const LATEST: Self = Self::FIRST;
+    pub const LATEST: Self = Self::SECOND;
+
+    /// The version that a policy needs and a setting that needs it, unless the first version will
+    /// do. Every policy field of a later version is listed here.
+    pub fn needed_by(policy: &Policy) -> Option<(Self, String)> {
+        let mut settings = Vec::new();
+        for connection in &policy.connections {
+            for child in &connection.children {
+                let key = |key: &str| {
+                    let (connection, child) = (&connection.name, &child.name);
+                    format!("connections.{connection}.children.{child}.{key}")
+                };
+                if !child.nat.snat.is_empty() {
+                    settings.push((Self::SECOND, key("snat")));
+                }
+                if !child.nat.netmap.is_empty() {
+                    settings.push((Self::SECOND, key("netmap")));
+                }
+            }
+        }
+        settings.into_iter().max()
+    }
 }
 
 impl Default for FormatVersion {
@@ -57,9 +78,14 @@ impl fmt::Display for FormatVersion {
 }
 
 impl Command {
-    /// The format version that introduced this command; so far always the first.
+    /// The format version that introduced this command, or the settings of its policy.
     pub fn format_version(&self) -> FormatVersion {
-        FormatVersion::FIRST
+        match self {
+            Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => {
+                FormatVersion::needed_by(policy).map_or(FormatVersion::FIRST, |(needed, _)| needed)
+            }
+            _ => FormatVersion::FIRST,
+        }
     }
 }
 

@@ -282,9 +282,10 @@ fn refusal(error: ApplyError) -> AdminError {
         ApplyError::Refused(Refusal::StalePolicy { .. }) => {
             AdminError::Superseded(error.to_string())
         }
-        ApplyError::Refused(_) | ApplyError::InUse(_) | ApplyError::NoInterface { .. } => {
-            AdminError::Refused(error.to_string())
-        }
+        ApplyError::Refused(_)
+        | ApplyError::InUse(_)
+        | ApplyError::NoInterface { .. }
+        | ApplyError::NotYet { .. } => AdminError::Refused(error.to_string()),
         ApplyError::Log(failed) => AdminError::Unavailable(failed),
     }
 }
