@@ -25,6 +25,8 @@ pub struct HostEnvironment {
     pub tun: String,
     /// The table of protected routes; also the priority of the rule that selects it.
     pub route_table: u32,
+    /// Whether all packets out of the tunnel device are masqueraded.
+    pub masquerade: bool,
     /// The filter of the member's log.
     pub log_filter: Arc<dyn LogFilter>,
     /// Counts the lines that the member's log has dropped.

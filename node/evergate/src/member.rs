@@ -165,6 +165,7 @@ async fn start_all(
         file: config.file.clone(),
         tun: config.dataplane.tun.clone(),
         route_table: config.dataplane.route_table,
+        masquerade: config.dataplane.masquerade,
         log_filter: observers.log_filter,
         dropped_lines: logging::dropped_lines,
         privileges,

@@ -22,6 +22,7 @@ mod leak_filter;
 mod leftovers;
 mod local;
 mod log_events;
+pub mod masquerade;
 pub mod nat;
 pub mod netlink;
 pub mod nftables;
@@ -36,6 +37,7 @@ pub mod routes;
 pub mod rtnl;
 mod switch;
 pub mod sys;
+pub mod tunnel_nat;
 pub mod uplink;
 mod watch;
 

@@ -15,20 +15,16 @@
 
 use crate::{
     HostError,
-    nftables::{Expression, NftFamily, Nftables, Transaction},
+    nftables::{Expression, LastingTable, NftFamily, Transaction},
     refused,
 };
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
 /// The chains, with their hooks and priorities. `heard` runs after the translation in `arrive`.
 const ARRIVE: (&str, (u32, i32)) = ("arrive", (0, -110));
 const HEARD: (&str, (u32, i32)) = ("heard", (0, 0));
 const PASS: (&str, (u32, i32)) = ("pass", (2, 0));
 const REPLY: (&str, (u32, i32)) = ("reply", (3, 0));
-const LEAVE: (&str, (u32, i32)) = ("leave", (4, 90));
 
 /// The upper byte of flow marks, which keeps them from being zero. Epochs have 24 bits.
 const MARK: u32 = 0xe600_0000;
@@ -48,122 +44,55 @@ pub struct Forwarding {
 /// The translation table, in the network namespace of the thread that first sets it. The table
 /// outlives a killed process, whose kernel may still send, and is removed on drop.
 pub struct Nat {
-    table: String,
-    /// The tunnel device, if packets from it are masqueraded.
-    masqueraded: Option<String>,
-    /// The socket that owns the table, and what the table forwards.
-    installed: Option<(Nftables, Vec<Forwarding>)>,
+    table: LastingTable,
+    /// What the table forwards; `None` if that is unknown.
+    installed: Option<Vec<Forwarding>>,
 }
 
 impl Nat {
     /// Describes the translation of the member with this tunnel device. Changes nothing yet.
-    pub fn new(tun: &str, masquerade: bool) -> Self {
+    pub fn new(tun: &str) -> Self {
         Self {
-            table: format!("evergate-nat-{tun}"),
-            masqueraded: masquerade.then(|| tun.to_owned()),
+            table: LastingTable::new("nat", tun),
             installed: None,
         }
     }
 
-    /// Removes the table of an earlier process, if there is one.
-    pub fn remove_leftover(&self) {
-        if let Ok(mut nftables) = Nftables::open()
-            && matches!(nftables.has_table(NftFamily::Inet, &self.table), Ok(true))
-        {
-            self.remove(&mut nftables);
-        }
-    }
-
-    /// Whether there is nothing to translate: no forwarded ports and no masquerading.
-    pub fn is_idle(&self, forwardings: &[Forwarding]) -> bool {
-        forwardings.is_empty() && self.masqueraded.is_none()
-    }
-
-    /// Forwards exactly these ports. Does nothing if they are unchanged; existing flows keep their
-    /// translation.
+    /// Forwards exactly these ports, in place of those of an earlier process. Does nothing if they
+    /// are unchanged; existing flows keep their translation.
     ///
     /// # Errors
     /// If the kernel lacks NAT for inet tables (Linux 5.2), or refuses.
     pub fn set(&mut self, forwardings: &[Forwarding]) -> Result<(), HostError> {
-        if matches!(&self.installed, Some((_, present)) if present == forwardings) {
+        if self.installed.as_deref() == Some(forwardings) {
             return Ok(());
         }
-        let socket = self.installed.take().map(|(nftables, _)| nftables);
-        if self.is_idle(forwardings) {
-            if let Some(mut nftables) = socket {
-                self.remove(&mut nftables);
-            }
-            return Ok(());
+        self.installed = None;
+        if forwardings.is_empty() {
+            self.table.remove();
+        } else {
+            let made = self
+                .table
+                .replace(|all, table| fill(all, table, forwardings));
+            made.map_err(|e| refused("set up address translation", e))?;
         }
-        let made = socket
-            .map_or_else(Nftables::open, Ok)
-            .and_then(|mut nftables| {
-                self.make(&mut nftables, forwardings)?;
-                Ok((nftables, forwardings.to_vec()))
-            });
-        self.installed = Some(made.map_err(|e| refused("set up address translation", e))?);
+        self.installed = Some(forwardings.to_vec());
         Ok(())
     }
 
-    /// Recreates the table if another program removed it, and returns whether that was the case.
-    /// Since Linux 6.9 no other program can remove the table.
-    ///
-    /// # Errors
-    /// If the kernel refuses.
-    pub fn restore(&mut self) -> Result<bool, HostError> {
-        let is_gone = |(nftables, _): &mut (Nftables, Vec<Forwarding>)| {
-            matches!(nftables.has_table(NftFamily::Inet, &self.table), Ok(false))
-        };
-        match self.installed.take_if(is_gone) {
-            Some((_, forwardings)) => self.set(&forwardings).map(|()| true),
-            None => Ok(false),
-        }
-    }
-
-    /// Replaces the table in one transaction. If the kernel supports it, only this process can
-    /// change the new table.
-    fn make(&self, nftables: &mut Nftables, forwardings: &[Forwarding]) -> io::Result<()> {
-        let owned = nftables.commit(self.transaction(forwardings, true));
-        owned.or_else(|_| nftables.commit(self.transaction(forwardings, false)))
-    }
-
-    fn transaction(&self, forwardings: &[Forwarding], owned: bool) -> Transaction {
-        let (family, table) = (NftFamily::Inet, self.table.as_str());
-        let mut transaction = Transaction::default();
-        transaction.replace_table(family, table, owned);
-        for (chain, hook) in [ARRIVE, LEAVE] {
-            transaction.add_nat_chain(table, chain, hook);
-        }
-        for (chain, hook) in [HEARD, PASS, REPLY] {
-            transaction.add_chain(family, table, chain, hook, &[]);
-        }
-        for (chain, rule) in forwardings.iter().flat_map(rules) {
-            transaction.add_rule(family, table, chain, &rule);
-        }
-        if let Some(tun) = &self.masqueraded {
-            // Packets from one tunnel into another keep their source, which selectors depend on.
-            let between_tunnels = [Expression::To(tun), Expression::Accept];
-            let out_of_tunnel = [Expression::FromName(tun), Expression::Masquerade];
-            transaction.add_rule(family, table, LEAVE.0, &between_tunnels);
-            transaction.add_rule(family, table, LEAVE.0, &out_of_tunnel);
-        }
-        transaction
-    }
-
-    fn remove(&self, nftables: &mut Nftables) {
-        let mut transaction = Transaction::default();
-        transaction.remove_table(NftFamily::Inet, &self.table);
-        if let Err(error) = nftables.commit(transaction) {
-            tracing::debug!(%error, "cannot remove the table for address translation");
-        }
+    /// Whether another program has removed the table. If so, the next [`Self::set`] makes it again.
+    pub fn notice_loss(&mut self) -> bool {
+        self.installed.take_if(|_| self.table.is_gone()).is_some()
     }
 }
 
-impl Drop for Nat {
-    fn drop(&mut self) {
-        if let Some((mut nftables, _)) = self.installed.take() {
-            self.remove(&mut nftables);
-        }
+fn fill(all: &mut Transaction, table: &str, forwardings: &[Forwarding]) {
+    all.add_nat_chain(table, ARRIVE.0, ARRIVE.1);
+    for (chain, hook) in [HEARD, PASS, REPLY] {
+        all.add_chain(NftFamily::Inet, table, chain, hook, &[]);
+    }
+    for (chain, rule) in forwardings.iter().flat_map(rules) {
+        all.add_rule(NftFamily::Inet, table, chain, &rule);
     }
 }
 
@@ -202,32 +131,23 @@ mod tests {
     #[test]
     fn the_table_is_there_while_it_is_needed() {
         in_namespace(|| {
-            let mut nat = Nat::new("t0", false);
-            let table = nat.table.clone();
-            let is_there = || {
-                Nftables::open()
-                    .unwrap()
-                    .has_table(NftFamily::Inet, &table)
-                    .unwrap()
-            };
+            let mut nat = Nat::new("t0");
+            let is_there = || crate::nftables::has_table("evergate-nat-t0");
             let both = ["192.0.2.2:500", "[2001:db8::2]:500"].map(|to| Forwarding {
                 port: 10_500,
                 to: to.parse().unwrap(),
                 epoch: 1,
             });
             nat.set(&both).unwrap();
-            assert!(is_there() && !nat.restore().unwrap());
-            // As a firewall reload does on a kernel that lets it.
-            let (mut nftables, forwardings) = nat.installed.take().unwrap();
-            nat.remove(&mut nftables);
-            nat.installed = Some((nftables, forwardings));
-            assert!(!is_there() && nat.restore().unwrap() && is_there());
+            assert!(is_there() && !nat.notice_loss());
+            nat.table.lose();
+            assert!(!is_there() && nat.notice_loss());
+            nat.set(&both).unwrap();
+            assert!(is_there());
             nat.set(&[]).unwrap();
             assert!(!is_there());
-            let mut masquerading = Nat::new("t0", true);
-            masquerading.set(&[]).unwrap();
-            assert!(is_there());
-            drop(masquerading);
+            nat.set(&both).unwrap();
+            drop(nat);
             assert!(!is_there());
         });
     }

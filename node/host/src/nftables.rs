@@ -3,9 +3,13 @@
 
 mod counter;
 mod expression;
+mod lasting_table;
 mod tables;
 
-pub use expression::{Base, Expression};
+pub use expression::{Base, Expression, PortRange};
+pub(crate) use lasting_table::LastingTable;
+#[cfg(test)]
+pub(crate) use lasting_table::has_table;
 
 use crate::rtnl;
 use expression::encode;
@@ -25,6 +29,7 @@ const GET_TABLE: u16 = 1;
 const DELETE_TABLE: u16 = 2;
 const NEW_CHAIN: u16 = 3;
 const NEW_RULE: u16 = 6;
+const DELETE_RULE: u16 = 8;
 const NEW_SET: u16 = 9;
 const NEW_ELEMENT: u16 = 12;
 const DELETE_ELEMENT: u16 = 14;
@@ -492,6 +497,12 @@ impl Transaction {
             .string(2, chain)
             .nested(4, expressions);
         self.push(family, NEW_RULE, CREATE | APPEND, body);
+    }
+
+    /// Removes all rules of a chain.
+    pub(crate) fn empty_chain(&mut self, family: NftFamily, table: &str, chain: &str) {
+        let body = Attributes::default().string(1, table).string(2, chain);
+        self.push(family, DELETE_RULE, 0, body);
     }
 
     /// Adds an element. With a timeout, the element must not exist yet.

@@ -1,29 +1,23 @@
-//! The firewall rules that pools ask for: masquerading, no traffic between peers, and no broadcasts
-//! but DHCP. The rules match on addresses, so they apply to both data planes and to any tunnel
-//! device.
+//! The firewall rules that pools ask for: no traffic between peers, and no broadcasts but DHCP. The
+//! rules match on addresses, so they apply to both data planes and to any tunnel device.
 
 use crate::{
     HostError,
-    leak_filter::{ADDRESS_OFFSETS, ROOM, octets, ranges},
-    nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
+    leak_filter::{ADDRESS_OFFSETS, octets, ranges},
+    nftables::{Base, Expression, LastingTable, NftFamily, NftKeyType, Transaction},
     refused,
 };
 use evergate_model::prefix::PrefixMap;
 use ipnet::IpNet;
-use std::{
-    io,
-    net::{IpAddr, Ipv4Addr},
-};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// The chains, with their hooks and priorities.
 const INPUT: (&str, (u32, i32)) = ("input", (1, 0));
 const FORWARD: (&str, (u32, i32)) = ("forward", (2, 0));
-const LEAVE: (&str, (u32, i32)) = ("leave", (4, 90));
 
 /// The names of the sets, for IPv4 and IPv6.
 const POOLS: [&str; 2] = ["pools4", "pools6"];
 const ISOLATED: [&str; 2] = ["isolated4", "isolated6"];
-const MASQUERADED: [&str; 2] = ["masqueraded4", "masqueraded6"];
 const KEYS: [NftKeyType; 2] = [NftKeyType::V4, NftKeyType::V6];
 
 const UDP: u8 = 17;
@@ -38,117 +32,69 @@ pub struct PoolTreatment {
     pub pools: Vec<IpNet>,
     /// The addresses that must not exchange packets with any pool address.
     pub isolated: Vec<IpNet>,
-    /// The addresses whose packets are masqueraded, and so leave with this host's address.
-    pub masqueraded: Vec<IpNet>,
-    /// The devices of route-based tunnels.
-    pub interfaces: Vec<String>,
     /// Whether peers may send to the broadcast address for the sake of DHCP. That must not open
     /// this host's other ports to them.
     pub dhcp: bool,
 }
 
-impl PoolTreatment {
-    fn needs_rules(&self) -> bool {
-        self.dhcp || !self.isolated.is_empty() || !self.masqueraded.is_empty()
-    }
-}
-
 /// The table, in the network namespace of the thread that first sets it. The table outlives a
 /// killed process, whose kernel may still forward, and is removed on drop.
 pub struct PoolRules {
-    table: String,
+    table: LastingTable,
     tun: String,
-    /// The socket that owns the table, and what the table does.
-    installed: Option<(Nftables, PoolTreatment)>,
+    /// What the table does; `None` if that is unknown.
+    installed: Option<PoolTreatment>,
 }
 
 impl PoolRules {
     /// Describes the rules of the member with this tunnel device. Changes nothing yet.
     pub fn new(tun: &str) -> Self {
         Self {
-            table: format!("evergate-pools-{tun}"),
+            table: LastingTable::new("pools", tun),
             tun: tun.to_owned(),
             installed: None,
         }
     }
 
     /// Replaces the rules, including those of an earlier process, with rules for this treatment.
-    /// Existing flows keep their translation.
+    /// Does nothing if it is unchanged.
     ///
     /// # Errors
     /// If rules are needed, and the kernel refuses.
-    pub fn set(&mut self, wanted: PoolTreatment) -> Result<(), HostError> {
-        let socket = self.installed.take().map(|(nftables, _)| nftables);
-        let socket = socket.map_or_else(Nftables::open, Ok);
-        if !wanted.needs_rules() {
-            // Without nf_tables there is nothing to remove.
-            socket
-                .into_iter()
-                .for_each(|mut socket| self.remove(&mut socket));
+    pub fn set(&mut self, wanted: &PoolTreatment) -> Result<(), HostError> {
+        if self.installed.as_ref() == Some(wanted) {
             return Ok(());
         }
-        let made = socket.and_then(|mut socket| self.make(&mut socket, &wanted).map(|()| socket));
-        let socket = made.map_err(|e| refused("set up the rules for pools", e))?;
-        self.installed = Some((socket, wanted));
+        self.installed = None;
+        if wanted.dhcp || !wanted.isolated.is_empty() {
+            let made = self
+                .table
+                .replace(|all, table| fill(all, table, &self.tun, wanted));
+            made.map_err(|e| refused("set up the rules for pools", e))?;
+        } else {
+            self.table.remove();
+        }
+        self.installed = Some(wanted.clone());
         Ok(())
     }
 
-    /// Whether another program has removed the table. That is impossible since Linux 6.9.
-    pub fn is_gone(&mut self) -> bool {
-        let installed = self.installed.as_mut();
-        let is_there = installed.map(|(socket, _)| socket.has_table(NftFamily::Inet, &self.table));
-        matches!(is_there, Some(Ok(false)))
-    }
-
-    /// Replaces the table in one transaction. If the kernel supports it, only this process can
-    /// change the new table.
-    fn make(&self, socket: &mut Nftables, wanted: &PoolTreatment) -> io::Result<()> {
-        // Only thousands of fixed addresses need a buffer this large, and the commit fails if it is
-        // too small.
-        let _ = socket.set_send_buffer(ROOM);
-        let owned = socket.commit(self.transaction(wanted, true));
-        owned.or_else(|_| socket.commit(self.transaction(wanted, false)))
-    }
-
-    fn transaction(&self, wanted: &PoolTreatment, owned: bool) -> Transaction {
-        let (family, table) = (NftFamily::Inet, self.table.as_str());
-        let mut transaction = Transaction::default();
-        transaction.replace_table(family, table, owned);
-        add_sets(&mut transaction, table, POOLS, &wanted.pools);
-        if !wanted.isolated.is_empty() {
-            add_sets(&mut transaction, table, ISOLATED, &wanted.isolated);
-            transaction.add_chain(family, table, FORWARD.0, FORWARD.1, &[]);
-        }
-        // A chain for NAT makes the kernel track all connections, so it is there only if needed.
-        if !wanted.masqueraded.is_empty() {
-            add_sets(&mut transaction, table, MASQUERADED, &wanted.masqueraded);
-            transaction.add_nat_chain(table, LEAVE.0, LEAVE.1);
-        }
-        if wanted.dhcp {
-            transaction.add_chain(family, table, INPUT.0, INPUT.1, &[]);
-        }
-        for (chain, rule) in rules(&self.tun, wanted) {
-            transaction.add_rule(family, table, chain, &rule);
-        }
-        transaction
-    }
-
-    fn remove(&self, socket: &mut Nftables) {
-        if matches!(socket.has_table(NftFamily::Inet, &self.table), Ok(true)) {
-            let mut transaction = Transaction::default();
-            transaction.remove_table(NftFamily::Inet, &self.table);
-            if let Err(error) = socket.commit(transaction) {
-                tracing::debug!(%error, "cannot remove the rules for pools");
-            }
-        }
+    /// Whether another program has removed the table. If so, the next [`Self::set`] makes it again.
+    pub fn notice_loss(&mut self) -> bool {
+        self.installed.take_if(|_| self.table.is_gone()).is_some()
     }
 }
 
-impl Drop for PoolRules {
-    fn drop(&mut self) {
-        if let Some((mut socket, _)) = self.installed.take() {
-            self.remove(&mut socket);
-        }
+fn fill(all: &mut Transaction, table: &str, tun: &str, wanted: &PoolTreatment) {
+    add_sets(all, table, POOLS, &wanted.pools);
+    if !wanted.isolated.is_empty() {
+        add_sets(all, table, ISOLATED, &wanted.isolated);
+        all.add_chain(NftFamily::Inet, table, FORWARD.0, FORWARD.1, &[]);
+    }
+    if wanted.dhcp {
+        all.add_chain(NftFamily::Inet, table, INPUT.0, INPUT.1, &[]);
+    }
+    for (chain, rule) in rules(tun, wanted) {
+        all.add_rule(NftFamily::Inet, table, chain, &rule);
     }
 }
 
@@ -162,6 +108,23 @@ pub(crate) fn add_sets(
     for (set, key) in sets.into_iter().zip(KEYS) {
         transaction.add_interval_set(NftFamily::Inet, table, set, key);
     }
+    fill_sets(transaction, table, sets, networks);
+}
+
+/// Replaces the networks in the sets that [`add_sets`] has added.
+pub(crate) fn refill_sets(
+    transaction: &mut Transaction,
+    table: &str,
+    sets: [&str; 2],
+    networks: &[IpNet],
+) {
+    for set in sets {
+        transaction.empty_set(NftFamily::Inet, table, set);
+    }
+    fill_sets(transaction, table, sets, networks);
+}
+
+fn fill_sets(transaction: &mut Transaction, table: &str, sets: [&str; 2], networks: &[IpNet]) {
     let all: PrefixMap<bool> = networks.iter().map(|net| (*net, true)).collect();
     for (first, end) in ranges(&all) {
         let (set, end) = (sets[usize::from(first.is_ipv6())], end.map(octets));
@@ -170,14 +133,9 @@ pub(crate) fn add_sets(
 }
 
 /// The rules, each with its chain.
-fn rules<'a>(tun: &'a str, wanted: &'a PoolTreatment) -> Vec<(&'static str, Vec<Expression<'a>>)> {
+fn rules<'a>(tun: &'a str, wanted: &PoolTreatment) -> Vec<(&'static str, Vec<Expression<'a>>)> {
     use Expression as E;
     let mut rules = Vec::new();
-    if !wanted.masqueraded.is_empty() {
-        // Packets from one tunnel into another keep their source, which selectors depend on.
-        let devices = wanted.interfaces.iter().map(String::as_str).chain([tun]);
-        rules.extend(devices.map(|device| (LEAVE.0, vec![E::To(device), E::Accept])));
-    }
     for (i, family) in [2, 10].into_iter().enumerate() {
         let (source, destination) = ADDRESS_OFFSETS[i];
         let within = |offset, sets: [&'static str; 2]| E::In {
@@ -188,12 +146,6 @@ fn rules<'a>(tun: &'a str, wanted: &'a PoolTreatment) -> Vec<(&'static str, Vec<
             inverted: false,
         };
         let of_family = |rest: &[E<'a>]| [&[E::NfProto(family)], rest].concat();
-        if !wanted.masqueraded.is_empty() {
-            rules.push((
-                LEAVE.0,
-                of_family(&[within(source, MASQUERADED), E::Masquerade]),
-            ));
-        }
         if !wanted.isolated.is_empty() {
             for (from, to) in [(ISOLATED, POOLS), (POOLS, ISOLATED)] {
                 let between = [
@@ -238,33 +190,22 @@ mod tests {
     fn the_table_is_there_while_it_is_needed_and_its_loss_is_noticed() {
         in_namespace(|| {
             let mut rules = PoolRules::new("t0");
-            let table = rules.table.clone();
-            let is_there = || {
-                Nftables::open()
-                    .unwrap()
-                    .has_table(NftFamily::Inet, &table)
-                    .unwrap()
-            };
+            let is_there = || crate::nftables::has_table("evergate-pools-t0");
             let pools = ["10.9.0.0/25", "10.9.0.128/25", "fd09::/64"].map(|n| n.parse().unwrap());
             let wanted = PoolTreatment {
                 pools: pools.into(),
                 isolated: pools[1..].into(),
-                masqueraded: pools.into(),
-                interfaces: vec!["vpn0".into()],
                 dhcp: true,
             };
-            rules.set(wanted.clone()).unwrap();
-            assert!(is_there() && !rules.is_gone());
-            // As a firewall reload does on a kernel that lets it.
-            let (mut socket, installed) = rules.installed.take().unwrap();
-            rules.remove(&mut socket);
-            rules.installed = Some((socket, installed));
-            assert!(rules.is_gone());
-            rules.set(wanted.clone()).unwrap();
+            rules.set(&wanted).unwrap();
+            assert!(is_there() && !rules.notice_loss());
+            rules.table.lose();
+            assert!(rules.notice_loss());
+            rules.set(&wanted).unwrap();
             assert!(is_there());
-            rules.set(PoolTreatment::default()).unwrap();
+            rules.set(&PoolTreatment::default()).unwrap();
             assert!(!is_there());
-            rules.set(wanted).unwrap();
+            rules.set(&wanted).unwrap();
             drop(rules);
             assert!(!is_there());
         });

@@ -2,7 +2,7 @@
 
 use crate::{
     conflicts::{GatewayLinks, LinkWatch},
-    machine::{AddressManager, Outsiders},
+    machine::{AddressManager, TranslationInputs},
     translation::Translation,
 };
 use anyhow::{Context, bail, ensure};
@@ -173,13 +173,12 @@ impl AddressManager for KernelAddressManager {
         back.iter().map(name).collect()
     }
 
-    fn translate(
-        &mut self,
-        policy: &Policy,
-        epochs: &BTreeMap<GatewayId, u32>,
-        outsiders: &Outsiders,
-    ) -> Result<bool, HostError> {
-        self.translation.update(policy, epochs, outsiders)
+    fn translate(&mut self, inputs: TranslationInputs<'_>) -> Result<bool, HostError> {
+        self.translation.update(inputs, &mut |address, side| {
+            let index = self.addresses.interface(address, side).ok()?;
+            let name = nix::net::if_::if_indextoname(index).ok()?;
+            Some(name.to_string_lossy().into_owned())
+        })
     }
 
     fn leave(&mut self, policy: &Policy, gateway: GatewayId) {

@@ -4,7 +4,7 @@
 use crate::{privileges::Privileges, streamed::Streams};
 use evergate_cluster::{Replica, raft::InterconnectSource};
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
-use evergate_gateway::service::ServiceParts;
+use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
 use evergate_host::{HostError, Switch};
 use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_interconnect::{FenceProof, TlsCredentials};
@@ -25,8 +25,17 @@ pub type Plane = (Arc<dyn DataPlane>, mpsc::Receiver<PlaneEvent>);
 /// The address manager and the optional dead-man switch.
 pub type AddressControl = (Box<dyn AddressManager>, Option<Box<dyn Switch>>);
 
-/// Peers' addresses outside every pool, each with the name of the pool whose settings apply to it.
-pub type Outsiders = BTreeSet<(IpAddr, Option<String>)>;
+/// The inputs from which a host's address translation is derived.
+pub struct TranslationInputs<'a> {
+    /// The policy in force.
+    pub policy: &'a Arc<Policy>,
+    /// The epoch in which this process last took each gateway.
+    pub epochs: &'a BTreeMap<GatewayId, u32>,
+    /// The gateways that this process serves, or is about to.
+    pub served: BTreeSet<GatewayId>,
+    /// The replicated state, which has the peers' addresses.
+    pub log: &'a ReplicatedLog,
+}
 
 /// Host resources of a member. The methods are called during startup, in this order.
 pub trait Machine: Send + Sync {
@@ -109,19 +118,13 @@ pub trait AddressManager: Send {
         Vec::new()
     }
 
-    /// Maintains the address translation that the policy needs, given the epoch in which this
-    /// process last took each gateway. Returns whether another program had removed the translation
-    /// rules.
+    /// Maintains the address translation and the rules for pools. Returns whether another program
+    /// had removed any of the rules.
     ///
     /// # Errors
     /// If the system refuses an operation.
-    fn translate(
-        &mut self,
-        policy: &Policy,
-        epochs: &BTreeMap<GatewayId, u32>,
-        outsiders: &Outsiders,
-    ) -> Result<bool, HostError> {
-        let _ = (policy, epochs, outsiders);
+    fn translate(&mut self, inputs: TranslationInputs<'_>) -> Result<bool, HostError> {
+        drop(inputs);
         Ok(false)
     }
 

@@ -60,6 +60,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
             .dropped
             .lately(&node.gateways.parts.plane.totals().drops),
     );
+    add(Subject::Packets, masquerading(doctor, &policy));
     add(Subject::Certificate, authority(node));
     let of_api = doctor.tls.iter().flat_map(|tls| tls.failures(node));
     add(
@@ -89,6 +90,22 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     let found = spawn_blocking(move || on_host(&here.0, &here.1, &policy)).await;
     all.extend(found.unwrap_or_default());
     all
+}
+
+/// Notes the gateways for which `masquerade` of `[dataplane]` has no address that moves. A pod
+/// behind a Service can do no better, so this is no warning.
+fn masquerading(doctor: &Doctor, policy: &Policy) -> Vec<(Severity, String)> {
+    if !doctor.environment.as_ref().is_some_and(|e| e.masquerade) {
+        return Vec::new();
+    }
+    let gateways = policy.gateways.iter();
+    let fixed = gateways.filter(|g| g.forwarded.is_some() || g.inner.is_empty());
+    let note = |name: &String| {
+        format!(
+            "gateway {name:?} is forwarded or has no inner address: its peers are masqueraded with this member's own address, so a takeover ends their connections"
+        )
+    };
+    fixed.map(|g| (Severity::Info, note(&g.name))).collect()
 }
 
 /// Truncates a list of findings and appends the number omitted.

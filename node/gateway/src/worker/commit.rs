@@ -55,7 +55,11 @@ pub(super) enum WorkerCompletion {
 /// Whether a change gives a peer an address that the rules for pools do not know yet. The peer's
 /// tunnel must wait for the rules, or its first packets would be neither isolated nor masqueraded.
 fn needs_rules(policy: &Policy, before: &Record, after: &Record) -> bool {
-    let is_new = |a: &IpAddr| !before.peer_vips().contains(a) && policy.pool_of(*a).is_none();
+    let is_unknown = |a: &IpAddr| {
+        let pool = policy.pool_of(*a);
+        pool.is_none_or(|pool| pool.masquerade && policy.masquerades_by_gateway())
+    };
+    let is_new = |a: &IpAddr| !before.peer_vips().contains(a) && is_unknown(a);
     after.peer_vips().iter().any(is_new) && policy.has_pool_rules()
 }
 

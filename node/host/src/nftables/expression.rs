@@ -1,6 +1,8 @@
 //! The expressions that rules are made of, and their encoding.
 
 use super::{ACCEPT, Attributes, COUNTER, NftKeyType};
+use crate::leak_filter::{ADDRESS_OFFSETS, octets};
+use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 
 const DROP: u32 = 0;
@@ -23,8 +25,20 @@ const RT_MSS: u32 = 3;
 const RT_XFRM: u32 = 4;
 const CT_STATUS: u32 = 2;
 const CT_MARK: u32 = 3;
+/// Status bit of a flow whose source is translated.
+const SOURCE_NAT: u32 = 1 << 4;
 /// Status bit of a flow whose destination is translated.
 const DESTINATION_NAT: u32 = 1 << 5;
+/// The types of the `nat` expression.
+const NAT_SOURCE: u32 = 0;
+const NAT_DESTINATION: u32 = 1;
+/// NAT flag: ports are chosen from a range.
+const NAT_PORTS: u32 = 1 << 1;
+/// NAT flag: an address keeps its host bits (since Linux 5.8).
+const NAT_NETMAP: u32 = 1 << 6;
+
+/// The first and the last of a range of ports.
+pub type PortRange = (u16, u16);
 
 /// The base of an offset into a packet.
 #[derive(Clone, Copy, Debug)]
@@ -92,6 +106,10 @@ pub enum Expression<'a> {
     Source(IpAddr),
     /// Matches the destination address, likewise.
     Destination(IpAddr),
+    /// Matches the source address by its network, likewise.
+    SourceWithin(IpNet),
+    /// Matches the destination address by its network, likewise.
+    DestinationWithin(IpNet),
     /// Matches the source port, in a rule that has matched the protocol.
     SourcePort(u16),
     /// Matches the destination port, likewise.
@@ -104,14 +122,22 @@ pub enum Expression<'a> {
     FromType(u16),
     /// Matches flows whose destination is translated.
     Translated,
+    /// Matches flows whose source is translated.
+    SourceTranslated,
     /// Matches the mark of the packet's flow in connection tracking.
     FlowMark(u32),
     /// Sets the mark of the packet's flow.
     SetFlowMark(u32),
     /// Translates the flow's destination.
     DestinationNat(SocketAddr),
-    /// Translates the flow's source to an address of the output interface.
-    Masquerade,
+    /// Translates the flow's source to this address and, if given, to one of these ports.
+    SourceNat(IpAddr, Option<PortRange>),
+    /// Likewise, to an address of the output interface.
+    Masquerade(Option<PortRange>),
+    /// Replaces the prefix of the flow's source.
+    SourcePrefix(IpNet),
+    /// Replaces the prefix of the flow's destination.
+    DestinationPrefix(IpNet),
     /// Matches packets that the kernel has decrypted; only before `postrouting`.
     FromXfrm,
     /// Lowers the MSS in a TCP SYN to what the routes of both directions carry.
@@ -175,22 +201,28 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         }
         Expression::Source(address) => has_address(list, address, (12, 8)),
         Expression::Destination(address) => has_address(list, address, (16, 24)),
+        Expression::SourceWithin(net) => is_within(list, net, |(source, _)| source),
+        Expression::DestinationWithin(net) => is_within(list, net, |(_, destination)| destination),
         Expression::SourcePort(port) => has_port(list, port, 0),
         Expression::DestinationPort(port) => has_port(list, port, 2),
         Expression::FromName(name) => equals(meta(list, META_IN_NAME), &padded(name)),
         Expression::FromPrefix(start) => equals(meta(list, META_IN_NAME), start.as_bytes()),
         Expression::FromType(kind) => equals(meta(list, META_IN_TYPE), &kind.to_ne_bytes()),
-        Expression::Translated => {
-            let bit = DESTINATION_NAT.to_ne_bytes();
-            equals(masked(flow(list, CT_STATUS), &bit), &bit)
-        }
+        Expression::Translated => has_status(list, DESTINATION_NAT),
+        Expression::SourceTranslated => has_status(list, SOURCE_NAT),
         Expression::FlowMark(mark) => equals(flow(list, CT_MARK), &mark.to_ne_bytes()),
         Expression::SetFlowMark(mark) => {
             let store = Attributes::default().number(2, CT_MARK).number(4, REGISTER);
             load(list, REGISTER, &mark.to_ne_bytes()).expression("ct", store)
         }
-        Expression::DestinationNat(to) => destination_nat(list, to),
-        Expression::Masquerade => list.expression("masq", Attributes::default()),
+        Expression::DestinationNat(to) => {
+            let ports = Some((to.port(), to.port()));
+            nat(list, NAT_DESTINATION, to.ip().into(), ports)
+        }
+        Expression::SourceNat(to, ports) => nat(list, NAT_SOURCE, to.into(), ports),
+        Expression::Masquerade(ports) => masquerade(list, ports),
+        Expression::SourcePrefix(to) => nat(list, NAT_SOURCE, to, None),
+        Expression::DestinationPrefix(to) => nat(list, NAT_DESTINATION, to, None),
         Expression::Count => list.expression("counter", Attributes::default()),
         Expression::CountIn(name) => {
             let counter = Attributes::default().number(1, COUNTER).string(2, name);
@@ -310,18 +342,55 @@ fn has_port(list: Attributes, port: u16, offset: u32) -> Attributes {
     )
 }
 
-fn destination_nat(list: Attributes, to: SocketAddr) -> Attributes {
-    const PORT_REGISTER: u32 = 2;
-    let (list, family) = match to.ip() {
-        IpAddr::V4(a) => (load(list, REGISTER, &a.octets()), 2),
-        IpAddr::V6(a) => (load(list, REGISTER, &a.octets()), 10),
+/// Compares the prefix of the address that `side` picks from the offsets of both.
+fn is_within(list: Attributes, net: IpNet, side: fn((u32, u32)) -> u32) -> Attributes {
+    let offset = side(ADDRESS_OFFSETS[usize::from(net.addr().is_ipv6())]);
+    let len = u32::from(net.max_prefix_len() / 8);
+    let mut address = payload(list, Base::Network, offset, len);
+    if net.prefix_len() < net.max_prefix_len() {
+        address = masked(address, &octets(net.netmask()));
+    }
+    equals(address, &octets(net.network()))
+}
+
+fn has_status(list: Attributes, bit: u32) -> Attributes {
+    let bit = bit.to_ne_bytes();
+    equals(masked(flow(list, CT_STATUS), &bit), &bit)
+}
+
+/// Translates to the single address of `to`, or else to its prefix.
+fn nat(list: Attributes, kind: u32, to: IpNet, ports: Option<PortRange>) -> Attributes {
+    let family = if to.addr().is_ipv4() { 2 } else { 10 };
+    let mut list = load(list, REGISTER, &octets(to.network()));
+    let mut data = Attributes::default()
+        .number(1, kind)
+        .number(2, family)
+        .number(3, REGISTER);
+    if to.prefix_len() < to.max_prefix_len() {
+        list = load(list, 2, &octets(to.broadcast()));
+        data = data.number(4, 2).number(7, NAT_NETMAP);
+    }
+    if let Some(ports) = ports {
+        list = load_ports(list, ports);
+        data = data.number(5, 3).number(6, 4);
+    }
+    list.expression("nat", data)
+}
+
+fn masquerade(list: Attributes, ports: Option<PortRange>) -> Attributes {
+    let Some(ports) = ports else {
+        return list.expression("masq", Attributes::default());
     };
     let data = Attributes::default()
-        .number(1, 1)
-        .number(2, family)
-        .number(3, REGISTER)
-        .number(5, PORT_REGISTER);
-    load(list, PORT_REGISTER, &to.port().to_be_bytes()).expression("nat", data)
+        .number(1, NAT_PORTS)
+        .number(2, 3)
+        .number(3, 4);
+    load_ports(list, ports).expression("masq", data)
+}
+
+/// Loads a range of ports into the registers 3 and 4.
+fn load_ports(list: Attributes, (first, last): PortRange) -> Attributes {
+    load(load(list, 3, &first.to_be_bytes()), 4, &last.to_be_bytes())
 }
 
 /// Masks the loaded value with these bits.

@@ -5,10 +5,8 @@
 mod dhcp;
 mod inform;
 mod neighbours;
-mod outsiders;
 mod relay;
 
-pub(crate) use outsiders::OutsiderTracker;
 pub(crate) use relay::DhcpRelay;
 
 use crate::{gateways::Gateways, running::RunningMember};

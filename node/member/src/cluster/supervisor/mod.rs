@@ -15,7 +15,9 @@ use super::{
     handover_relay::{HandoverQueue, HandoverRelay},
 };
 use crate::{
-    gateways::Gateways, health::Health, machine::AddressManager, pools::OutsiderTracker,
+    gateways::Gateways,
+    health::Health,
+    machine::{AddressManager, TranslationInputs},
     streamed::Streams,
 };
 use evergate_catalog::log;
@@ -79,7 +81,6 @@ struct GatewaySupervisor {
     drift: Arc<DriftTracker>,
     health: Health,
     address_manager: Box<dyn AddressManager>,
-    outsiders: OutsiderTracker,
     standby: WarmStandby,
     streams: Streams,
     assigned: BTreeMap<GatewayId, AssignedGateway>,
@@ -127,7 +128,6 @@ pub(super) async fn run(
         drift,
         health,
         address_manager,
-        outsiders: OutsiderTracker::default(),
         standby,
         streams,
         assigned: BTreeMap::new(),
@@ -239,12 +239,16 @@ impl GatewaySupervisor {
         self.drift.note(DriftPart::Addresses, &back, failed);
     }
 
-    /// Keeps address translation in line with the policy and this process's epochs.
+    /// Keeps address translation in line with the policy, the SAs and this process's gateways.
     fn translate(&mut self) {
         let policy = self.gateways.parts.policy.load();
         let changes = self.replica.read(|state| state.changes());
-        let outsiders = self.outsiders.follow(&policy, &self.gateways.parts.log);
-        let done = (self.address_manager).translate(&policy, &self.begun, outsiders);
+        let done = self.address_manager.translate(TranslationInputs {
+            policy: &policy,
+            epochs: &self.begun,
+            served: self.assigned.keys().copied().collect(),
+            log: &self.gateways.parts.log,
+        });
         // Publish this even after a failure, which is reported, so that no login waits for rules
         // that may never be installed.
         self.coordinator.ruled.send_replace(changes);

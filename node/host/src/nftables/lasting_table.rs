@@ -1,0 +1,93 @@
+//! An inet table that a member keeps while it needs it.
+
+use super::{NftFamily, Nftables, Transaction};
+use crate::leak_filter::ROOM;
+use std::io;
+
+/// A table in the network namespace of the thread that first makes it. The table outlives a killed
+/// process, whose kernel may still forward, and is removed on drop.
+pub(crate) struct LastingTable {
+    name: String,
+    /// The socket that owns the table, once this process has tried to make it.
+    socket: Option<Nftables>,
+}
+
+impl LastingTable {
+    /// Names the table of the member with this tunnel device. Changes nothing yet.
+    pub(crate) fn new(purpose: &str, tun: &str) -> Self {
+        Self {
+            name: format!("evergate-{purpose}-{tun}"),
+            socket: None,
+        }
+    }
+
+    /// Replaces the table, also that of an earlier process, in one transaction. `fill` gets the
+    /// table's name. If the kernel supports it, only this process can change the new table.
+    pub(crate) fn replace(&mut self, fill: impl Fn(&mut Transaction, &str)) -> io::Result<()> {
+        let socket = self.socket.take().map_or_else(Nftables::open, Ok)?;
+        let socket = self.socket.insert(socket);
+        // Only thousands of networks need a buffer this large, and the commit fails if it is too
+        // small.
+        let _ = socket.set_send_buffer(ROOM);
+        let name = self.name.as_str();
+        let whole = |owned| {
+            let mut transaction = Transaction::default();
+            transaction.replace_table(NftFamily::Inet, name, owned);
+            fill(&mut transaction, name);
+            transaction
+        };
+        let owned = socket.commit(whole(true));
+        owned.or_else(|_| socket.commit(whole(false)))
+    }
+
+    /// Changes the table in one transaction. `fill` gets the table's name.
+    pub(crate) fn change(&mut self, fill: impl FnOnce(&mut Transaction, &str)) -> io::Result<()> {
+        let socket = self.socket.as_mut().ok_or(io::ErrorKind::NotFound)?;
+        let mut transaction = Transaction::default();
+        fill(&mut transaction, &self.name);
+        socket.commit(transaction)
+    }
+
+    /// Whether another program has removed the table. That is impossible since Linux 6.9.
+    pub(crate) fn is_gone(&mut self) -> bool {
+        let socket = self.socket.as_mut();
+        let is_there = socket.map(|socket| socket.has_table(NftFamily::Inet, &self.name));
+        matches!(is_there, Some(Ok(false)))
+    }
+
+    /// Removes the table, also that of an earlier process.
+    pub(crate) fn remove(&mut self) {
+        // Without nf_tables there is nothing to remove.
+        if let Ok(mut socket) = self.socket.take().map_or_else(Nftables::open, Ok)
+            && matches!(socket.has_table(NftFamily::Inet, &self.name), Ok(true))
+        {
+            let mut transaction = Transaction::default();
+            transaction.remove_table(NftFamily::Inet, &self.name);
+            if let Err(error) = socket.commit(transaction) {
+                tracing::debug!(%error, table = %self.name, "cannot remove a table of nf_tables");
+            }
+        }
+    }
+
+    /// Removes the table as a firewall reload does on a kernel that lets it.
+    #[cfg(test)]
+    pub(crate) fn lose(&mut self) {
+        self.change(|all, name| all.remove_table(NftFamily::Inet, name))
+            .unwrap();
+    }
+}
+
+impl Drop for LastingTable {
+    fn drop(&mut self) {
+        if self.socket.is_some() {
+            self.remove();
+        }
+    }
+}
+
+/// Whether the kernel has an inet table of this name.
+#[cfg(test)]
+pub(crate) fn has_table(name: &str) -> bool {
+    let mut socket = Nftables::open().unwrap();
+    socket.has_table(NftFamily::Inet, name).unwrap()
+}
