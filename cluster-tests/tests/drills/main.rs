@@ -45,6 +45,7 @@ mod cluster_roaming;
 mod cluster_secrets;
 mod cluster_takeover;
 mod cluster_tcp;
+mod cluster_translation;
 mod cluster_transport;
 mod cluster_unique;
 mod cluster_upgrade;
