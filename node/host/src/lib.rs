@@ -8,6 +8,8 @@
 //! All this crate knows about tunnels is their device and the mark on outer packets.
 
 mod addresses;
+pub mod bgp;
+mod checksum;
 mod clock;
 mod config;
 pub mod conntrack;
@@ -34,6 +36,7 @@ pub mod realtime;
 mod reverse_path;
 mod route_lookup;
 pub mod routes;
+pub mod routing_tables;
 pub mod rtnl;
 mod switch;
 pub mod sys;

@@ -248,23 +248,14 @@ impl Netlink {
     /// Lists our routes, including any left by an earlier process.
     pub(crate) fn own_routes(&mut self) -> Result<Vec<KernelRoute>, HostError> {
         let mut found = Vec::new();
-        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut request = RouteMessage::default();
-            request.header.address_family = family;
-            let answers = self
-                .rtnl
-                .dump(RouteNetlinkMessage::GetRoute(request))
-                .map_err(|e| refused("list routes", e))?;
-            for answer in answers {
-                if let RouteNetlinkMessage::NewRoute(message) = answer {
-                    found.extend(self.own_route(&message));
-                }
-            }
-        }
+        let table = self.table;
+        let keep = |message: &RouteMessage| found.extend(Self::own_route(table, message));
+        let listed = self.rtnl.each_route(Some(self.protocol), keep);
+        listed.map_err(|e| refused("list routes", e))?;
         Ok(found)
     }
 
-    fn own_route(&self, message: &RouteMessage) -> Option<KernelRoute> {
+    fn own_route(own_table: u32, message: &RouteMessage) -> Option<KernelRoute> {
         let header = &message.header;
         let mut table = u32::from(header.table);
         let mut address = match header.address_family {
@@ -281,7 +272,7 @@ impl Netlink {
                 _ => {}
             }
         }
-        if table != self.table || header.protocol != self.protocol {
+        if table != own_table {
             return None;
         }
         let target = match header.kind {

@@ -4,7 +4,10 @@ use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
     NetlinkPayload, NetlinkSerializable,
 };
-use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::{
+    AddressFamily, RouteNetlinkMessage,
+    route::{RouteMessage, RouteProtocol},
+};
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 use std::{io, marker::PhantomData, os::fd::AsFd};
 use zeroize::Zeroizing;
@@ -71,6 +74,35 @@ impl Rtnl {
     /// If the kernel returns an error.
     pub fn open() -> io::Result<Self> {
         Self::open_for(NETLINK_ROUTE)
+    }
+
+    /// Passes the routes of both families and all tables to `each`, or only those of one protocol.
+    /// A routing daemon may have installed a million, so they are never collected.
+    pub(crate) fn each_route(
+        &mut self,
+        protocol: Option<RouteProtocol>,
+        mut each: impl FnMut(&RouteMessage),
+    ) -> io::Result<()> {
+        // With strict checking the kernel filters by protocol itself (Linux 4.20).
+        let _ = self.socket.set_netlink_get_strict_chk(true);
+        let families = [AddressFamily::Inet, AddressFamily::Inet6];
+        let listed = families.into_iter().try_for_each(|family| {
+            let mut question = RouteMessage::default();
+            question.header.address_family = family;
+            question.header.protocol = protocol.unwrap_or(RouteProtocol::Unspec);
+            let question = RouteNetlinkMessage::GetRoute(question);
+            self.send(question, NLM_F_REQUEST | NLM_F_DUMP, |_| {})?;
+            self.each_answer(|answer| {
+                if let RouteNetlinkMessage::NewRoute(route) = answer
+                    && route.header.address_family == family
+                    && protocol.is_none_or(|wanted| wanted == route.header.protocol)
+                {
+                    each(&route);
+                }
+            })
+        });
+        let _ = self.socket.set_netlink_get_strict_chk(false);
+        listed
     }
 }
 
@@ -150,10 +182,15 @@ impl<M: NetlinkSerializable + NetlinkDeserializable> NetlinkClient<M> {
         self.socket.send(&bytes, 0).map(|_| ())
     }
 
-    /// Collects the replies to the last request until it ends or fails. Skips late replies to
-    /// earlier requests.
     fn answers(&mut self) -> io::Result<Vec<M>> {
         let mut collected = Vec::new();
+        self.each_answer(|answer| collected.push(answer))?;
+        Ok(collected)
+    }
+
+    /// Passes on the replies to the last request until it ends or fails. Skips late replies to
+    /// earlier requests.
+    fn each_answer(&mut self, mut each: impl FnMut(M)) -> io::Result<()> {
         loop {
             wait_readable(&self.socket)?;
             let (datagram, _) = self.socket.recv_from_full()?;
@@ -168,10 +205,10 @@ impl<M: NetlinkSerializable + NetlinkDeserializable> NetlinkClient<M> {
                     continue;
                 }
                 match message.payload {
-                    NetlinkPayload::Done(_) => return Ok(collected),
-                    NetlinkPayload::Error(e) if e.code.is_none() => return Ok(collected),
+                    NetlinkPayload::Done(_) => return Ok(()),
+                    NetlinkPayload::Error(e) if e.code.is_none() => return Ok(()),
                     NetlinkPayload::Error(e) => return Err(e.to_io()),
-                    NetlinkPayload::InnerMessage(m) => collected.push(m),
+                    NetlinkPayload::InnerMessage(m) => each(m),
                     _ => {}
                 }
             }

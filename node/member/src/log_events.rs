@@ -159,6 +159,13 @@ evergate_catalog::events! {
     /// `rp_filter` of an interface could not be set to 2, so the kernel may drop a peer's packets.
     /// Remedy: Set it by hand: see [settings](../how-to/running.md#the-system).
     WARN RpFilterFailed = "rp-filter-failed",
+    /// This host's [BGP session](../how-to/bgp.md) through a tunnel was aborted, because another
+    /// member has the tunnel's gateway.
+    INFO BgpSessionEnded = "bgp-session-ended",
+    /// This host's BGP session through a tunnel that another member has cannot be aborted. If the
+    /// gateway returns before the hold timer expires, the routing daemon may be slow to connect.
+    /// Remedy: Use a kernel with `CONFIG_INET_DIAG_DESTROY`, or shorten the daemon's hold time.
+    WARN BgpSessionKept = "bgp-session-kept",
     /// The member cannot mark its own connections, so its connections to a protected prefix enter
     /// the tunnel. Remedy: Give the member `CAP_NET_ADMIN`.
     WARN SocketMarkFailed = "socket-mark-failed",

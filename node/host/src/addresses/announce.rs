@@ -167,17 +167,7 @@ pub(super) fn icmpv6((from, to): (Ipv6Addr, Ipv6Addr), mut icmp: Vec<u8>) -> Vec
 /// The checksum with the pseudo-header (RFC 8200 §8.1) of a message of an even number of bytes.
 fn checksum(from: Ipv6Addr, to: Ipv6Addr, icmp: &[u8]) -> u16 {
     let length = u32::try_from(icmp.len()).unwrap_or(u32::MAX);
-    let words = |bytes: &[u8]| -> u32 {
-        let pairs = bytes.chunks_exact(2);
-        pairs
-            .map(|p| u32::from(u16::from_be_bytes([p[0], p[1]])))
-            .sum()
-    };
-    let mut sum = words(&from.octets()) + words(&to.octets()) + length + 58 + words(icmp);
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !u16::try_from(sum).unwrap_or(0)
+    crate::checksum::of(&[&from.octets(), &to.octets(), icmp], length + 58)
 }
 
 /// Whether the kernel's own advertisements mark this host as a router.

@@ -1,20 +1,16 @@
 //! The rtnetlink requests for tunnel interfaces.
 
 use super::PROTOCOL;
-use crate::{
-    local,
-    netlink::{family, ip},
-    rtnl::Rtnl,
-};
+use crate::{local, netlink::family, routing_tables, rtnl::Rtnl};
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::{
-    AddressFamily, RouteNetlinkMessage as Message,
+    RouteNetlinkMessage as Message,
     address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope},
     link::{LinkAttribute, LinkFlags, LinkMessage},
-    route::{RouteAttribute, RouteMessage, RouteProtocol, RouteType},
+    route::{RouteAttribute, RouteMessage, RouteType},
 };
-use std::{collections::BTreeSet, fmt, io, net::IpAddr};
+use std::{collections::BTreeSet, fmt, io};
 
 /// A route into an interface, or a blackhole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,13 +115,9 @@ impl Kernel {
     /// Our routes with these metrics, in all tables.
     pub(super) fn routes(&mut self, metrics: [u32; 2]) -> io::Result<BTreeSet<InterfaceRoute>> {
         let mut found = BTreeSet::new();
-        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut question = RouteMessage::default();
-            question.header.address_family = family;
-            let answers = self.0.dump(Message::GetRoute(question))?;
-            let ours = answers.into_iter().filter_map(parse_route);
-            found.extend(ours.filter(|route| metrics.contains(&route.metric)));
-        }
+        self.0.each_route(Some(PROTOCOL.into()), |message| {
+            found.extend(parse_route(message).filter(|route| metrics.contains(&route.metric)));
+        })?;
         Ok(found)
     }
 
@@ -194,36 +186,12 @@ fn route_message(route: &InterfaceRoute) -> RouteMessage {
     message
 }
 
-/// Parses a route, if it has our protocol.
-fn parse_route(answer: Message) -> Option<InterfaceRoute> {
-    let Message::NewRoute(message) = answer else {
-        return None;
-    };
-    let header = &message.header;
-    if header.protocol != RouteProtocol::from(PROTOCOL) {
-        return None;
-    }
-    let mut address = match header.address_family {
-        AddressFamily::Inet => IpAddr::from([0; 4]),
-        _ => IpAddr::from([0; 16]),
-    };
-    let (mut table, mut metric, mut device) = (u32::from(header.table), 0, None);
-    for attribute in &message.attributes {
-        match attribute {
-            RouteAttribute::Table(number) => table = *number,
-            RouteAttribute::Priority(number) => metric = *number,
-            RouteAttribute::Destination(a) => address = ip(a)?,
-            // In IPv6 a blackhole is on the loopback device.
-            RouteAttribute::Oif(index) if header.kind == RouteType::Unicast => {
-                device = Some(*index)
-            }
-            _ => {}
-        }
-    }
+fn parse_route(message: &RouteMessage) -> Option<InterfaceRoute> {
+    let route = routing_tables::parse(message)?;
     Some(InterfaceRoute {
-        table,
-        prefix: IpNet::new(address, header.destination_prefix_length).ok()?,
-        metric,
-        device,
+        table: route.to.0,
+        prefix: route.to.1,
+        metric: route.metric,
+        device: route.hops.into_keys().next(),
     })
 }
