@@ -155,6 +155,7 @@ mod tests {
                 ],
                 inner: vec!["10.9.0.1/24".parse().unwrap()],
                 forwarded,
+                hook: None,
             }),
         };
         let balanced = gateway(Some(ForwardedPorts {

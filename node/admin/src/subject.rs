@@ -110,6 +110,9 @@ subjects! {
     /// A firewall or route is not set after a takeover. The program is not on this member, cannot
     /// be run, or [may not be](running.md#what-a-script-may-do).
     Program = "updown",
+    /// A gateway is served, but gets no traffic. Its [route hook](routed.md#a-route-hook) fails or
+    /// hangs, or cannot be run on this member.
+    RouteHook = "route-hook",
     /// No symptom. The kernel or the container lacks Landlock or seccomp, so the member is [less
     /// confined](running.md#privileges). Landlock must be listed in
     /// `/sys/kernel/security/lsm`.

@@ -83,7 +83,7 @@ impl HookLauncher {
     ///
     /// # Errors
     /// If hooks are refused, or this one cannot be confined or run.
-    pub async fn spawn(&self, command: Command) -> io::Result<Child> {
+    pub(crate) async fn spawn(&self, command: Command) -> io::Result<Child> {
         match self {
             Self::Refused(why) => Err(io::Error::other(why.clone())),
             Self::Confined(launcher, rules) => {

@@ -8,6 +8,8 @@ pub mod capabilities;
 pub mod files;
 mod hook_rules;
 mod launcher;
+mod supervise;
 
 pub use hook_rules::HookRules;
 pub use launcher::{HookLauncher, Launcher};
+pub use supervise::{HOOK_PATH, HookRun};

@@ -144,6 +144,10 @@ impl NetworkWatch {
                 network: by_others,
                 ..own
             },
+            // If such an address is new, its local route is reported too.
+            libc::RTM_NEWADDR if is_renewable(message) && number(DEVICE) != self.device => {
+                NetworkChanges::default()
+            }
             libc::RTM_NEWADDR | libc::RTM_DELADDR | libc::RTM_NEWLINK | libc::RTM_DELLINK => {
                 match number(DEVICE) == self.device {
                     true => own,
@@ -156,6 +160,19 @@ impl NetworkWatch {
             _ => NetworkChanges::default(),
         }
     }
+}
+
+/// Whether a message describes a /32 or /128 with a lifetime, as a routed gateway has. The kernel
+/// reports each renewal as a new address.
+fn is_renewable(message: &[u8]) -> bool {
+    let Some(&[family, prefix_len, flags]) = message.get(HEADER..HEADER + 3) else {
+        return false;
+    };
+    let is_host = matches!(
+        (i32::from(family), prefix_len),
+        (libc::AF_INET, 32) | (libc::AF_INET6, 128)
+    );
+    is_host && u32::from(flags) & libc::IFA_F_PERMANENT == 0
 }
 
 #[cfg(test)]
@@ -199,6 +216,14 @@ mod tests {
         assert_eq!(by(9, address(7)), nothing);
         assert_eq!(by(8, address(7)), heard(false, false, true));
         assert_eq!(by(9, address(2)), heard(true, true, false));
+        let added = |family_length_flags: [u8; 3]| {
+            let mut added = message(libc::RTM_NEWADDR, DEVICE, 2);
+            added[HEADER..HEADER + 3].copy_from_slice(&family_length_flags);
+            watch.read(&added)
+        };
+        assert_eq!(added([2, 32, 0]), nothing);
+        assert_eq!(added([2, 32, 0x80]), heard(true, true, false));
+        assert_eq!(added([10, 32, 0]), heard(true, true, false));
         // Messages in one datagram are merged, and truncated ones are skipped.
         let both = [route(protocol), message(libc::RTM_DELLINK, DEVICE, 2)].concat();
         assert_eq!(watch.read(&both), NetworkChanges::ALL);

@@ -99,6 +99,9 @@ pub struct GatewayConfig {
     /// Set if a load balancer has the outer addresses and forwards their datagrams.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forwarded: Option<ForwardedPorts>,
+    /// The route hook: the path and arguments of a program that announces the gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hook: Option<String>,
 }
 
 /// The UDP ports of a member's own address to which a load balancer delivers a gateway's datagrams.

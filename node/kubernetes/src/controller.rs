@@ -10,7 +10,7 @@ use crate::{
 };
 use anyhow::{Context, bail};
 use evergate_catalog::log;
-use std::{net::SocketAddr, path::PathBuf};
+use std::net::SocketAddr;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
@@ -28,7 +28,10 @@ pub(crate) struct ControllerArgs {
     endpoints: bool,
     /// Run this program with "announce" or "withdraw" when the member gains or loses a gateway
     #[arg(long, value_name = "PROGRAM")]
-    hook: Option<PathBuf>,
+    hook: Option<String>,
+    /// Also run the hook with "check" periodically, and with "announce" again if that fails
+    #[arg(long, requires = "hook")]
+    hook_check: bool,
     /// Read custom resources, such as VpnConnection, beside ConfigMaps
     #[arg(long)]
     custom_resources: bool,
@@ -44,7 +47,9 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let api = ApiServer::new(arguments.setup.release.clone()).await?;
     let member = LocalMember::new(directory)?;
-    let metrics = Metrics::new(&api);
+    let new_hook = |program: &str| Hook::new(program, arguments.hook_check, directory);
+    let hook = arguments.hook.as_deref().map(new_hook).transpose()?;
+    let metrics = Metrics::new(&api, hook.clone());
     let (publisher, served) = watch::channel(Vec::new());
 
     let mut tasks = JoinSet::new();
@@ -56,8 +61,8 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
     if arguments.endpoints {
         tasks.spawn(EndpointSliceWriter::new(&api, &member, pod).run(served.clone()));
     }
-    if let Some(program) = &arguments.hook {
-        tasks.spawn(Hook::new(program, directory).run(served));
+    if let Some(hook) = &hook {
+        tasks.spawn(hook.clone().run(served));
     }
     if let Some(address) = arguments.metrics.map(|address| pod.listener(address)) {
         let listener = TcpListener::bind(address).await;
@@ -78,10 +83,10 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
     tasks.shutdown().await;
     // The kubelet stops a sidecar right after the member, whose last updates may still be
     // unhandled.
-    if let Some(program) = &arguments.hook
+    if let Some(hook) = &hook
         && member.status().await.is_err()
     {
-        Hook::new(program, directory).reconcile(&[]).await?;
+        hook.withdraw().await?;
     }
     Ok(())
 }

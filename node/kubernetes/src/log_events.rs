@@ -46,11 +46,6 @@ evergate_catalog::events! {
     INFO UserDisabled = "user-disabled",
     /// The Service of a gateway now leads to this pod.
     INFO EndpointReplaced = "endpoint-replaced",
-    /// The route hook announced or withdrew a gateway.
-    INFO RouteHook = "route-hook",
-    /// The route hook failed, and is run again until it succeeds.
-    /// Remedy: Read the hook's own output, which is in the same log.
-    WARN RouteHookFailed = "route-hook-failed",
 }
 
 #[test]

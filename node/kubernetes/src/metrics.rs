@@ -1,6 +1,6 @@
 //! The controller's metrics, in Prometheus' text format.
 
-use crate::api::ApiServer;
+use crate::{api::ApiServer, exposure::hook::Hook};
 use hyper::{Response, header, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use prometheus_client::{
@@ -25,13 +25,15 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The gauges of a controller.
 pub(crate) struct Metrics {
     api: ApiServer,
+    hook: Option<Hook>,
     registry: Registry,
     api_up: Gauge,
     policy_valid: Gauge,
+    route_hook_up: Gauge,
 }
 
 impl Metrics {
-    pub(crate) fn new(api: &ApiServer) -> Self {
+    pub(crate) fn new(api: &ApiServer, hook: Option<Hook>) -> Self {
         let mut registry = Registry::with_prefix("evergate_controller");
         let mut gauge = |name: &str, help: &str| {
             let gauge = Gauge::default();
@@ -41,11 +43,14 @@ impl Metrics {
         };
         let api_up = gauge("api_up", "Whether recent calls to the API server succeeded");
         let policy_valid = gauge("policy_valid", "Whether all policy objects are accepted");
+        let route_hook_up = gauge("route_hook_up", "Whether the route hook succeeds, if any");
         Self {
             api: api.clone(),
+            hook,
             registry,
             api_up,
             policy_valid,
+            route_hook_up,
         }
     }
 
@@ -77,6 +82,8 @@ impl Metrics {
 
     fn response(&self) -> anyhow::Result<Response<String>> {
         self.api_up.set(self.api.works().into());
+        let is_failing = self.hook.as_ref().is_some_and(Hook::is_failing);
+        self.route_hook_up.set((!is_failing).into());
         let mut text = String::new();
         encode(&mut text, &self.registry)?;
         let response =

@@ -3,13 +3,14 @@
 use crate::{
     conflicts::{GatewayLinks, LinkWatch},
     machine::{AddressManager, TranslationInputs},
+    routed::{RoutedAddresses, is_routed},
     translation::Translation,
 };
 use anyhow::{Context, bail, ensure};
 use evergate_catalog::log;
 use evergate_host::{
     ANNOUNCEMENTS, AddressSide, AddressUse, Addresses, AddressesConfig, Announcer, AssignedAddress,
-    DeadMan, DeadManConfig, HostError,
+    DeadMan, DeadManConfig, HostError, boot_time,
 };
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
@@ -32,6 +33,8 @@ const HELD: Duration = Duration::from_secs(1);
 /// The addresses of the virtual gateways that this process serves.
 struct KernelAddressManager {
     addresses: Addresses,
+    /// Absent for a standalone member, which has no successor.
+    routed: Option<Arc<RoutedAddresses>>,
     announcer: Arc<Announcer>,
     translation: Translation,
     gateway_links: GatewayLinks,
@@ -75,6 +78,7 @@ pub(crate) fn open(
     links: &[String],
     policy: &Policy,
     alone: bool,
+    routed: Option<Arc<RoutedAddresses>>,
 ) -> anyhow::Result<(Box<dyn AddressManager>, Option<DeadMan>)> {
     let mut all = Addresses::open(config).context("cannot move addresses")?;
     let mut devices = BTreeSet::new();
@@ -113,6 +117,8 @@ pub(crate) fn open(
     let announcer = Announcer::open().context("cannot announce addresses")?;
     let mut address_manager = KernelAddressManager {
         addresses: all,
+        // Without a switch, nothing would tell of the leases.
+        routed: routed.filter(|_| switch.is_some()),
         announcer: Arc::new(announcer),
         translation,
         gateway_links,
@@ -210,9 +216,35 @@ impl KernelAddressManager {
 
     /// Synchronizes the kernel with the held addresses.
     fn set(&mut self, policy: &Policy) -> Vec<AssignedAddress> {
-        let wanted: Vec<(IpNet, AddressSide)> = self.held.values().flatten().copied().collect();
+        let mut wanted: Vec<(IpNet, AddressSide)> = self.held.values().flatten().copied().collect();
+        let Some(routed) = self.routed.clone() else {
+            return self.set_exactly(policy, &wanted);
+        };
+        let mut expiring = wanted.clone();
+        expiring.retain(|(address, _)| is_routed(policy, address));
+        let places = self.places(&expiring);
+        let mut renewed = routed.held();
+        *renewed = places;
+        wanted.retain(|place| {
+            !expiring.contains(place) || routed.lifetime(place.0.addr(), boot_time()).is_some()
+        });
+        let added = self.set_exactly(policy, &wanted);
+        let mut new = added.clone();
+        new.retain(|place| renewed.contains(place));
+        if let Err(e) = routed.renew(&mut self.addresses, &new) {
+            log!(AddressFailed, "cannot renew a gateway address: {e}");
+        }
+        added
+    }
+
+    /// Adds and removes addresses, and returns those that were added.
+    fn set_exactly(
+        &mut self,
+        policy: &Policy,
+        wanted: &[(IpNet, AddressSide)],
+    ) -> Vec<AssignedAddress> {
         let all: Vec<IpNet> = addresses(policy).collect();
-        match self.addresses.set(&wanted, &all) {
+        match self.addresses.set(wanted, &all) {
             Ok(changed) => {
                 for e in &changed.errors {
                     log!(AddressFailed, "cannot add or remove a gateway address: {e}");

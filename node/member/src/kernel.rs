@@ -8,6 +8,7 @@ use crate::{
     marked, own_certificate,
     privileges::Privileges,
     reload,
+    routed::RoutedAddresses,
     streamed::Streams,
     translation::Translation,
 };
@@ -18,7 +19,9 @@ use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, Pla
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FenceOrder, FencerError};
 use evergate_gateway::{clock::calendar, service::ServiceParts};
-use evergate_host::{AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses};
+use evergate_host::{
+    Addresses, AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses,
+};
 use evergate_ike::policy::Policy;
 use evergate_interconnect::{FenceProof, TlsCredentials};
 use evergate_store::Storage;
@@ -168,9 +171,26 @@ impl Machine for LinuxMachine<'_> {
         let links = &self.config.dataplane.link_devices;
         let translation = Translation::open(self.member, &self.config.dataplane, policy)?;
         let places = self.gateway_links.clone();
-        let (manager, switch) =
-            addresses::open(addresses, translation, places, links, policy, alone)?;
-        Ok((manager, switch.map(|switch| self.bequeath(switch))))
+        let routed = self
+            .config
+            .cluster
+            .as_ref()
+            .map(|_| Arc::new(RoutedAddresses::default()));
+        let renewals = Addresses::open(addresses.clone())?;
+        let (manager, switch) = addresses::open(
+            addresses,
+            translation,
+            places,
+            links,
+            policy,
+            alone,
+            routed.clone(),
+        )?;
+        let switch = match (switch.map(|switch| self.bequeath(switch)), routed) {
+            (Some(switch), Some(routed)) => Some(routed.follow(switch, renewals)?),
+            (switch, _) => switch,
+        };
+        Ok((manager, switch))
     }
 }
 

@@ -5,14 +5,14 @@ use crate::{
     credentials::MemberAuthenticator,
     gateways::Gateways,
     health::Health,
+    hooks::MemberHooks,
     radius::Radius,
     streamed::Streams,
 };
 use evergate_catalog::log;
 use evergate_cluster::Replica;
-use evergate_gateway::hooks::Hooks;
 use evergate_host::drift::DriftTracker;
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -46,8 +46,8 @@ pub struct RunningMember {
     pub stopping: CancellationToken,
     /// Tasks that shutdown waits for.
     pub tasks: TaskTracker,
-    /// Programs notified of Child SA events.
-    pub(crate) hooks: Hooks,
+    /// Programs notified of Child SAs and gateways.
+    pub(crate) hooks: MemberHooks,
     /// Whether protected packets stay blocked after shutdown.
     pub(crate) keep_closed: bool,
 }
@@ -103,6 +103,11 @@ impl RunningMember {
             drift: Arc::clone(&self.drift),
             health: self.health.clone(),
         }
+    }
+
+    /// Describes the last failure of each route hook that is failing, by the gateway's name.
+    pub fn route_hook_failures(&self) -> BTreeMap<String, String> {
+        self.hooks.routes.failures()
     }
 
     /// Shuts down gracefully. Peers are not notified: their SAs stay in the log for the next start,

@@ -16,6 +16,7 @@ use crate::{
     guard::GuardSettings,
     handovers::Handovers,
     health::Health,
+    hooks::MemberHooks,
     kernel::LinuxMachine,
     keys,
     machine::{Machine, Plane},
@@ -34,7 +35,6 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use evergate_cluster::{Replica, raft::JoinError};
 use evergate_config::{Config, MemberTable};
-use evergate_confinement::HookLauncher;
 use evergate_dataplane::DataPlane;
 use evergate_dataplane::random_bits;
 use evergate_gateway::{
@@ -42,7 +42,6 @@ use evergate_gateway::{
     children::protection::PrefixTracker,
     clock::ClusterClock,
     events::EventBus,
-    hooks::Hooks,
     log::ReplicatedLog,
     responder::InitResponder,
     service::{
@@ -184,7 +183,7 @@ pub async fn start_on(
     tasks.spawn(put_in_place(told, me, place, stop.clone()));
     Ok(Arc::new(RunningMember {
         name: member.name.clone(),
-        hooks: Hooks::start(parts, &member.name, events, hook_launcher(machine)),
+        hooks: MemberHooks::start(member, machine, &context.gateways, events),
         replica: context.replica,
         coordinator: context.coordinator,
         gateways: context.gateways,
@@ -324,11 +323,6 @@ fn local(
         addresses: ArcSwap::from_pointee(machine.addresses()),
         clock,
     })
-}
-
-fn hook_launcher(machine: &dyn Machine) -> HookLauncher {
-    let none = || HookLauncher::Refused("this machine runs no programs".to_owned());
-    machine.privileges().map_or_else(none, |p| p.hooks.clone())
 }
 
 /// Starts the data plane.

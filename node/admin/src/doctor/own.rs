@@ -70,6 +70,9 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     add(Subject::Kernel, leak_filter_failure(node));
     add(Subject::Link, uplinks(node));
     add(Subject::Streaming, not_streamed(node));
+    let failing = node.route_hook_failures().into_values();
+    let failing = failing.map(|text| (Severity::Error, text));
+    add(Subject::RouteHook, failing.collect());
     add(Subject::Lease, holdovers(node, &policy));
     let refusals = node.coordinator.realtime.refusals().into_iter();
     add(
@@ -381,9 +384,15 @@ fn confinement(privileges: &Privileges, policy: &Policy) -> Vec<Finding> {
         let text = format!("the policy names updown programs, but none is run here: {why}");
         Subject::Program.finding(Severity::Warning, text)
     });
+    let has_route_hooks = policy.gateways.iter().any(|g| g.hook.is_some());
+    let unannounced = privileges.hook_refusal().filter(|_| has_route_hooks);
+    let unannounced = unannounced.map(|why| {
+        let text = format!("the policy names route hooks, but none is run here: {why}");
+        Subject::RouteHook.finding(Severity::Error, text)
+    });
     let gaps = privileges.gaps().into_iter();
     let gaps = gaps.map(|text| Subject::Privileges.finding(Severity::Warning, text));
-    gaps.chain(refused).collect()
+    gaps.chain(refused).chain(unannounced).collect()
 }
 
 /// Inspects the host, which takes a while.

@@ -30,7 +30,7 @@ pub(crate) fn evaluate(host: &Host, policy: &Policy, tun: &str) -> Vec<Finding> 
         add(Severity::Warning, Subject::Names, text);
     }
     for program in &host.programs {
-        let text = format!("updown program {program} is missing or not executable");
+        let text = format!("hook program {program} is missing or not executable");
         add(Severity::Error, Subject::Program, text);
     }
     if let Some((count, most)) = host.tracked
@@ -305,7 +305,7 @@ mod tests {
         only(
             |h| h.programs.push("/no".into()),
             "updown",
-            "updown program /no is missing",
+            "hook program /no is missing",
         );
         only(
             |h| h.tracked = Some((65_000, 65_536)),

@@ -75,11 +75,12 @@ pub(crate) fn snapshot(
     }
 }
 
-/// Programs of `updown` that cannot be run.
+/// Programs of `updown` and route hooks that cannot be run.
 fn lacking_programs(policy: &Policy) -> Vec<String> {
     let children = policy.connections.iter().flat_map(|c| &c.children);
     let program = |command: &String| shlex::split(command)?.into_iter().next();
     let commands = children.filter_map(|c| c.updown.as_ref());
+    let commands = commands.chain(policy.gateways.iter().filter_map(|g| g.hook.as_ref()));
     let all: BTreeSet<String> = commands.filter_map(program).collect();
     let can_run = |path: &String| {
         let meta = fs::metadata(path);

@@ -28,6 +28,10 @@ table! {
         /// addresses, and delivers their UDP ports 500 and 4500 to other ports of the active
         /// member. `outer` is then one /32, one /128 or both.
         forwarded: Option<ForwardedTable>,
+        /// A [route hook](../how-to/routed.md#a-route-hook), which the serving member runs with
+        /// `announce`, `check` or `withdraw` as the last argument: an absolute path, and arguments.
+        /// There is no shell.
+        hook: Option<Spanned<String>>,
     }
 }
 
@@ -58,6 +62,7 @@ impl Validator<'_> {
                     ike_port: ports.ike_port,
                     nat_port: ports.nat_port,
                 }),
+                hook: table.hook.map(|command| self.program("hook", command)),
             };
             if let Some(what) = forwarding_problem(&gateway, &done) {
                 self.error(span.clone(), what);
@@ -154,6 +159,7 @@ impl Exporter<'_> {
             outer,
             inner,
             forwarded,
+            hook,
         } = gateway.clone();
         let forwarded = forwarded
             .map(|ForwardedPorts { ike_port, nat_port }| ForwardedTable { ike_port, nat_port });
@@ -161,6 +167,7 @@ impl Exporter<'_> {
             outer: unplaced(outer),
             inner,
             forwarded,
+            hook: hook.map(unplaced),
         }
     }
 
@@ -180,6 +187,18 @@ mod tests {
         format!(
             "[gateways.{name}]\nouter = [{outer}]\nforwarded = {{ ike_port = {ike}, nat_port = {nat} }}\n"
         )
+    }
+
+    #[test]
+    fn a_hook_needs_an_absolute_path() {
+        let with = |hook: &str| {
+            let text = format!("[gateways.a]\nouter = ['192.0.2.2/32']\nhook = '{hook}'\n");
+            parse(&text, Path::new("."))
+        };
+        let policy = with("/bin/a b").unwrap().policy;
+        assert_eq!(policy.gateways[0].hook.as_deref(), Some("/bin/a b"));
+        let problems = with("a b").unwrap_err();
+        assert!(problems[0].to_string().contains("hook names no program"));
     }
 
     #[test]

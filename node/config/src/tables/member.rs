@@ -70,12 +70,11 @@ table! {
         /// host's resolver.
         #[default(ResolverKind::Auto)]
         resolver: ResolverKind,
-        /// Whether this member runs the policy's `updown` programs, and [what they may
-        /// do](../how-to/running.md#what-a-script-may-do).
+        /// Whether this member runs the policy's `updown` programs and route hooks, and [what they
+        /// may do](../how-to/running.md#what-a-script-may-do).
         #[default(HookMode::Confined)]
         hooks: HookMode,
-        /// Directories that confined `updown` programs may write to, beside the temporary ones and
-        /// `/var/log`.
+        /// Directories that confined hooks may write to, beside the temporary ones and `/var/log`.
         hook_dirs: Vec<PathBuf>,
         /// Routers or hosts on the inner side, whose route and next hop are
         /// [checked](../how-to/cluster.md#when-a-link-fails) like those of peers. Give all members

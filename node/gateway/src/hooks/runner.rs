@@ -3,20 +3,14 @@
 
 use crate::admission::rate::PerSecondLimit;
 use evergate_catalog::log;
-use evergate_confinement::HookLauncher;
-use nix::{
-    sys::signal::{Signal, killpg},
-    unistd::Pid,
-};
+use evergate_confinement::{HOOK_PATH, HookLauncher};
 use std::{
     hash::{BuildHasher, RandomState},
-    process::{ExitStatus, Stdio},
     sync::OnceLock,
     time::{Duration, Instant},
 };
 use tokio::{
-    io::{AsyncRead, AsyncReadExt},
-    process::{Child, Command},
+    process::Command,
     sync::{mpsc, oneshot},
     time::timeout,
 };
@@ -30,20 +24,13 @@ evergate_catalog::limits! {
     /// Timeout after which an `updown` program and its process group are killed. Other programs are
     /// waiting.
     const RUN_TIMEOUT: Duration = Duration::from_secs(30);
-    /// Bytes logged of each of the stdout and stderr of an `updown` program. The output is read by
-    /// people.
-    const MAX_OUTPUT: usize = 4096;
 }
-/// Time to keep reading output after a program exits, since its children may hold the pipes open.
-const OUTPUT_GRACE: Duration = Duration::from_millis(200);
 /// Maximum log lines per second about dropped jobs.
 const LINES: u32 = 20;
 evergate_catalog::limits! {
     /// Time that shutdown waits for `updown` programs. Shutdown must finish.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 }
-/// Search path passed to the programs.
-const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// One invocation of a program.
 #[derive(Debug)]
@@ -159,64 +146,15 @@ async fn run(launcher: &HookLauncher, job: Job, longest: Duration) {
     command
         .args(arguments)
         .env_clear()
-        .env("PATH", PATH)
-        .envs(job.environment.iter().map(|(n, v)| (n, v)))
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .kill_on_drop(true);
-    let mut child = match launcher.spawn(command).await {
-        Ok(child) => child,
-        Err(error) => return failed(&error),
-    };
-    let outputs = [
-        child.stdout.take().map(|out| tokio::spawn(shown(out))),
-        child.stderr.take().map(|out| tokio::spawn(shown(out))),
-    ];
-    let ended = wait(&mut child, longest).await;
-    for output in outputs.into_iter().flatten() {
-        let abort = output.abort_handle();
-        let Ok(Ok(text)) = timeout(OUTPUT_GRACE, output).await else {
-            abort.abort();
-            continue;
-        };
-        for line in text.lines().filter(|l| !l.trim().is_empty()) {
-            let line = line.escape_debug();
-            log!(UpdownOutput, program, subject, verb, "{program}: {line}");
-        }
+        .env("PATH", HOOK_PATH)
+        .envs(job.environment.iter().map(|(n, v)| (n, v)));
+    let ended = launcher.run(command, longest).await;
+    for line in ended.output {
+        log!(UpdownOutput, program, subject, verb, "{program}: {line}");
     }
-    match ended {
-        None => failed(&format_args!("killed after {} s", longest.as_secs())),
-        Some(Err(error)) => failed(&error),
-        Some(Ok(status)) if !status.success() => failed(&status),
-        Some(Ok(_)) => {}
+    if let Err(error) = ended.outcome {
+        failed(&error);
     }
-}
-
-/// Waits for the program to exit. Returns `None` if it had to be killed.
-async fn wait(child: &mut Child, longest: Duration) -> Option<std::io::Result<ExitStatus>> {
-    // The program leads its own process group.
-    let group = child.id().and_then(|id| i32::try_from(id).ok());
-    if let Ok(ended) = timeout(longest, child.wait()).await {
-        return Some(ended);
-    }
-    if let Some(group) = group {
-        // The program may have just exited.
-        let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
-    }
-    let _ = child.wait().await;
-    None
-}
-
-/// Returns the start of an output stream. The rest is drained so that the writer never blocks.
-async fn shown(output: impl AsyncRead + Unpin) -> String {
-    let mut begin = Vec::new();
-    let mut output = output.take(MAX_OUTPUT as u64);
-    let _ = output.read_to_end(&mut begin).await;
-    let mut rest = output.into_inner();
-    let _ = tokio::io::copy(&mut rest, &mut tokio::io::sink()).await;
-    String::from_utf8_lossy(&begin).into_owned()
 }
 
 #[cfg(test)]

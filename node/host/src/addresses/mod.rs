@@ -12,14 +12,15 @@ pub use announce::{ANNOUNCEMENTS, Announcer};
 
 use crate::{HostError, refused, rtnl::Rtnl};
 use ipnet::IpNet;
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage,
     address::{
         AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressProtocol,
+        CacheInfo,
     },
 };
-use std::{io, net::IpAddr};
+use std::{io, net::IpAddr, time::Duration};
 
 /// The interfaces and the mark for virtual gateway addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -172,6 +173,28 @@ impl Addresses {
         Ok(changed)
     }
 
+    /// Has the kernel remove an address after this time, rounded up to seconds. A missing address
+    /// is added.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn set_lifetime(
+        &mut self,
+        place: &AssignedAddress,
+        lifetime: Duration,
+    ) -> Result<(), HostError> {
+        // The largest value means for ever.
+        let seconds = u32::try_from(lifetime.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
+        let mut times = CacheInfo::default();
+        (times.ifa_valid, times.ifa_preferred) = (seconds, seconds);
+        let mut message = self.own_message(place);
+        message.attributes.push(AddressAttribute::CacheInfo(times));
+        let request = RouteNetlinkMessage::NewAddress(message);
+        let done = self.rtnl.request(request, NLM_F_CREATE | NLM_F_REPLACE);
+        done.map(drop)
+            .map_err(|e| refused(&format!("set the lifetime of {}", place.address), e))
+    }
+
     /// Returns those of these addresses that are on any interface, whichever program added them.
     ///
     /// # Errors
@@ -221,7 +244,8 @@ impl Addresses {
         Ok(found.collect())
     }
 
-    fn add(&mut self, place: &AssignedAddress) -> Result<(), HostError> {
+    /// The description of an address as ours.
+    fn own_message(&self, place: &AssignedAddress) -> AddressMessage {
         let mut message = message(place.address, place.device);
         let origin = AddressProtocol::from(self.config.origin);
         message.attributes.push(AddressAttribute::Protocol(origin));
@@ -232,7 +256,11 @@ impl Addresses {
             let flags = AddressAttribute::Flags(AddressFlags::Nodad);
             message.attributes.push(flags);
         }
-        let request = RouteNetlinkMessage::NewAddress(message);
+        message
+    }
+
+    fn add(&mut self, place: &AssignedAddress) -> Result<(), HostError> {
+        let request = RouteNetlinkMessage::NewAddress(self.own_message(place));
         match self.rtnl.request(request, NLM_F_CREATE | NLM_F_EXCL) {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => {
                 Err(refused(&format!("add address {}", place.address), e))

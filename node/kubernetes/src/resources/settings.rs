@@ -23,7 +23,7 @@ pub(crate) struct FieldError(String);
 fn has_field(table: PolicyTable, key: &Key) -> bool {
     match key.name {
         // A user who may write a resource must not run programs on the members.
-        "updown" => false,
+        "updown" | "hook" => false,
         // `password` of a VpnUser stands for it.
         "password_file" => table != PolicyTable::Users,
         // Everybody who may read the resource would see it.

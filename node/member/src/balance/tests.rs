@@ -23,6 +23,7 @@ fn policy() -> Policy {
             outer: outer.iter().map(|net| net.parse().unwrap()).collect(),
             inner: Vec::new(),
             forwarded: None,
+            hook: None,
         }));
     policy
 }

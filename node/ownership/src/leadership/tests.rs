@@ -41,6 +41,7 @@ impl Scene {
             outer: Vec::new(),
             inner: Vec::new(),
             forwarded: None,
+            hook: None,
         };
         let mut policy = Policy::default();
         policy.gateways.extend((1..=3).map(gateway));

@@ -100,6 +100,7 @@ fn a_fixed_address_goes_to_nobody_else() {
         outer: vec![],
         inner: vec!["10.0.0.1/24".parse().unwrap()],
         forwarded: None,
+        hook: None,
     };
     let policy = Arc::new(Policy {
         pools,

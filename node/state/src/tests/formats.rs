@@ -25,6 +25,7 @@ fn begin() -> Vec<Command> {
             outer: vec!["192.0.2.1/24".parse().unwrap()],
             inner: vec![],
             forwarded: None,
+            hook: None,
         }],
         ..Policy::default()
     });

@@ -26,6 +26,7 @@ fn set_policy(state: &mut State, gateway: GatewayId, accounting: bool) {
             outer: vec![],
             inner: vec![],
             forwarded: None,
+            hook: None,
         }],
         ..Policy::default()
     };

@@ -176,6 +176,13 @@ fn gateways(writer: &mut MetricWriter<'_>, member: &RunningMember, policy: &Poli
     });
     let help = "Whether this member forwards for a virtual gateway without a lease.";
     writer.gauges("gateway_holdover", help, in_holdover)?;
+    let failures = member.route_hook_failures();
+    let hooks_up = ids.iter().map(|id| {
+        let is_failing = failures.contains_key(policy.gateway_name(*id));
+        (labels(*id), u32::from(!is_failing))
+    });
+    let help = "Whether this member's route hook for a virtual gateway succeeds, if there is one.";
+    writer.gauges("route_hook_up", help, hooks_up)?;
     let phases = coordinator.timeline.durations();
     writer.histograms(
         "takeover_phase_duration_seconds",

@@ -34,8 +34,7 @@ evergate_catalog::limits! {
     /// find room.
     const MAX_PER_CPU_SAS: u16 = 64;
 
-    /// Length of the path and arguments of an `updown` program, in bytes. Longer commands belong in
-    /// a script.
+    /// Length of the path and arguments of a hook, in bytes. Longer commands belong in a script.
     const MAX_COMMAND: usize = 1024;
 }
 
@@ -344,7 +343,7 @@ impl Validator<'_> {
             per_cpu_sas: c.per_cpu_sas,
             max_per_cpu_sas: c.max_per_cpu_sas,
             hw_offload: c.hw_offload.value,
-            updown: c.updown.map(|program| self.program(program)),
+            updown: c.updown.map(|program| self.program("updown", program)),
         }
     }
 
@@ -407,7 +406,7 @@ impl Validator<'_> {
 
     /// Validates a program with its arguments. The path must be absolute, so that it is independent
     /// of the working directory.
-    fn program(&mut self, command: Spanned<String>) -> String {
+    pub(crate) fn program(&mut self, key: &str, command: Spanned<String>) -> String {
         let text = command.get_ref();
         let words = shlex::split(text).unwrap_or_default();
         let is_for_shell = |word: &String| {
@@ -417,12 +416,12 @@ impl Validator<'_> {
         let has_path = words.first().is_some_and(|path| path.starts_with('/'));
         if !has_path || text.len() > MAX_COMMAND || text.contains('\0') {
             let message = format!(
-                "updown names no program, expected an absolute path and its arguments in up to {MAX_COMMAND} bytes"
+                "{key} names no program, expected an absolute path and its arguments in up to {MAX_COMMAND} bytes"
             );
             self.error(command.span(), message);
         } else if let Some(word) = words.iter().find(|word| is_for_shell(word)) {
             let message = format!(
-                "updown is run without a shell, so {word:?} would be an argument, expected \"/bin/sh -c '…'\""
+                "{key} is run without a shell, so {word:?} would be an argument, expected \"/bin/sh -c '…'\""
             );
             self.error(command.span(), message);
         }
