@@ -61,6 +61,9 @@ impl FormatVersion {
                 }
             }
         }
+        for gateway in policy.gateways.iter().filter(|g| g.hook.is_some()) {
+            settings.push((Self::SECOND, format!("gateways.{}.hook", gateway.name)));
+        }
         settings.into_iter().max()
     }
 }
