@@ -11,6 +11,7 @@
 
 mod flows;
 mod message;
+mod routes;
 mod store;
 mod table;
 mod topic;
@@ -92,9 +93,10 @@ impl Streams {
         parts: &Arc<ServiceParts>,
     ) -> Self {
         let routed = RoutedNetworks::default();
-        let mut all = Vec::new();
+        let routes = routes::Routes::open(Arc::clone(parts), Arc::clone(&routed));
+        let mut all = vec![TopicHandle::start(routes, replica)];
         if config.conntrack_sync {
-            let flows = flows::Flows::open(Arc::clone(parts), Arc::clone(&routed));
+            let flows = flows::Flows::open(Arc::clone(parts), routed);
             all.push(TopicHandle::start(flows, replica));
         }
         let streams = Self(all.into());
