@@ -10,6 +10,7 @@
 //! Nothing leaves the namespaces: there is no uplink and no default route, so
 //! traffic between protected hosts can only arrive through a tunnel.
 
+pub mod bgp;
 pub mod capture;
 pub mod cluster;
 pub mod collector;

@@ -3,6 +3,7 @@
 use super::datagram::{arrives, never_came};
 use super::two_sites::{FAR, PEERS, TwoSites};
 use anyhow::{Context, ensure};
+use evergate_cluster_tests::bgp::{self, Daemon, Event, Routers};
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::connection::Plane;
 use evergate_cluster_tests::lab::{Family, Lab};
@@ -11,7 +12,7 @@ use evergate_cluster_tests::process::Process;
 use evergate_cluster_tests::raw::socket;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
-use evergate_cluster_tests::{Result, secs, until, wire};
+use evergate_cluster_tests::{Result, patience, secs, until, wire};
 
 /// Starts BIRD with these protocols. It installs what it learns by BGP.
 fn bird(lab: &Lab, host: &str, id: u8, protocols: &str) -> Result<Process> {
@@ -232,38 +233,50 @@ fn a_handover_loses_nothing_that_is_routed_into_an_interface() -> Result<()> {
 }
 
 #[test]
-fn bgp_with_the_timers_of_bird_follows_a_handover() -> Result<()> {
-    let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
-        c.local_ts = vec!["169.254.1.1/32".into(), "10.7.0.0/16".into()];
-        c.remote_ts = vec!["169.254.1.2/32".into(), "10.10.2.0/24".into()];
-        c.actions += "\ninterface = \"aws1\"";
-        c.tables = "[interfaces.aws1]\naddresses = [\"169.254.1.2/30\"]\n".into();
-    })?;
-    trio.lab.ip("peer1", &format!("addr add {FAR} dev lo"))?;
-    trio.lab.ip("peer1", "addr add 169.254.1.1/30 dev ipsec0")?;
-    trio.up("g1")?;
-    let theirs = "protocol static { ipv4; route 10.7.0.0/16 blackhole; }\n\
-                  protocol bgp { local 169.254.1.1 as 64512; neighbor 169.254.1.2 as 65001; ipv4 { import all; export all; }; }";
-    let manual = include_str!("../../../docs/how-to/route-based.md");
-    let ours = manual
-        .split("protocol bgp aws")
-        .nth(1)
-        .context("no example")?;
-    let mut birds = vec![bird(&trio.lab, "peer1", 1, theirs)?];
-    for n in 0..MEMBERS {
-        birds.push(bird(
-            &trio.lab,
-            &host(n),
-            2,
-            &format!("protocol bgp aws{ours}"),
-        )?);
+fn routes_that_bird_or_frr_has_learnt_follow_the_gateway() -> Result<()> {
+    let mut trio = bgp::cluster(Pace::Patient, None)?;
+    let mut routers = Routers {
+        ours: Daemon::Frr,
+        far: Daemon::Bird,
+        helps: true,
+        bfd: false,
+    };
+    let daemons = routers.start(&mut trio)?;
+    let first = trio.active("g1")?;
+    let outcome = bgp::undergo(&mut trio, Event::Move((first + 1) % MEMBERS), secs(1))?;
+    trio.lost_nothing(&outcome.traffic)?;
+    let outcome = bgp::undergo(&mut trio, Event::Kill, secs(1))?;
+    ensure!(
+        outcome.gap() < Pace::Patient.longest_gap(),
+        "{:?}",
+        outcome.gap()
+    );
+    drop(daemons);
+
+    // Without graceful restart, either end would keep its old session for a minute or more.
+    (routers.ours, routers.far, routers.helps) = (Daemon::Bird, Daemon::Frr, false);
+    let daemons = routers.start(&mut trio)?;
+    let owner = trio.active("g1")?;
+    let standby = (owner + 1) % MEMBERS;
+    for to in [standby, owner] {
+        let outcome = bgp::undergo(&mut trio, Event::Move(to), secs(1))?;
+        let took = outcome.session.max(outcome.gap());
+        ensure!(took < secs(10) * patience(), "{took:?}");
     }
-    let pings = Pings::start(&trio.lab, "host", FAR, "0.1")?;
-    pings.run(5, secs(60))?;
-    let active = trio.active("g1")?;
-    trio.move_to(active, "g1", (active + 1) % MEMBERS)?;
-    // Without graceful restart, the far router keeps the old session for a minute or more.
-    pings.run(20, secs(25))?;
-    trio.lab.passed();
-    Ok(())
+
+    bgp::flood(&trio.lab, owner, 12_000)?;
+    let copies = |trio: &Trio| {
+        let list = ["ip", "route", "show", "table", "all", "proto", "184"];
+        let routes = trio.lab.exec(&host(standby), &list)?;
+        Ok::<usize, anyhow::Error>(routes.lines().count())
+    };
+    trio.doctor_says(owner, &["more than 10000 routes"])?;
+    until(secs(30), "a standby has the most copies", || {
+        Ok(copies(&trio)? == 10_000)
+    })?;
+    trio.lab.ip(&host(owner), "route flush table 100")?;
+    until(secs(30), "the copies go", || Ok(copies(&trio)? == 1))?;
+    ensure!(trio.active("g1")? == owner, "the gateway has moved");
+    drop(daemons);
+    trio.finish().map(drop)
 }

@@ -1,6 +1,7 @@
 //! Measurements of whole gateways, and the start of those that lie in single crates.
 
 mod availability;
+mod bgp;
 mod conntrack;
 mod distance;
 mod evenness;
@@ -48,6 +49,11 @@ pub(crate) enum Task {
     Flows(conntrack::flows::Args),
     /// The effect of one user's flood of UDP flows on the members and on another user
     FloodOfFlows(conntrack::flood::Args),
+    /// Gaps and losses of traffic that BGP routes, in moves and kills; needs bird2 and frr
+    ///
+    /// BIRD and FRR at either end, with and without graceful restart and BFD: 16 setups of about a
+    /// minute each. An old binary may take a minute for each event.
+    Bgp(bgp::Args),
     /// The gap after the death of the owner's host, with distant members and slow disks
     Distance(distance::Args),
     /// The losses of peers while a cluster has no majority, and when an owner is cut off
@@ -117,6 +123,7 @@ impl Task {
             Self::Connections(args) => conntrack::connections::run(&args),
             Self::Flows(args) => conntrack::flows::run(&args),
             Self::FloodOfFlows(args) => conntrack::flood::run(&args),
+            Self::Bgp(args) => bgp::run(&args),
             Self::Distance(args) => distance::run(args),
             Self::Availability(args) => availability::run(args),
             Self::Leases(args) => leases::run(args),
