@@ -45,8 +45,8 @@ evergate_catalog::limits! {
     /// Time for which a successor keeps a route of its predecessor that its own routing daemon does
     /// not learn. It is the usual restart time of BGP's graceful restart.
     const INHERITANCE: Duration = Duration::from_secs(120);
-    /// Least time for which a successor keeps the routes of its predecessor, and a new process those
-    /// of the last. Until then, a route of the daemon may be a stale one that is about to go.
+    /// Least time for which a successor keeps the routes of its predecessor, and a new process
+    /// those of the last. Until then, a route of the daemon may be a stale one that is about to go.
     const SETTLE: Duration = Duration::from_secs(10);
 }
 
