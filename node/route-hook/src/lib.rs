@@ -1,5 +1,5 @@
-//! Runs the operator's program that draws a gateway's traffic to this host, for a member and for the
-//! Kubernetes controller.
+//! Runs the operator's program that draws a gateway's traffic to this host, for a member and for
+//! the Kubernetes controller.
 //!
 //! The program's last argument is `announce`, `check` or `withdraw`. Each gateway has a task that
 //! runs one program at a time, so a program that hangs delays no other gateway. No tunnel and no

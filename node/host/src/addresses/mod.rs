@@ -191,8 +191,7 @@ impl Addresses {
         message.attributes.push(AddressAttribute::CacheInfo(times));
         let request = RouteNetlinkMessage::NewAddress(message);
         let done = self.rtnl.request(request, NLM_F_CREATE | NLM_F_REPLACE);
-        done.map(drop)
-            .map_err(|e| refused(&format!("set the lifetime of {}", place.address), e))
+        done.map_err(|e| refused(&format!("set the lifetime of {}", place.address), e))
     }
 
     /// Returns those of these addresses that are on any interface, whichever program added them.
