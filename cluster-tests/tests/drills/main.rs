@@ -42,6 +42,7 @@ mod cluster_reauthentication;
 mod cluster_recovery;
 mod cluster_resumption;
 mod cluster_roaming;
+mod cluster_routed;
 mod cluster_secrets;
 mod cluster_takeover;
 mod cluster_tcp;
