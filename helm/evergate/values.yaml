@@ -97,6 +97,8 @@ service:
 external:
   # A script, called with `announce` or `withdraw`. It runs in the controller's container.
   hook: ""
+  # Also call it with `check` every 10 s, and with `announce` again if that fails.
+  check: false
   # Further files beside it in /etc/evergate/external, by name.
   files: {}
   # The controller's image, with what the script needs: helm/build-image --variant debian.

@@ -14,6 +14,7 @@ external:
   image: &debian localhost/evergate:0.1.0-debian
   volumeMounts:
     - &bird {name: bird, mountPath: /run/bird}
+  check: true
   # The routes are a file so that BIRD still has them after a restart.
   hook: |
     #!/bin/sh
@@ -21,6 +22,10 @@ external:
     routes=/run/bird/$EVERGATE_GATEWAY.routes
     case $1 in
     announce) printf 'route %s unreachable;\n' $EVERGATE_OUTER 10.99.0.0/24 >"$routes" ;;
+    check)
+      birdc show route protocol gateways | grep -qF "${EVERGATE_OUTER%% *}"
+      exit
+      ;;
     withdraw) rm -f "$routes" ;;
     esac
     birdc configure | grep -q Reconfigur

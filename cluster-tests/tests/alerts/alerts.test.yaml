@@ -250,6 +250,25 @@ tests:
               runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetraceslost
   - interval: 1m
     input_series:
+      - series: 'evergate_route_hook_up{job="vpn", instance="a", gateway="g"}'
+        values: 1x30 0x30
+      - series: 'evergate_controller_route_hook_up{job="vpn", instance="b"}'
+        values: 1x30 0x30
+    alert_rule_test:
+      - {alertname: EvergateRouteHookFailing, eval_time: 29m}
+      - alertname: EvergateRouteHookFailing
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: vpn, instance: a, gateway: g}
+            exp_annotations:
+              summary: "The route hook of a fails: a gateway's traffic may go to another host."
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergateroutehookfailing
+          - exp_labels: {severity: critical, job: vpn, instance: b}
+            exp_annotations:
+              summary: "The route hook of b fails: a gateway's traffic may go to another host."
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergateroutehookfailing
+  - interval: 1m
+    input_series:
       - series: 'evergate_controller_api_up{job="vpn", instance="a"}'
         values: 1x30 0x30
       - series: 'evergate_controller_api_up{job="vpn", instance="b"}'

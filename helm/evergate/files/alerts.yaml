@@ -145,6 +145,14 @@ groups:
         annotations:
           summary: "Not all {{ $labels.kind }} are replicated: a takeover would lose the rest."
           runbook_url: http://localhost:3000/how-to/runbooks.html#evergatestatenotreplicated
+      - alert: EvergateRouteHookFailing
+        expr: evergate_route_hook_up == 0 or evergate_controller_route_hook_up == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The route hook of {{ $labels.instance }} fails: a gateway's traffic may go to another host."
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergateroutehookfailing
       - alert: EvergateTracesLost
         expr: rate(evergate_trace_spans_total{result=~"failed|dropped"}[10m]) > 0
         for: 15m

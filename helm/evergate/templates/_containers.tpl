@@ -31,6 +31,9 @@
     - --endpoints
     {{- else if $external }}
     - --hook=/etc/evergate/external/hook
+    {{- if .Values.external.check }}
+    - --hook-check
+    {{- end }}
     {{- end }}
     {{- if .Values.customResources }}
     - --custom-resources
