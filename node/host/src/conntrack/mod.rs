@@ -32,15 +32,8 @@ pub type TimedFlow = (FlowKey, FlowState, u32);
 /// Reads `net.netfilter.nf_conntrack_NAME` in the calling thread's network namespace. Returns `None`
 /// if the kernel has no connection tracking.
 pub fn setting(name: &str) -> Option<u32> {
-    fs::read_to_string(setting_path(name))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
-}
-
-fn setting_path(name: &str) -> String {
-    format!("/proc/sys/net/netfilter/nf_conntrack_{name}")
+    let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+    fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
 /// Writes entries, in the network namespace in which it was opened.

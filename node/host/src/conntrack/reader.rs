@@ -1,6 +1,6 @@
 //! Reads the kernel's entries: their changes as they happen, or all of them.
 
-use super::{FlowKey, FlowState, codec, messages, put, setting_path};
+use super::{FlowKey, FlowState, codec, messages, put};
 use crate::{rtnl, sys::set_option};
 use netlink_packet_core::{
     NLM_F_DUMP, NetlinkBuffer, NetlinkDeserializable, NetlinkHeader, Parseable,
@@ -14,7 +14,7 @@ use nix::{
     sys::socket::{MsgFlags, recv},
 };
 use std::{
-    fs, io,
+    io,
     os::fd::{AsFd, AsRawFd, BorrowedFd},
 };
 
@@ -24,8 +24,9 @@ evergate_catalog::limits! {
     const NOTIFICATION_ROOM: usize = 8 << 20;
 }
 
-/// The multicast groups for new, changed and removed entries.
-const GROUPS: [u32; 3] = [1, 2, 3];
+/// The multicast groups for new and changed entries, and that for removed ones.
+const CHANGES: [u32; 2] = [1, 2];
+const REMOVALS: u32 = 3;
 /// The size of the largest datagram of a dump.
 const DATAGRAM: usize = 32 << 10;
 
@@ -49,48 +50,36 @@ pub struct FlowEvents {
     buffer: Vec<u8>,
     /// The port whose changes are left out.
     own_port: u32,
-    /// Whether the kernel can report on entries that were made while nobody listened.
-    may_pause: bool,
 }
 
 impl FlowEvents {
-    /// Starts to listen, for changes that were not made from [this port](super::Conntrack::port).
-    ///
-    /// With `nf_conntrack_events = 2`, the default, the kernel never reports on an entry that was
-    /// made while it knew of no listener, and it forgets the listeners of all network namespaces
-    /// when those of one leave. So the setting is changed to 1, where that is possible.
+    /// Starts to listen for removals. Changes from [this port](super::Conntrack::port) are left out.
     ///
     /// # Errors
     /// If the kernel has no netfilter sockets.
     pub fn open(own_port: u32) -> io::Result<Self> {
-        let socket = rtnl::listen(NETLINK_NETFILTER, &GROUPS)?;
+        let socket = rtnl::listen(NETLINK_NETFILTER, &[REMOVALS])?;
         let room = i32::try_from(NOTIFICATION_ROOM).unwrap_or(i32::MAX);
         let set = |option| set_option(socket.as_fd(), libc::SOL_SOCKET, option, room);
         // In a user namespace the size is capped at `rmem_max`.
         set(libc::SO_RCVBUFFORCE).or_else(|_| set(libc::SO_RCVBUF))?;
-        let may_pause = match super::setting("events") {
-            Some(2) => fs::write(setting_path("events"), "1").is_ok(),
-            setting => setting == Some(1),
-        };
         Ok(Self {
             socket,
             buffer: vec![0; DATAGRAM],
             own_port,
-            may_pause,
         })
     }
 
-    /// Starts or renews the subscription. Or ends it, unless that would lose later notifications.
+    /// Starts or ends listening for new and changed entries. Removals are always listened for: by
+    /// default, the kernel never reports on an entry that was made while nobody listened at all.
     ///
     /// # Errors
     /// If the kernel refuses.
     pub fn listen(&self, is_wanted: bool) -> io::Result<()> {
-        GROUPS
-            .into_iter()
-            .try_for_each(|group| match is_wanted || !self.may_pause {
-                true => self.socket.add_membership(group),
-                false => self.socket.drop_membership(group),
-            })
+        CHANGES.into_iter().try_for_each(|group| match is_wanted {
+            true => self.socket.add_membership(group),
+            false => self.socket.drop_membership(group),
+        })
     }
 
     /// Reads up to `most` notifications without waiting.

@@ -3,6 +3,7 @@ use crate::nftables::{Expression, NftFamily, Nftables, Transaction};
 use evergate_netns::in_namespace;
 use std::{
     net::{SocketAddr, UdpSocket},
+    process::Command,
     time::Duration,
 };
 
@@ -39,6 +40,10 @@ fn flow(protocol: u8, original: [&str; 2], reply: [&str; 2]) -> TimedFlow {
 
 /// Makes the kernel track connections, and translate those that it is told to.
 fn track() {
+    let up = Command::new("ip")
+        .args(["link", "set", "lo", "up"])
+        .status();
+    assert!(up.unwrap().success());
     let mut rules = Transaction::default();
     rules.add_table(NftFamily::Inet, "t");
     for (chain, hook) in [("in", 0), ("local", 3), ("out", 4)] {
@@ -151,8 +156,6 @@ fn a_written_entry_translates_packets_and_its_end_is_reported() {
         let written = flow(17, [client, server], [server, translated]);
         let mut kernel = Conntrack::open().unwrap();
         let mut events = FlowEvents::open(kernel.port()).unwrap();
-        // As on a member that owns no gateway yet.
-        events.listen(false).unwrap();
         kernel.replace(&[written]).unwrap();
         events.listen(true).unwrap();
         kernel.renew(&[written]).unwrap();

@@ -60,7 +60,7 @@ pub(super) trait Topic: Send + 'static {
     /// The value of an entry.
     type Value: Clone + PartialEq + Serialize + DeserializeOwned;
 
-    /// The descriptor that is readable while notifications of the kernel wait.
+    /// The non-blocking socket that is readable while notifications of the kernel wait.
     fn notifications(&self) -> BorrowedFd<'_>;
 
     /// Reads notifications into the owned tables, and does a part of any other work that is due.

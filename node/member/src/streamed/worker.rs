@@ -20,18 +20,19 @@ use std::{
     collections::BTreeMap,
     future::pending,
     io,
-    os::fd::{AsFd, OwnedFd},
+    os::fd::OwnedFd,
     rc::Rc,
     sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 use tokio::{
-    io::{Interest, unix::AsyncFd},
+    io::Interest,
+    net::UdpSocket,
     runtime,
     sync::{Notify, broadcast, mpsc, oneshot, watch},
     task::{LocalSet, spawn_local, yield_now},
-    time::{sleep, sleep_until},
+    time::{sleep, sleep_until, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
 
@@ -91,6 +92,8 @@ struct Worker<T: Topic> {
     followers: RefCell<BTreeMap<String, Follower>>,
     /// Notified when the topic has work.
     wake: Notify,
+    /// Ends the pauses between attempts to open streams.
+    retry: Notify,
     status: Arc<Mutex<StreamStatus>>,
 }
 
@@ -113,6 +116,7 @@ pub(super) fn spawn<T: Topic>(
             flushes: Cell::new(0),
             followers: RefCell::default(),
             wake: Notify::new(),
+            retry: Notify::new(),
             status,
         });
         let tasks = LocalSet::new();
@@ -225,6 +229,7 @@ impl<T: Topic> Worker<T> {
         let number = self.flushes.get() + 1;
         self.flushes.set(number);
         self.send(Vec::from_iter(self.flush_message()));
+        self.retry.notify_waiters();
         let followers = self.followers.borrow();
         let Some(mut progress) = followers.get(member).map(|f| f.progress.clone()) else {
             return;
@@ -269,7 +274,7 @@ impl<T: Topic> Worker<T> {
                 true => FIRST_RETRY,
                 false => LAST_RETRY.min(pause * 2),
             };
-            sleep(pause).await;
+            let _ = timeout(pause, self.retry.notified()).await;
         }
     }
 
@@ -367,10 +372,9 @@ impl<T: Topic> Worker<T> {
 /// Waits until a descriptor is readable. It is watched only during the wait, so that further
 /// notifications within a batch do not wake the thread.
 async fn readable(descriptor: &OwnedFd) {
-    let interest = Interest::READABLE | Interest::ERROR;
     // After a failure, the caller reads once for each batch.
-    if let Ok(watched) = AsyncFd::with_interest(descriptor.as_fd(), interest) {
-        let _ = watched.ready(interest).await;
+    if let Ok(watched) = (descriptor.try_clone()).and_then(|d| UdpSocket::from_std(d.into())) {
+        let _ = watched.ready(Interest::READABLE | Interest::ERROR).await;
     }
 }
 

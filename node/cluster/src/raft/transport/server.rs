@@ -626,7 +626,7 @@ pub(crate) fn is_forming(raft: &Raft) -> bool {
 /// Waits for the first payload of a stream, which says what the rest are.
 async fn split_first(
     mut payloads: Streaming<Payload>,
-) -> Result<(bytes::Bytes, BoxStream<'static, bytes::Bytes>), Status> {
+) -> Result<(Bytes, BoxStream<'static, Bytes>), Status> {
     let first = time::timeout(STALL, payloads.message())
         .await
         .map_err(|_| Status::deadline_exceeded("no message received"))??

@@ -70,7 +70,6 @@ impl Flows {
     pub(super) fn open(parts: Arc<ServiceParts>, routed: RoutedNetworks) -> io::Result<Self> {
         let kernel = Conntrack::open()?;
         let events = FlowEvents::open(kernel.port())?;
-        events.listen(false)?;
         Ok(Self {
             source: Source::new(events, Tunnels::new(parts, routed)),
             replicas: Replicas::new(kernel),
@@ -110,7 +109,7 @@ impl Topic for Flows {
             Stage::Served => self.replicas.promote(gateway),
             Stage::Released => self.replicas.demote(gateway),
         }
-        self.source.follow_ownership(tables, stage == Stage::Served);
+        self.source.enter(stage, tables);
     }
 
     fn problems(&self) -> Vec<String> {

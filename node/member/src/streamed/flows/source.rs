@@ -3,7 +3,7 @@
 //! Notifications bring changes at once. A scan of the kernel's table finds what they miss: flows
 //! from before the start, flows that were lost in an overflow, and flows that had no room.
 
-use super::{Flow, FlowTables, capacity, tunnels::Tunnels};
+use super::{Flow, FlowTables, Stage, capacity, tunnels::Tunnels};
 use evergate_host::conntrack::{
     self, FlowChange, FlowDump, FlowEvents, FlowKey, FlowState, ProtocolState, Reading,
 };
@@ -54,19 +54,19 @@ impl Source {
     }
 
     /// Adapts to a change of the owned gateways.
-    pub(super) fn follow_ownership(&mut self, tables: &FlowTables, has_more: bool) {
+    pub(super) fn enter(&mut self, stage: Stage, tables: &FlowTables) {
         let owns = tables.values().any(|table| table.is_owned);
         self.note(self.events.listen(owns));
         // The round of a scan that has begun does not include a new table.
-        let was_scanning = self.scan.take().is_some();
-        if !owns {
-            (self.next_scan, self.failure, self.shares) = (None, None, Shares::default());
-            return;
-        }
-        if has_more || was_scanning {
+        if self.scan.take().is_some() || stage == Stage::Served {
             self.next_scan = Some(Instant::now());
         }
-        self.shares.recount(tables);
+        match stage {
+            // A takeover does not wait for the count.
+            Stage::Acquired => self.shares.capacity = capacity(),
+            _ if owns => self.shares.recount(tables),
+            _ => (self.next_scan, self.failure, self.shares) = (None, None, Shares::default()),
+        }
     }
 
     /// Reads some notifications, and returns whether none is left.
@@ -114,7 +114,6 @@ impl Source {
     }
 
     fn begin_scan(&mut self, tables: &mut FlowTables) -> io::Result<()> {
-        self.events.listen(true)?;
         self.scan = Some(FlowDump::begin()?);
         self.shares.has_refused = false;
         for table in tables.values_mut().filter(|table| table.is_owned) {
