@@ -172,6 +172,11 @@ spec:
                       - iptfs
                       - pass
                       type: string
+                    netmap:
+                      additionalProperties:
+                        type: string
+                      description: "One-to-one NAT: networks of ours, each with the prefix of the same length in `local_ts` that the peer sees in its place: `{ \"10.0.0.0/24\" = \"172.31.1.0/24\" }`."
+                      type: object
                     perCpuSas:
                       description: "If the peer agrees, negotiate a Child SA for each CPU (RFC 9611), so that its traffic can use all of them. Default: false."
                       type: boolean
@@ -226,6 +231,11 @@ spec:
                         Its bits must not overlap the `mark` of `[dataplane]`; with `xfrm`, the remaining
                         bits come from the inner packet.
                       type: string
+                    snat:
+                      additionalProperties:
+                        type: string
+                      description: "Source NAT: networks of ours, each with the address in `local_ts` that the peer sees in its place: `{ \"10.0.0.0/16\" = \"172.31.0.1\" }`."
+                      type: object
                     startAction:
                       description: "`\"start\"`: initiate. `\"trap\"`: initiate on the first matching packet; packets are dropped until the SA is up. In both cases, if the peer narrows the selectors, further Child SAs follow. Requires a single address or a name in `remote_addrs`, except for a mesh. Failed attempts are retried after 1 s, doubling up to 60 s, with jitter of a quarter either way. Default: \"none\"."
                       enum:
@@ -1023,7 +1033,7 @@ spec:
                   type: string
                 type: array
               masquerade:
-                description: "Masquerade packets from the pool's addresses with the member's own address. Default: false."
+                description: "Masquerade packets from the pool's addresses with an address of the peer's gateway, or else of the member. Default: false."
                 type: boolean
               nbns:
                 description: NetBIOS name servers (WINS).
