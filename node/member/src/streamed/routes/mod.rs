@@ -40,7 +40,7 @@ use tunnels::Tunnels;
 evergate_catalog::limits! {
     /// Learnt routes that follow a gateway. Of more, those to the widest networks do.
     const ROUTES: usize = 10_000;
-    /// BGP sessions of a gateway that a successor has reset.
+    /// BGP sessions of a gateway that a successor has reset. Further ones end by their hold timers.
     const SESSIONS: usize = 4096;
     /// Time for which a successor keeps a route of its predecessor that its own routing daemon does
     /// not learn. It is the usual restart time of BGP's graceful restart.
