@@ -92,8 +92,9 @@ table! {
         /// The leader's setting counts, so give all members the same.
         #[default(true)]
         rebalance: bool,
-        /// Whether the kernel's connection tracking is replicated for traffic through tunnels, so that
-        /// [connections survive](../how-to/connections.md) a takeover. Give all members the same.
+        /// Whether the kernel's connection tracking is replicated for traffic through tunnels, so
+        /// that [connections survive](../how-to/connections.md) a takeover. Give all members the
+        /// same.
         #[default(true)]
         conntrack_sync: bool,
         /// Maximum number of other members' Child SAs that this member keeps [ready for a

@@ -29,8 +29,8 @@ const AT_ONCE: usize = 64;
 /// A flow to write, with its timeout in seconds.
 pub type TimedFlow = (FlowKey, FlowState, u32);
 
-/// Reads `net.netfilter.nf_conntrack_NAME` in the calling thread's network namespace. Returns `None`
-/// if the kernel has no connection tracking.
+/// Reads `net.netfilter.nf_conntrack_NAME` in the calling thread's network namespace. Returns
+/// `None` if the kernel has no connection tracking.
 pub fn setting(name: &str) -> Option<u32> {
     let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
     fs::read_to_string(path).ok()?.trim().parse().ok()

@@ -53,7 +53,8 @@ pub struct FlowEvents {
 }
 
 impl FlowEvents {
-    /// Starts to listen for removals. Changes from [this port](super::Conntrack::port) are left out.
+    /// Starts to listen for removals. Changes from [this port](super::Conntrack::port) are left
+    /// out.
     ///
     /// # Errors
     /// If the kernel has no netfilter sockets.

@@ -48,8 +48,8 @@ pub(super) struct Flow {
 
 type FlowTables = Tables<FlowKey, Flow>;
 
-/// The number of entries that the kernel may have for the sake of replication. The rest of its table
-/// is left to the host's own connections.
+/// The number of entries that the kernel may have for the sake of replication. The rest of its
+/// table is left to the host's own connections.
 fn capacity() -> usize {
     // Zero stands for no limit.
     let most = conntrack::setting("max").filter(|most| *most > 0);

@@ -210,8 +210,8 @@ impl Replicas {
     }
 }
 
-/// Whether the packets of a flow pass this host. A flow from one gateway's tunnel into another's can
-/// pass two members, and neither may touch its entry for the other's sake.
+/// Whether the packets of a flow pass this host. A flow from one gateway's tunnel into another's
+/// can pass two members, and neither may touch its entry for the other's sake.
 fn is_live(tables: &FlowTables, key: &FlowKey) -> bool {
     tables.values().any(|t| t.is_owned && t.get(key).is_some())
 }

@@ -167,8 +167,8 @@ impl Source {
         }
     }
 
-    /// Updates a flow, or adds it to its gateways. A flow stays while the kernel has it, also if its
-    /// tunnel or route is gone for a while.
+    /// Updates a flow, or adds it to its gateways. A flow stays while the kernel has it, also if
+    /// its tunnel or route is gone for a while.
     fn set(&mut self, key: FlowKey, state: FlowState, tables: &mut FlowTables) {
         let mut is_known = false;
         for table in tables.values_mut().filter(|table| table.is_owned) {
