@@ -46,7 +46,7 @@ mod tests {
         let is_warned = |gateway: &str, part: &str| {
             let pool = "[pools.p]\naddrs = '10.9.0.0/24'\nmasquerade = true";
             let all = said(&format!(
-                "{pool}\n[gateways.g]\nouter = ['192.0.2.2/24']\n{gateway}"
+                "{pool}\n[gateways.g]\nouter = ['192.0.2.2/32']\n{gateway}"
             ));
             all.iter()
                 .any(|(table, text)| table == "pool.p" && text.contains(part))
