@@ -1,9 +1,12 @@
 //! NAT in tunnels: the peer sees other addresses, and its connections survive the loss of a member.
 
+use crate::kernel_plane::in_kernel;
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Trio, host};
-use evergate_cluster_tests::duo::C1;
-use evergate_cluster_tests::lab::{Lab, inside};
+use evergate_cluster_tests::connection::Connection;
+use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::lab::{Family, Lab, inside};
+use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, millis, secs, until};
 use std::io::{Read, Write};
@@ -47,22 +50,9 @@ fn talk([server, client]: &[TcpStream; 2]) -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn translated_connections_survive_a_move_and_a_kill() -> Result<()> {
-    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |c| {
-        c.remote_ts = vec!["10.202.0.0/24".into(), "fd00:202::/64".into()];
-    })?;
-    let child = format!("[connections.{C1}.children.{C1}]\n");
-    for n in 0..MEMBERS {
-        trio.lab.exec(&host(n), &["nft", FIREWALL])?;
-        trio.members[n].reconfigure(&child, &format!("{child}{NAT}"))?;
-        trio.members[n].spawn(&[])?;
-    }
-    trio.all_serve()?;
-    trio.up(G)?;
-    let first = trio.active(G)?;
-
-    let (lab, [peer4, peer6]) = (&trio.lab, inside(1));
+/// Opens connections through each translation of the gateway on the host `owner`.
+fn open_translated(lab: &Lab, owner: &str) -> Result<Vec<[TcpStream; 2]>> {
+    let [peer4, peer6] = inside(1);
     let (inwards, outwards) = (("peer1", "host"), ("host", "peer1"));
     let mut connections = Vec::new();
     let mut open = |hosts: (&str, &str), to: &str, seen_as: &str| -> Result<()> {
@@ -84,19 +74,40 @@ fn translated_connections_survive_a_move_and_a_kill() -> Result<()> {
     open(outwards, &peer4, "10.202.0.1")?;
 
     // A packet to the hiding address that belongs to no flow is dropped, whatever the routes say.
-    lab.ip(&host(first), "route add 10.202.0.1 via 10.10.2.10")?;
+    lab.ip(owner, "route add 10.202.0.1 via 10.10.2.10")?;
     let hiding: SocketAddr = "10.202.0.1:9".parse()?;
     until(secs(20), "the packet is dropped", || {
         lab.on("peer1", || {
             Ok(TcpStream::connect_timeout(&hiding, millis(50)).is_ok())
         })?;
         let list = "list chain inet evergate-tunnelnat-evergate0 untranslated";
-        let rules = lab.exec(&host(first), &["nft", list])?;
+        let rules = lab.exec(owner, &["nft", list])?;
         Ok(rules
             .lines()
             .any(|rule| rule.contains("10.202.0.1 ") && !rule.contains("packets 0 ")))
     })?;
 
+    Ok(connections)
+}
+
+fn asks_for_translated(c: &mut Connection) {
+    c.remote_ts = vec!["10.202.0.0/24".into(), "fd00:202::/64".into()];
+}
+
+#[test]
+fn translated_connections_survive_a_move_and_a_kill() -> Result<()> {
+    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), asks_for_translated)?;
+    let child = format!("[connections.{C1}.children.{C1}]\n");
+    for n in 0..MEMBERS {
+        trio.lab.exec(&host(n), &["nft", FIREWALL])?;
+        trio.members[n].reconfigure(&child, &format!("{child}{NAT}"))?;
+        trio.members[n].spawn(&[])?;
+    }
+    trio.all_serve()?;
+    trio.up(G)?;
+    let first = trio.active(G)?;
+
+    let connections = open_translated(&trio.lab, &host(first))?;
     let second = (first + 1) % MEMBERS;
     trio.move_to(first, G, second)?;
     connections.iter().try_for_each(talk)?;
@@ -104,4 +115,36 @@ fn translated_connections_survive_a_move_and_a_kill() -> Result<()> {
     trio.active(G)?;
     connections.iter().try_for_each(talk)?;
     trio.finish().map(drop)
+}
+
+/// Translates on a standalone member.
+fn translates_alone(change: impl Fn(&mut Setup)) -> Result<()> {
+    let mut setup = Setup::new(Family::V4);
+    asks_for_translated(&mut setup.peer);
+    setup.gateway = setup.peer.mirrored();
+    setup.gateway.actions = NAT.into();
+    change(&mut setup);
+    let duo = Duo::start(&setup)?;
+    duo.peer.initiate(C1, C1)?;
+    drop(open_translated(&duo.lab, "gw")?);
+    duo.finish().map(drop)
+}
+
+#[test]
+fn a_route_based_child_translates() -> Result<()> {
+    translates_alone(|setup| {
+        setup.gateway.actions += "interface = 'site'";
+        setup.gateway.tables =
+            "[interfaces.site]\nroutes = ['10.10.1.0/24', 'fd00:10:1::/64']\n".into();
+    })
+}
+
+#[test]
+#[ignore = "needs a kernel with ESP: runs in the guest"]
+fn the_kernels_data_plane_translates() -> Result<()> {
+    translates_alone(|setup| {
+        in_kernel(&mut setup.gateway);
+        in_kernel(&mut setup.peer);
+        setup.esp = Esp::Kernel;
+    })
 }
