@@ -176,7 +176,7 @@ impl Routes {
     /// Brings the routed networks and the kernel's copies up to date.
     fn update_routes(&mut self, now: Instant, tables: &RouteTables) {
         for (gateway, inheritance) in &mut self.owned {
-            inheritance.expire(now, |to| self.survey.has_learnt(*gateway, to));
+            inheritance.expire(now, *gateway, &self.survey);
         }
         let routed = plan::routed(&self.survey, &self.owned);
         let wanted = plan::copies(tables, &self.owned, &routed, &self.survey, &self.tunnels);
@@ -276,9 +276,8 @@ impl Topic for Routes {
                     (Key::Route(to), Value::Route(path)) => Some((*to, path.clone())),
                     _ => None,
                 });
-                let routes = routes.collect();
-                let inheritance = Inheritance { since: now, routes };
-                self.owned.insert(gateway, inheritance);
+                self.owned
+                    .insert(gateway, Inheritance::new(now, routes.collect()));
                 self.sessions.acquire(gateway, tables);
             }
             Stage::Served => return self.sessions.serve(gateway, now),
@@ -298,6 +297,14 @@ impl Topic for Routes {
             let name = self.parts.policy.load().gateway_name(*gateway).to_owned();
             format!("more than {ROUTES} routes lead into the interfaces of gateway {name}, and only those to the widest networks follow it: limit what the routing daemon accepts")
         });
+        let unattended = self
+            .owned
+            .iter()
+            .filter(|(_, owned)| owned.is_unattended(Instant::now()));
+        let unattended = unattended.map(|(gateway, _)| {
+            let name = self.parts.policy.load().gateway_name(*gateway).to_owned();
+            format!("the routing daemon has learnt none of the routes that gateway {name} had on its former owner, and their copies end {} s after the move: check the daemon and its sessions", INHERITANCE.as_secs())
+        });
         let shared = self.survey.shared.iter().map(|name| {
             format!("the routes into interface {name} follow no gateway, because several can have its SAs: set local_addrs of its connections to the addresses of one")
         });
@@ -310,7 +317,11 @@ impl Topic for Routes {
             let error = error.as_ref()?;
             Some(format!("this member cannot {what}: {error}"))
         });
-        overflowed.chain(shared).chain(errors).collect()
+        overflowed
+            .chain(unattended)
+            .chain(shared)
+            .chain(errors)
+            .collect()
     }
 }
 

@@ -6,34 +6,89 @@ use super::{
     tunnels::Tunnels,
 };
 use evergate_host::routing_tables::{COPY_METRIC, Destination};
-use evergate_model::{GatewayId, prefix::PrefixMap};
-use std::{collections::BTreeMap, time::Instant};
+use evergate_model::{GatewayId, InterfaceId, prefix::PrefixMap};
+use ipnet::IpNet;
+use std::{collections::BTreeMap, iter::successors, time::Instant};
 
 /// The routes that an owner has from its predecessor, and still needs.
 #[derive(Debug)]
 pub(super) struct Inheritance {
-    pub(super) since: Instant,
+    since: Instant,
     pub(super) routes: BTreeMap<Destination, Path>,
+    was_empty: bool,
+    /// When this host's daemon first had a route of a family (IPv6 or not) into an interface.
+    sessions: BTreeMap<(InterfaceId, bool), Instant>,
 }
 
 /// The inheritance of each gateway that this process owns.
 pub(super) type Inheritances = BTreeMap<GatewayId, Inheritance>;
 
 impl Inheritance {
+    pub(super) fn new(since: Instant, routes: BTreeMap<Destination, Path>) -> Self {
+        Self {
+            since,
+            was_empty: routes.is_empty(),
+            routes,
+            sessions: BTreeMap::new(),
+        }
+    }
+
     /// Drops the routes that this host's daemon has taken over, or all once their time is up.
-    pub(super) fn expire(&mut self, now: Instant, is_learnt: impl Fn(Destination) -> bool) {
+    ///
+    /// The daemon has taken over an interface some time after it has learnt any route there: the
+    /// routes that it lacks then were withdrawn. And a copy into a dead tunnel must not stay ahead
+    /// of a wider route into another.
+    pub(super) fn expire(&mut self, now: Instant, gateway: GatewayId, survey: &Survey) {
+        if self.routes.is_empty() && !self.is_unattended(now) {
+            return;
+        }
+        for session in survey
+            .learnt(gateway)
+            .flat_map(|(to, path)| sessions(to, path))
+        {
+            self.sessions.entry(session).or_insert(now);
+        }
         if now >= self.since + INHERITANCE {
             self.routes.clear();
         } else if now >= self.since + SETTLE {
-            self.routes.retain(|to, _| !is_learnt(*to));
+            let has_settled = |session| {
+                self.sessions
+                    .get(&session)
+                    .is_some_and(|at| now >= *at + SETTLE)
+            };
+            self.routes.retain(|to, path| {
+                let mut wider = successors(Some(to.1), IpNet::supernet);
+                !wider.any(|network| survey.has_learnt(gateway, (to.0, network)))
+                    && !sessions(*to, path).any(has_settled)
+            });
         }
     }
 
     /// The next time at which [`Self::expire`] may drop routes by itself.
     pub(super) fn due(&self, now: Instant) -> Option<Instant> {
-        let mut times = [self.since + SETTLE, self.since + INHERITANCE].into_iter();
-        times.find(|at| *at > now && !self.routes.is_empty())
+        let settled = self
+            .sessions
+            .values()
+            .chain([&self.since])
+            .map(|at| *at + SETTLE);
+        let times = settled.chain([self.since + INHERITANCE]);
+        times
+            .filter(|at| *at > now && !self.routes.is_empty())
+            .min()
     }
+
+    /// Whether the predecessor's daemon had routes, and this host's has had time but has learnt
+    /// none.
+    pub(super) fn is_unattended(&self, now: Instant) -> bool {
+        !self.was_empty && self.sessions.is_empty() && now >= self.since + SETTLE
+    }
+}
+
+/// The keys of [`Inheritance::sessions`] that a route belongs to.
+fn sessions(to: Destination, path: &Path) -> impl Iterator<Item = (InterfaceId, bool)> {
+    path.hops
+        .keys()
+        .map(move |hop| (*hop, to.1.addr().is_ipv6()))
 }
 
 /// The routes that a successor needs: those learnt here, and those inherited.

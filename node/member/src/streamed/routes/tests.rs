@@ -42,10 +42,7 @@ fn survey_of(routes: impl IntoIterator<Item = TableRoute>) -> Survey {
 
 fn inherited(from: &Survey, gateway: GatewayId) -> Inheritance {
     let routes = from.learnt(gateway).map(|(to, path)| (to, path.clone()));
-    Inheritance {
-        since: Instant::now(),
-        routes: routes.collect(),
-    }
+    Inheritance::new(Instant::now(), routes.collect())
 }
 
 /// The tables of a standby of the first gateway.
@@ -108,13 +105,30 @@ fn an_inherited_route_is_passed_on_until_it_is_learnt_or_its_time_is_up() {
     ]);
     let here = survey_of([route("10.7.0.0/16", 32, &[2])]);
     let mut inheritance = inherited(&owner, FIRST);
-    let since = inheritance.since;
+    let since = Instant::now();
     for (age, kept, passed) in [(Duration::ZERO, 2, 2), (SETTLE, 1, 2), (INHERITANCE, 0, 1)] {
-        inheritance.expire(since + age, |to| here.has_learnt(FIRST, to));
+        inheritance.expire(since + age, FIRST, &here);
         assert_eq!(inheritance.routes.len(), kept);
         assert_eq!(plan::passed_on(FIRST, &here, &inheritance).count(), passed);
         assert_eq!(inheritance.due(since + age).is_some(), kept > 0);
     }
+}
+
+#[test]
+fn a_copy_ends_soon_if_its_route_was_withdrawn_or_another_tunnel_covers_it() {
+    let [withdrawn, covered, kept] = [("10.8.0.0/16", 1), ("10.7.6.0/24", 2), ("10.9.0.0/16", 2)]
+        .map(|(network, device)| route(network, 32, &[device]));
+    let mut inheritance = inherited(&survey_of([withdrawn, covered, kept]), FIRST);
+    let (since, here) = (Instant::now(), survey_of([route("10.7.0.0/16", 32, &[1])]));
+    assert!(inheritance.is_unattended(since + SETTLE));
+    for age in [Duration::ZERO, SETTLE] {
+        inheritance.expire(since + age, FIRST, &here);
+    }
+    assert_eq!(
+        Vec::from_iter(inheritance.routes.keys()),
+        [&to("10.9.0.0/16")]
+    );
+    assert!(!inheritance.is_unattended(since + SETTLE));
 }
 
 #[test]
