@@ -37,6 +37,9 @@ evergate_catalog::limits! {
     /// Time for which a route hook's `withdraw` is retried. The successor has replaced the
     /// announcement by then, or the program is gone.
     const WITHDRAWING: Duration = Duration::from_secs(600);
+    /// Time that a route hook's `withdraw` may still take once the gateway is served here again.
+    /// Its `announce` waits meanwhile.
+    const LAST_WITHDRAWAL: Duration = Duration::from_secs(2);
     /// Time that shutdown waits for route hooks. The next process runs the withdrawals that are
     /// left.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -135,7 +138,17 @@ impl RouteHooks {
             let now = wanted.borrow_and_update().clone();
             let attempted = self.record.get(&gateway);
             if let Some(owed) = attempted.filter(|known| Some(known) != now.as_ref()) {
-                self.withdraw(&owed, &mut wanted).await;
+                let mut returned = wanted.clone();
+                let overdue = async {
+                    if returned.wait_for(Option::is_some).await.is_err() {
+                        pending::<()>().await;
+                    }
+                    sleep(LAST_WITHDRAWAL).await;
+                };
+                tokio::select! {
+                    () = self.withdraw(&owed, &mut wanted) => {}
+                    () = overdue => {}
+                }
                 self.failures.lock().remove(&gateway);
                 self.record.set(&gateway, None).await;
                 continue;

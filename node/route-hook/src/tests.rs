@@ -5,10 +5,11 @@ use std::fs;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-/// Logs its calls. A file `fail-VERB` or `hang-GATEWAY` makes it misbehave.
+/// Logs its calls. A file `fail-VERB`, `slow-VERB` or `hang-GATEWAY` makes it misbehave.
 const SCRIPT: &str = r#"cd "$0"
 [ $1 = check ] || echo "$1 $EVERGATE_GATEWAY $EVERGATE_EPOCH" >>log
 [ ! -e hang-$EVERGATE_GATEWAY ] || [ $1 = withdraw ] || { sleep 60 & echo $! >pid; wait; }
+[ ! -e slow-$1 ] || sleep 60
 [ ! -e fail-$1 ] || { echo "$EVERGATE_MEMBER may not have $EVERGATE_OUTER"; exit 3; }"#;
 
 struct Host(TempDir);
@@ -129,4 +130,16 @@ async fn a_withdrawal_is_retried_until_the_gateway_is_back() {
     served.unbounded_send(vec![host.gateway("a", 3)]).unwrap();
     host.has_run("announce a 3", 1).await;
     assert!(hooks.failures().is_empty());
+}
+
+#[tokio::test]
+async fn a_withdrawal_that_hangs_is_killed_when_the_gateway_is_back() {
+    let host = Host::with(&["slow-withdraw"]);
+    let (_, served, _) = host.start(vec![host.gateway("a", 1)]);
+    host.has_run("announce a 1", 1).await;
+    served.unbounded_send(Vec::new()).unwrap();
+    host.has_run("withdraw a 1", 1).await;
+    served.unbounded_send(vec![host.gateway("a", 3)]).unwrap();
+    let announced = timeout(DEADLINE / 2, host.has_run("announce a 3", 1));
+    announced.await.unwrap();
 }
