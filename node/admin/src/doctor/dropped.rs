@@ -14,6 +14,9 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// Minimum number of drops worth reporting.
 const MANY: u64 = 5;
 
+/// The packets of a routing daemon without a session, for BGP and BFD, in the time of a report.
+const ATTEMPTS: u64 = 30;
+
 /// Drop reasons that affect legitimate traffic, with their usual causes.
 const REASONS: [(&str, &str); 6] = [
     (
@@ -75,19 +78,25 @@ impl Dropped {
         seen[1] = now;
     }
 
-    /// Describes recent drops.
-    pub(super) fn lately(&self, drops: &Drops) -> Vec<(Severity, String)> {
-        self.since(&counts(drops))
+    /// Describes recent drops. `idle` is the number of addresses of tunnel interfaces whose SAs may
+    /// be on another member. A routing daemon keeps trying to reach its neighbour from those.
+    pub(super) fn lately(&self, drops: &Drops, idle: usize) -> Vec<(Severity, String)> {
+        self.since(&counts(drops), idle as u64)
     }
 
-    fn since(&self, now: &DropCounts) -> Vec<(Severity, String)> {
+    fn since(&self, now: &DropCounts, idle: u64) -> Vec<(Severity, String)> {
         let seen = self.0.lock();
         let of = |counts: &DropCounts, reason: &str| counts.get(reason).copied().unwrap_or(0);
         let said = REASONS.iter().filter_map(|(reason, advice)| {
             let more = of(now, reason).saturating_sub(of(&seen[0], reason));
             let text =
                 format!("{more} packets were dropped in the last seconds ({reason}): {advice}");
-            (more >= MANY).then_some((Severity::Warning, text))
+            let expected = if *reason == "no_child" {
+                idle * ATTEMPTS
+            } else {
+                0
+            };
+            (more >= MANY + expected).then_some((Severity::Warning, text))
         });
         said.collect()
     }
@@ -104,14 +113,15 @@ mod tests {
         for n in [70, 90] {
             dropped.note(counts(n));
         }
-        assert_eq!(dropped.since(&counts(74)), []);
-        let said = dropped.since(&counts(95));
+        assert_eq!(dropped.since(&counts(74), 0), []);
+        let said = dropped.since(&counts(95), 0);
         assert!(
             said.len() == 1 && said[0].1.starts_with("25 packets"),
             "{said:?}"
         );
+        assert_eq!(dropped.since(&counts(95), 1), []);
         dropped.note(counts(95));
         dropped.note(counts(95));
-        assert_eq!(dropped.since(&counts(96)), []);
+        assert_eq!(dropped.since(&counts(96), 0), []);
     }
 }

@@ -54,12 +54,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     add(Subject::Tunnel, without_child(node, &policy));
     add(Subject::Tunnel, without_address(node, &policy));
     add(Subject::Tunnel, refused(node, &policy));
-    add(
-        Subject::Packets,
-        doctor
-            .dropped
-            .lately(&node.gateways.parts.plane.totals().drops),
-    );
+    add(Subject::Packets, dropped(node, doctor, &policy));
     add(Subject::Packets, masquerading(doctor, &policy));
     add(Subject::Certificate, authority(node));
     let of_api = doctor.tls.iter().flat_map(|tls| tls.failures(node));
@@ -128,6 +123,15 @@ fn not_streamed(node: &RunningMember) -> Vec<(Severity, String)> {
     let all = node.streams.status().into_iter();
     let problems = all.flat_map(|(_, status)| status.problems);
     problems.map(|text| (Severity::Warning, text)).collect()
+}
+
+fn dropped(node: &RunningMember, doctor: &Doctor, policy: &Policy) -> Vec<(Severity, String)> {
+    let is_standby = node.gateways.all().len() < policy.gateways.len();
+    let idle = policy.interfaces.iter().filter(|_| is_standby);
+    let drops = node.gateways.parts.plane.totals().drops;
+    doctor
+        .dropped
+        .lately(&drops, idle.map(|i| i.addresses.len()).sum())
 }
 
 fn lost_lines(doctor: &Doctor) -> Vec<(Severity, String)> {
