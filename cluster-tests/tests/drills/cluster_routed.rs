@@ -91,9 +91,6 @@ fn a_former_owner_stops_attracting_traffic_however_it_fails() -> Result<()> {
     };
     let mut trio = Trio::unstarted(Esp::InUdp, gateway, |c| c.remote = "203.0.113.1".into())?;
     let birds = behind_router(&mut trio.lab)?;
-    for n in 0..MEMBERS {
-        trio.configure_member(n, "outer_interface = 'lo'")?;
-    }
     trio.start_members(&[WITH_FENCER])?;
     let first = sole_announcer(&trio.lab, None)?;
     let (sas, flow) = (trio.up(G)?, trio.traffic(Family::V4, 20)?);
@@ -120,9 +117,14 @@ fn a_former_owner_stops_attracting_traffic_however_it_fails() -> Result<()> {
     trio.has_caught_up(stopped)?;
 
     trio.cut(cut, true)?;
-    let dead = successor(&trio, cut)?;
+    let unplugged = successor(&trio, cut)?;
     trio.cut(cut, false)?;
     trio.has_caught_up(cut)?;
+
+    // The members still reach each other, so only the owner's own check can move the gateway.
+    trio.lab
+        .ip(ROUTER, &format!("link set seg{unplugged} down"))?;
+    let dead = successor(&trio, unplugged)?;
 
     // A host that dies withdraws nothing. Without BFD its route would stay for four minutes.
     birds[dead].signal(Signal::SIGSTOP)?;

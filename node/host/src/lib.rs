@@ -46,7 +46,7 @@ mod watch;
 
 pub use addresses::{
     ANNOUNCEMENTS, AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer,
-    AssignedAddress,
+    AssignedAddress, LOOPBACK,
     conflict::{AddressUse, ConflictSocket},
 };
 pub use clock::boot_time;

@@ -69,9 +69,9 @@ impl UplinkProbe {
         })
     }
 
-    /// Returns the next hop of outer packets from an address of this host to a peer.
-    pub fn next_hop(&mut self, from: IpAddr, to: IpAddr) -> NextHop {
-        let route = match self.rtnl.get(route_query(Some(from), to, self.mark)) {
+    /// Returns the next hop of outer packets to a peer, from an address of this host or from any.
+    pub fn next_hop(&mut self, from: Option<IpAddr>, to: IpAddr) -> NextHop {
+        let route = match self.rtnl.get(route_query(from, to, self.mark)) {
             Ok(Some(Message::NewRoute(route))) => route,
             // Each kind of route that discards packets has an error number of its own.
             Err(e) if e.raw_os_error().is_some() => return NextHop::None,

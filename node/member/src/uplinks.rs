@@ -13,11 +13,12 @@ use crate::{addresses::addresses, cluster::MemberContext, progress::ProgressWatc
 use evergate_catalog::log;
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
-    HostLink, boot_time, host_links,
+    HostLink, LOOPBACK, boot_time, host_links,
     uplink::{Neighbour, NextHop, UplinkProbe},
 };
 use evergate_ike::policy::{Connection, GatewayConfig, Policy};
 use evergate_ownership::placement::{Impairment, UplinkHealth, UplinkHealthTracker};
+use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     io,
@@ -110,7 +111,7 @@ struct Checker {
 /// The results of one check so far. Gateways mostly share links and peers.
 struct Round {
     links: Vec<HostLink>,
-    next_hops: HashMap<(IpAddr, IpAddr), NextHop>,
+    next_hops: HashMap<(Option<IpAddr>, IpAddr), NextHop>,
     silent: HashMap<Neighbour, bool>,
 }
 
@@ -127,7 +128,7 @@ impl Checker {
                 .map(|net| (net.addr(), peers(&policy, net.addr())))
                 .collect();
             let inner = policy.gateways.iter().flat_map(|g| &g.inner);
-            for address in inner.map(ipnet::IpNet::addr) {
+            for address in inner.map(IpNet::addr) {
                 let probes = self.member.inner_probes.iter().copied();
                 // A probe of a gateway's address would succeed only on the gateway's owner.
                 let probes = probes.filter(|probe| {
@@ -171,21 +172,29 @@ impl Checker {
         let outer = gateway
             .outer
             .iter()
-            .map(|net| (net.addr(), self.member.outer_interface.clone()));
+            .map(|net| (*net, self.member.outer_interface.clone()));
         let inner = gateway
             .inner
             .iter()
-            .map(|net| (net.addr(), self.member.inner_interface.clone()));
+            .map(|net| (*net, self.member.inner_interface.clone()));
         let mut faults = Vec::new();
         for (address, named) in outer.chain(inner).collect::<Vec<_>>() {
-            match link_of(&round.links, address, named.as_deref()) {
+            let link = link_of(&round.links, address, named.as_deref());
+            // Packets of a routed gateway leave by whichever link leads to the peer.
+            let is_routed =
+                gateway.forwarded.is_none() && link.is_some_and(|(link, _)| link.name == LOOPBACK);
+            let address = address.addr();
+            match link {
                 None => faults.push(UplinkFault::NoLink(address)),
                 Some((link, _)) if !link.has_carrier => {
                     faults.push(UplinkFault::NoCarrier(link.name.clone()));
                 }
-                Some((_, Some(own))) if self.member.uplink_check >= UplinkCheck::Route => {
+                Some((_, own))
+                    if (own.is_some() || is_routed)
+                        && self.member.uplink_check >= UplinkCheck::Route =>
+                {
                     for peer in self.peers.get(&address).cloned().unwrap_or_default() {
-                        faults.extend(self.reach(own, peer, round));
+                        faults.extend(self.reach((address, own), peer, round));
                     }
                 }
                 Some(_) => {}
@@ -194,12 +203,25 @@ impl Checker {
         faults
     }
 
-    fn reach(&mut self, own: IpAddr, peer: IpAddr, round: &mut Round) -> Option<UplinkFault> {
-        let next_hop = round.next_hops.entry((own, peer));
-        let next_hop = *next_hop.or_insert_with(|| self.probe.next_hop(own, peer));
+    /// Checks the way to a peer for a gateway's address, from this host's address beside it if
+    /// there is one.
+    fn reach(
+        &mut self,
+        (address, beside): (IpAddr, Option<IpAddr>),
+        peer: IpAddr,
+        round: &mut Round,
+    ) -> Option<UplinkFault> {
+        let next_hop = round.next_hops.entry((beside, peer));
+        let next_hop = *next_hop.or_insert_with(|| self.probe.next_hop(beside, peer));
+        let own = beside.unwrap_or(address);
         let is_anybody = ANYBODY.contains(&peer);
         if is_anybody && next_hop != NextHop::None {
             self.routed.insert(own);
+        }
+        if let (None, NextHop::Neighbour(hop)) = (beside, next_hop)
+            && let Some(link) = without_carrier(&round.links, hop.device)
+        {
+            return Some(UplinkFault::NoUplink(link));
         }
         match next_hop {
             NextHop::None if is_anybody => Some(UplinkFault::NoDefaultRoute(own)),
@@ -221,8 +243,12 @@ impl Checker {
 }
 
 fn impairment(faults: &[UplinkFault], is_stalled: bool) -> Impairment {
-    let of_link =
-        |f: &&UplinkFault| matches!(f, UplinkFault::NoLink(_) | UplinkFault::NoCarrier(_));
+    let of_link = |f: &&UplinkFault| {
+        matches!(
+            f,
+            UplinkFault::NoLink(_) | UplinkFault::NoCarrier(_) | UplinkFault::NoUplink(_)
+        )
+    };
     let links = faults.iter().filter(of_link).count();
     let small = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
     Impairment {
@@ -232,22 +258,39 @@ fn impairment(faults: &[UplinkFault], is_stalled: bool) -> Impairment {
     }
 }
 
+/// Returns the name of a device, if it has no carrier.
+fn without_carrier(links: &[HostLink], device: u32) -> Option<String> {
+    let name = nix::net::if_::if_indextoname(device).ok()?;
+    let link = links
+        .iter()
+        .find(|link| link.name.as_bytes() == name.as_bytes())?;
+    (!link.has_carrier).then(|| link.name.clone())
+}
+
 /// Returns the link that has or would get a gateway's address, and the member's own address in the
 /// same network, if it has one.
 fn link_of<'l>(
     links: &'l [HostLink],
-    address: IpAddr,
+    address: IpNet,
     named: Option<&str>,
 ) -> Option<(&'l HostLink, Option<IpAddr>)> {
-    let links = links
+    let allowed = links
         .iter()
         .filter(|link| named.is_none_or(|name| link.name == name));
-    let near = links.map(|link| {
-        let around = link.addresses.iter().filter(|net| net.contains(&address));
+    let near = allowed.map(|link| {
+        let around = link
+            .addresses
+            .iter()
+            .filter(|net| net.contains(&address.addr()));
         (link, around.max_by_key(|net| net.prefix_len()))
     });
     let (link, own) = near.max_by_key(|(_, own)| own.map(|net| net.prefix_len()))?;
-    (named.is_some() || own.is_some()).then_some((link, own.map(|net| net.addr())))
+    if named.is_some() || own.is_some() {
+        return Some((link, own.map(IpNet::addr)));
+    }
+    let is_single = address.prefix_len() == address.max_prefix_len();
+    let loopback = links.iter().find(|link| is_single && link.name == LOOPBACK);
+    loopback.map(|link| (link, None))
 }
 
 /// Returns some of the peers that may use an outer address. All members choose the same peers.

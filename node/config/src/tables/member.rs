@@ -61,10 +61,10 @@ table! {
         #[range(numbers(1..=MAX_WORKERS))]
         workers: Option<usize>,
         /// Interface for the outer addresses of virtual gateways.
-        #[absent("the one with an address in the same network")]
+        #[absent("the one with an address in the same network, or else `lo` for a /32 or /128")]
         outer_interface: Option<String>,
         /// Interface for the inner addresses of virtual gateways.
-        #[absent("the one with an address in the same network")]
+        #[absent("the one with an address in the same network, or else `lo` for a /32 or /128")]
         inner_interface: Option<String>,
         /// How the [DNS servers that peers give us](../how-to/addresses.md#as-a-client) reach this
         /// host's resolver.

@@ -30,7 +30,7 @@ pub(crate) struct InitArgs {
     #[command(flatten)]
     gateway: GatewayArgs,
     /// Serve this host's own addresses, without a cluster; `evergate grow` makes one later
-    #[arg(long, conflicts_with_all = ["address", "inner", "listen"])]
+    #[arg(long, conflicts_with_all = ["address", "inner", "listen", "routed"])]
     standalone: bool,
     #[command(flatten)]
     host: HostArgs,
@@ -55,6 +55,9 @@ struct GatewayArgs {
     /// The address that the protected network routes to, which moves too; may be repeated
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = network::address)]
     inner: Vec<IpAddr>,
+    /// The addresses are in none of this host's networks: BGP or a hook routes them to their member
+    #[arg(long, requires_all = ["address", "listen"])]
+    routed: bool,
 }
 
 /// The addresses of a cluster that is about to be founded.
@@ -68,7 +71,11 @@ impl Founding {
     /// Places the addresses. Members talk in the inner network by default, which is more private.
     fn plan(networks: &Networks, gateway: &GatewayArgs, host: &HostArgs) -> anyhow::Result<Self> {
         let place = |all: &[IpAddr]| -> anyhow::Result<Vec<IpNet>> {
-            all.iter().map(|address| networks.place(*address)).collect()
+            let place = |address: &IpAddr| match gateway.routed {
+                true => Ok(IpNet::from(*address)),
+                false => networks.place(*address),
+            };
+            all.iter().map(place).collect()
         };
         let all = [&gateway.address[..], &gateway.inner].concat();
         ensure!(
@@ -76,11 +83,17 @@ impl Founding {
             "an address is given twice"
         );
         let first = gateway.inner.iter().chain(&gateway.address).next();
-        let own = networks.beside(*first.context("no address")?)?.1.addr();
+        let listen = match host.listen {
+            Some(listen) => listen,
+            None => SocketAddr::new(
+                networks.beside(*first.context("no address")?)?.1.addr(),
+                CLUSTER_PORT,
+            ),
+        };
         let founding = Self {
             outer: place(&gateway.address)?,
             inner: place(&gateway.inner)?,
-            listen: host.listen.unwrap_or(SocketAddr::new(own, CLUSTER_PORT)),
+            listen,
         };
         ensure!(
             founding
@@ -90,7 +103,9 @@ impl Founding {
             founding.listen.ip()
         );
         network::check_listen(founding.listen)?;
-        (founding.addresses()).try_for_each(|address| networks.check_free(address))?;
+        if !gateway.routed {
+            (founding.addresses()).try_for_each(|address| networks.check_free(address))?;
+        }
         Ok(founding)
     }
 
@@ -245,7 +260,11 @@ fn ask(networks: &Networks, inner: Vec<IpAddr>) -> anyhow::Result<GatewayArgs> {
         true => inner,
         false => answer("Free address in the protected network, for its routes (empty: none)")?,
     };
-    Ok(GatewayArgs { address, inner })
+    Ok(GatewayArgs {
+        address,
+        inner,
+        routed: false,
+    })
 }
 
 fn answer(question: &str) -> anyhow::Result<Vec<IpAddr>> {

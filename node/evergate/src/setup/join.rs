@@ -141,14 +141,17 @@ impl Applicant<'_> {
         let networks = Networks::of_host()?;
         let mut has_ipv6 = false;
         for address in &reply.gateway_addresses {
-            let address = address.parse::<IpNet>()?.addr();
-            let own = networks
-                .beside(address)
-                .context("this host could not serve the gateway")?;
+            let network: IpNet = address.parse()?;
+            let address = network.addr();
+            // A routed address needs no link.
+            if network.prefix_len() < network.max_prefix_len() {
+                networks
+                    .beside(address)
+                    .context("this host could not serve the gateway")?;
+            }
             ensure!(
                 !networks.has(address),
-                "{address} is the address of the cluster's gateway: remove it from {}",
-                own.0
+                "{address} is the address of the cluster's gateway: remove it from this host"
             );
             has_ipv6 |= address.is_ipv6();
         }

@@ -22,11 +22,14 @@ use netlink_packet_route::{
 };
 use std::{io, net::IpAddr, time::Duration};
 
+/// The device of the addresses of a routed gateway.
+pub const LOOPBACK: &str = "lo";
+
 /// The interfaces and the mark for virtual gateway addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AddressesConfig {
     /// Interface for outer addresses. Defaults to the one with the longest prefix that contains the
-    /// address.
+    /// address, or for a /32 or /128 that none contains to [`LOOPBACK`].
     pub outer_interface: Option<String>,
     /// Interface for inner addresses, with the same default.
     pub inner_interface: Option<String>,
@@ -224,7 +227,13 @@ impl Addresses {
             .filter(own)
             .filter(|p| p.address.contains(&address.addr()) && p.address.addr() != address.addr())
             .max_by_key(|p| p.address.prefix_len());
-        best.map(|p| p.device).ok_or_else(|| {
+        let is_single = address.prefix_len() == address.max_prefix_len();
+        let routed = || {
+            nix::net::if_::if_nametoindex(LOOPBACK)
+                .ok()
+                .filter(|_| is_single)
+        };
+        best.map(|p| p.device).or_else(routed).ok_or_else(|| {
             let what = format!("find an interface for {address}");
             refused(&what, io::Error::from(io::ErrorKind::NotFound))
         })

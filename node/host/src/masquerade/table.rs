@@ -6,6 +6,7 @@
 use super::{GatewaySource, MasqueradeSettings, sparing_ipsec};
 use crate::{
     AddressSide::{Inner, Outer},
+    LOOPBACK,
     leak_filter::{ADDRESS_OFFSETS, octets},
     nftables::{Base, Expression as E, NftFamily::Inet, NftKeyType, PortRange, Transaction},
     pool_rules::{add_sets, refill_sets},
@@ -37,8 +38,6 @@ const PRIVATE: [&str; 6] = [
     "fc00::/7",
 ];
 const FAMILIES: [(u8, NftKeyType); 2] = [(2, NftKeyType::V4), (10, NftKeyType::V6)];
-/// The device of the addresses of a routed gateway.
-const LOOPBACK: &str = "lo";
 const TCP: u8 = 6;
 
 /// Adds everything but the peers and the rules of `served`.

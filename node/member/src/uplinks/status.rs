@@ -14,6 +14,9 @@ pub enum UplinkFault {
     /// This link is down.
     #[error("{0} has no link")]
     NoCarrier(String),
+    /// This link, by which a routed gateway's packets would leave, is down.
+    #[error("the uplink {0} is down")]
+    NoUplink(String),
     /// There is no route to this peer.
     #[error("there is no route to the peer {0}")]
     NoRoute(IpAddr),
