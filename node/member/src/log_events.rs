@@ -93,6 +93,10 @@ evergate_catalog::events! {
     WARN StreamIncomplete = "stream-incomplete",
     /// The problems that `stream-incomplete` reported are over.
     INFO StreamComplete = "stream-complete",
+    /// A handover has waited in vain for its successor to have all
+    /// [connections](../how-to/connections.md) or learnt routes, so some may stall or break.
+    /// Remedy: Run `ctl wait` before a gateway is moved to a member that has just started.
+    WARN StreamBehind = "stream-behind",
     /// The duration of this member's leases was adapted to [round trips and sync
     /// times](../how-to/cluster.md#distance-and-slow-disks).
     INFO LeaseAdapted = "lease-adapted",

@@ -33,6 +33,8 @@ impl RunningMember {
             Some("is still applying the log")
         } else if !self.has_joined() {
             Some("is still joining")
+        } else if self.streams.is_catching_up() && self.gateways.all().is_empty() {
+            Some("is still receiving connections and routes")
         } else {
             None
         }

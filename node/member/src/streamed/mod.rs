@@ -33,7 +33,11 @@ use futures::{
     stream::BoxStream,
 };
 use message::Header;
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
@@ -48,6 +52,9 @@ evergate_catalog::limits! {
     /// Time that a successor may take to put streamed state into its kernel. After that the gateway
     /// is served all the same.
     const READY_TIMEOUT: Duration = Duration::from_millis(500);
+    /// Longest time after its start for which a member is not ready because it lacks streamed
+    /// state. A rolling upgrade must go on even if that state never stops changing.
+    const FIRST_COPY_TIMEOUT: Duration = Duration::from_secs(60);
     /// Time that a handover waits, while the gateway is still served, for the successor to catch up
     /// with streamed state. After that the handover goes on.
     pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,6 +62,9 @@ evergate_catalog::limits! {
     /// changes of streamed state. After that the handover goes on.
     pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 }
+
+/// The time within which the owners open their streams to a member that has started.
+const FIRST_STREAM: Duration = Duration::from_millis(1500);
 
 /// The networks that this host routes into tunnel interfaces, each with the gateway of the
 /// interface's SAs. Only gateways that this process owns are listed.
@@ -71,6 +81,7 @@ struct TopicHandle {
     /// attempts. None may be lost.
     orders: mpsc::UnboundedSender<Order>,
     status: Arc<Mutex<StreamStatus>>,
+    started: Instant,
 }
 
 /// The state of one kind of streamed state on this member.
@@ -82,6 +93,16 @@ pub struct StreamStatus {
     pub copies: usize,
     /// Why not everything is replicated.
     pub problems: Vec<String>,
+    first_copy: FirstCopy,
+}
+
+/// How far a member is with the first stream since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum FirstCopy {
+    #[default]
+    Awaited,
+    Arriving,
+    Complete,
 }
 
 impl Streams {
@@ -114,6 +135,17 @@ impl Streams {
     pub fn status(&self) -> Vec<(Kind, StreamStatus)> {
         let status = |topic: &TopicHandle| (topic.kind, topic.status.lock().clone());
         self.0.iter().map(status).collect()
+    }
+
+    /// Whether this member has just started, and does not have the owners' state yet.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.0
+            .iter()
+            .any(|topic| match topic.status.lock().first_copy {
+                FirstCopy::Awaited => topic.started.elapsed() < FIRST_STREAM,
+                FirstCopy::Arriving => topic.started.elapsed() < FIRST_COPY_TIMEOUT,
+                FirstCopy::Complete => false,
+            })
     }
 
     /// Makes this process the source of a gateway's state. The returned future completes when the
@@ -192,6 +224,7 @@ impl TopicHandle {
             kind: T::KIND,
             orders,
             status,
+            started: Instant::now(),
         }
     }
 }

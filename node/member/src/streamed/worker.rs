@@ -1,7 +1,7 @@
 //! The thread of a topic: runs the topic, and its streams to and from the other members.
 
 use super::{
-    BATCH, StreamStatus,
+    BATCH, FirstCopy, StreamStatus,
     message::{Header, Message},
     store::{Store, encode},
     topic::Topic,
@@ -234,10 +234,14 @@ impl<T: Topic> Worker<T> {
         let Some(mut progress) = followers.get(member).map(|f| f.progress.clone()) else {
             return;
         };
+        let (kind, member) = (T::KIND.label(), member.to_owned());
+        let has_entries = self.store.borrow().count(true) > 0;
         spawn_local(async move {
             tokio::select! {
                 _ = progress.wait_for(|p| p.confirmed >= number || p.refusal.is_some()) => {}
-                () = done.closed() => {}
+                () = done.closed() => if has_entries {
+                    log!(StreamBehind, kind, "the handover goes on, although member {member} has not confirmed all {kind}");
+                }
             }
         });
     }
@@ -322,6 +326,7 @@ impl<T: Topic> Worker<T> {
         mut from: BoxStream<'static, Bytes>,
         answers: mpsc::Sender<Bytes>,
     ) {
+        self.reach(FirstCopy::Arriving);
         while let Some(Ok(message)) = from.next().await.map(|m| wire::decode(&m)) {
             match message {
                 Message::Update(gateway, epoch, update) => {
@@ -332,11 +337,14 @@ impl<T: Topic> Worker<T> {
                     while !self.store.borrow_mut().catch_up() {
                         yield_now().await;
                     }
+                    self.reach(FirstCopy::Complete);
                     // If the stream has broken, no further message comes.
                     let _ = answers.send(encode(&number).unwrap_or_default()).await;
                 }
             }
         }
+        // A stream that has broken is not waited for.
+        self.reach(FirstCopy::Complete);
     }
 
     /// Updates the status, and logs each problem once.
@@ -359,13 +367,18 @@ impl<T: Topic> Worker<T> {
             log!(StreamIncomplete, kind, "{text}");
         }
         if problems.is_empty() && !status.problems.is_empty() {
-            log!(StreamComplete, kind, "{kind} are replicated in full again");
+            log!(
+                StreamComplete,
+                kind,
+                "the problems with replicating {kind} are over"
+            );
         }
-        *status = StreamStatus {
-            owned,
-            copies,
-            problems,
-        };
+        (status.owned, status.copies, status.problems) = (owned, copies, problems);
+    }
+
+    fn reach(&self, step: FirstCopy) {
+        let mut status = self.status.lock();
+        status.first_copy = status.first_copy.max(step);
     }
 }
 
