@@ -94,6 +94,7 @@ impl Topic for Flows {
         // A scan would take an entry that is not written yet for a flow that has ended.
         let may_scan = reading.is_none() && !self.replicas.is_promoting();
         let scanning = may_scan.then(|| self.source.scan(tables, now)).flatten();
+        self.replicas.remove(&self.source.take_overdue());
         [reading, writing, scanning].into_iter().flatten().min()
     }
 

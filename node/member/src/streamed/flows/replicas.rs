@@ -138,8 +138,7 @@ impl Replicas {
                 None => gone.push(key),
             }
         }
-        let outcome = self.kernel.remove(&gone);
-        self.note(outcome);
+        self.remove(&gone);
         self.create(&new);
         is_last && !tables.values().any(|t| !t.is_owned && t.has_changes())
     }
@@ -179,6 +178,11 @@ impl Replicas {
             Err(error) => self.note(Err(error)),
         }
         false
+    }
+
+    pub(super) fn remove(&mut self, keys: &[FlowKey]) {
+        let outcome = self.kernel.remove(keys);
+        self.note(outcome);
     }
 
     /// Creates entries, as far as they leave room for the host's own connections.

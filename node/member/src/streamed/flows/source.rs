@@ -26,6 +26,8 @@ evergate_catalog::limits! {
 
 /// The time from an overflow of notifications to the next scan.
 const AFTER_OVERFLOW: Duration = Duration::from_millis(500);
+/// A timeout, in seconds, that the kernel does not give to a closed connection.
+const LONGEST_CLOSE: u32 = 600;
 /// The notifications that are read in one call.
 const AT_ONCE: usize = 512;
 
@@ -37,6 +39,8 @@ pub(super) struct Source {
     scan: Option<FlowDump>,
     /// When the next scan begins; `None` if no gateway is served.
     next_scan: Option<Instant>,
+    /// Closed connections that a successor has taken for established, and given their timeout.
+    overdue: Vec<FlowKey>,
     /// Why the kernel's entries cannot be followed.
     failure: Option<String>,
 }
@@ -49,6 +53,7 @@ impl Source {
             shares: Shares::default(),
             scan: None,
             next_scan: None,
+            overdue: Vec::new(),
             failure: None,
         }
     }
@@ -161,6 +166,8 @@ impl Source {
                     let owned = tables.values_mut().filter(|table| table.is_owned);
                     for flow in owned.filter_map(|table| table.remove(&key)) {
                         self.shares.give_back(flow.network);
+                        let is_overdue = state.is_some_and(|s| s.timeout > LONGEST_CLOSE);
+                        self.overdue.extend(is_overdue.then_some(key));
                     }
                 }
             }
@@ -190,6 +197,12 @@ impl Source {
                 table.insert(key, Flow { state, network });
             }
         }
+    }
+
+    /// Takes the flows whose entries should be removed. They ended on this host while it was the
+    /// former owner, which reports nothing.
+    pub(super) fn take_overdue(&mut self) -> Vec<FlowKey> {
+        std::mem::take(&mut self.overdue)
     }
 
     pub(super) fn problem(&self) -> Option<String> {
