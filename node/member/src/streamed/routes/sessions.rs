@@ -15,7 +15,8 @@ use std::{
 };
 
 evergate_catalog::limits! {
-    /// Attempts to make a far router reset its BGP session with a gateway's former owner.
+    /// Attempts to make a far router reset its BGP session with a gateway's former owner. One
+    /// may be lost, or exceed the router's rate of challenge ACKs.
     const RESETS: u32 = 5;
     /// Time between two looks at the BGP sessions in a gateway's tunnels, which the kernel does not
     /// report. A successor may not know of a younger session.
