@@ -174,7 +174,13 @@ impl Outcome {
     #[must_use]
     pub fn gap(&self) -> Duration {
         let Report { forth, back } = &self.traffic;
-        forth.longest_outage.max(back.longest_outage)
+        // A host without a route refuses its datagrams, which is no outage on their way.
+        let refused = forth.refused.len().max(back.refused.len());
+        let without_route = millis(5) * u32::try_from(refused).unwrap_or(u32::MAX);
+        forth
+            .longest_outage
+            .max(back.longest_outage)
+            .max(without_route)
     }
 
     /// The datagrams that did not arrive, or had no route.

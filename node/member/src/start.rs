@@ -103,6 +103,7 @@ pub async fn start(
         tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
         uplinks::watch(
             running.context(),
+            running.streams.clone(),
             member,
             config.dataplane.mark.value,
             stop.clone(),

@@ -9,7 +9,9 @@ mod status;
 pub use status::{UplinkFault, Uplinks};
 
 use self::status::Checked;
-use crate::{addresses::addresses, cluster::MemberContext, progress::ProgressWatch};
+use crate::{
+    addresses::addresses, cluster::MemberContext, progress::ProgressWatch, streamed::Streams,
+};
 use evergate_catalog::log;
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
@@ -46,6 +48,7 @@ const ANYBODY: [IpAddr; 2] = [
 /// packets.
 pub(crate) fn watch(
     context: MemberContext,
+    streams: Streams,
     member: &MemberTable,
     mark: u32,
     stop: CancellationToken,
@@ -66,7 +69,8 @@ pub(crate) fn watch(
                 while !stop.is_cancelled() {
                     let progress = workers.check(&context.gateways, delay);
                     let policy = context.gateways.parts.policy.load_full();
-                    let (uplink_health, faults) = checker.check(policy, progress.is_stalled);
+                    let (mut uplink_health, faults) = checker.check(policy, progress.is_stalled);
+                    uplink_health.is_observed &= !streams.is_catching_up();
                     let uplinks = &context.coordinator.uplinks;
                     log_changes(&uplinks.faults(), &faults);
                     *uplinks.lock() = Checked {

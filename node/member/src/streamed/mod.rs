@@ -114,7 +114,11 @@ impl Streams {
         parts: &Arc<ServiceParts>,
     ) -> Self {
         let routed = RoutedNetworks::default();
-        let routes = routes::Routes::open(Arc::clone(parts), Arc::clone(&routed));
+        let routes = routes::Routes::open(
+            Arc::clone(parts),
+            Arc::clone(&routed),
+            replica.cluster().name(),
+        );
         let mut all = vec![TopicHandle::start(routes, replica)];
         if config.conntrack_sync {
             let flows = flows::Flows::open(Arc::clone(parts), routed);

@@ -264,7 +264,9 @@ impl<'a> Plan<'a> {
             let to = match self.moving.get(&placement.gateway) {
                 Some(to) => *to,
                 None => {
-                    let Some(to) = self.best_for(placement.gateway) else {
+                    // A member that has just started may lack the gateway's connections and routes.
+                    let best = self.least_by(|h| (h.of(placement.gateway), !h.is_observed));
+                    let Some(to) = best else {
                         return;
                     };
                     self.add(to);

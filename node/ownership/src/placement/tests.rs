@@ -54,6 +54,15 @@ fn planned(placements: &[GatewayPlacement], candidates: &[Candidate]) -> Vec<Pla
 }
 
 #[test]
+fn a_takeover_avoids_a_member_that_has_just_started() {
+    let mut members = live(&["a", "b"]);
+    assert_eq!(planned(&[free(1)], &members), [assign(1, "a")]);
+    members[1].uplink_health.is_observed = true;
+    assert_eq!(planned(&[free(1)], &members), [assign(1, "b")]);
+    assert_eq!(planned(&[free(1)], &members[..1]), [assign(1, "a")]);
+}
+
+#[test]
 fn the_gateways_of_a_dead_member_spread_over_the_survivors() {
     let placements = [
         held(1, "b"),

@@ -43,7 +43,8 @@ pub struct Condition {
 /// A member's condition for all gateways.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UplinkHealth {
-    /// Whether the member has run its checks for long enough to have found any existing fault.
+    /// Whether the member has run its checks for long enough to have found any existing fault, and
+    /// to have the owners' streamed state.
     pub is_observed: bool,
     /// The gateways for which anything is or was wrong.
     pub gateways: BTreeMap<GatewayId, Condition>,

@@ -85,6 +85,8 @@ type RouteTables = Tables<Key, Value>;
 /// The topic of learnt routes.
 pub(super) struct Routes {
     parts: Arc<ServiceParts>,
+    /// This member's name.
+    member: String,
     routed: RoutedNetworks,
     kernel: RoutingTables,
     started: Instant,
@@ -105,10 +107,15 @@ pub(super) struct Routes {
 
 impl Routes {
     /// Opens the sockets in the network namespace of the calling thread.
-    pub(super) fn open(parts: Arc<ServiceParts>, routed: RoutedNetworks) -> io::Result<Self> {
+    pub(super) fn open(
+        parts: Arc<ServiceParts>,
+        routed: RoutedNetworks,
+        member: &str,
+    ) -> io::Result<Self> {
         let now = Instant::now();
         Ok(Self {
             parts,
+            member: member.to_owned(),
             routed,
             kernel: RoutingTables::open()?,
             started: now,
@@ -141,6 +148,19 @@ impl Routes {
         // A new destination may have rivals.
         self.is_stale |= has_changed;
         has_changed
+    }
+
+    /// The gateways that other members own, with their epochs. The log tells of that even if no
+    /// stream of the owner has arrived.
+    fn elsewhere(&self) -> BTreeMap<GatewayId, u32> {
+        self.parts.log.read(|state| {
+            let others = state.gateways().filter(|(id, gateway)| {
+                let owner = gateway.owner.as_ref();
+                owner.is_some_and(|owner| owner.member != self.member)
+                    && !self.owned.contains_key(id)
+            });
+            others.map(|(id, gateway)| (id, gateway.epoch)).collect()
+        })
     }
 
     /// Reads the kernel's routes.
@@ -252,7 +272,7 @@ impl Topic for Routes {
             self.update_routes(now, tables);
         }
         // After the routes: a daemon whose session is aborted may withdraw its own.
-        has_changed |= self.sessions.work(now, tables, &self.tunnels);
+        has_changed |= self.sessions.work(now, self.elsewhere(), &self.tunnels);
         if has_changed {
             self.publish(tables);
         }

@@ -98,12 +98,14 @@ impl Sessions {
     }
 
     /// Does what is due, and returns whether the sessions of an owned gateway have changed.
-    pub(super) fn work(&mut self, now: Instant, tables: &RouteTables, tunnels: &Tunnels) -> bool {
-        let is_new = |gateway: &GatewayId, epoch| self.epochs.get(gateway) != Some(&epoch);
-        let moved = tables
-            .iter()
-            .filter(|(g, t)| !t.is_owned && is_new(g, t.epoch));
-        let moved: BTreeMap<_, _> = moved.map(|(g, table)| (*g, table.epoch)).collect();
+    /// `moved` has the gateways that other members own, with their epochs.
+    pub(super) fn work(
+        &mut self,
+        now: Instant,
+        mut moved: BTreeMap<GatewayId, u32>,
+        tunnels: &Tunnels,
+    ) -> bool {
+        moved.retain(|gateway, epoch| self.epochs.get(gateway) != Some(&*epoch));
         let is_watching = tunnels.bgp_gateways().any(|g| self.owned.contains_key(&g));
         let is_due = is_watching && self.next_look.is_none_or(|at| at <= now);
         let mut changed = false;
