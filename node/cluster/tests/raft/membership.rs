@@ -166,10 +166,13 @@ async fn a_founder_that_may_not_found_again_starts_only_with_its_state() {
     let mut lab = Lab::new(1);
     let founded = first(&mut lab).await;
     within(founded.close()).await;
+    // The handle keeps the listener open.
+    drop(founded);
     let mut config = lab.config(0);
     config.may_found = false;
     let resumed = within(Replica::join(config)).await.unwrap();
     within(resumed.close()).await;
+    drop(resumed);
     lab.wipe(0);
     // The first refusal leaves a store behind.
     for _ in 0..2 {
