@@ -1,4 +1,4 @@
-//! Rekeys every second for half a minute, from either side, under traffic: not
+//! Rekeys every two seconds for a minute, from either side, under traffic: not
 //! one datagram is lost, and none arrives twice.
 
 use anyhow::ensure;
@@ -9,14 +9,14 @@ use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, log, patience, secs, until};
 use std::time::{Duration, Instant};
 
-const DURATION: Duration = secs(30);
-const PAUSE: Duration = secs(1);
+const MINUTE: Duration = secs(60);
+const PAUSE: Duration = secs(2);
 
-/// Minimum number of rekeys. The drill runs longer if the machine is too slow for them.
+/// Minimum number of rekeys. The drill runs longer if the machine cannot do them in a minute.
 const REKEYS: u32 = 25;
 
-/// Calls `rekey` every second for half a minute under traffic.
-fn every_second(esp: Esp, rekey: impl Fn(&Duo) -> Result<()>) -> Result<()> {
+/// Calls `rekey` every two seconds for a minute under traffic.
+fn minute(esp: Esp, rekey: impl Fn(&Duo) -> Result<()>) -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.esp = esp;
     let duo = Duo::start(&setup)?;
@@ -25,9 +25,9 @@ fn every_second(esp: Esp, rekey: impl Fn(&Duo) -> Result<()>) -> Result<()> {
     let flows = [duo.traffic(V4, 4)?, duo.traffic(V6, 4)?];
     flows[0].runs(10, secs(20))?;
     let (start, mut next) = (Instant::now(), Instant::now());
-    while start.elapsed() < DURATION || rekeys < REKEYS / patience() {
+    while start.elapsed() < MINUTE || rekeys < REKEYS / patience() {
         ensure!(
-            start.elapsed() < 10 * DURATION,
+            start.elapsed() < 5 * MINUTE,
             "only {rekeys} rekeys in five minutes"
         );
         rekey(&duo)?;
@@ -45,23 +45,23 @@ fn every_second(esp: Esp, rekey: impl Fn(&Duo) -> Result<()>) -> Result<()> {
 }
 
 #[test]
-fn child_sa_by_the_peer_every_second() -> Result<()> {
-    every_second(Esp::InUdp, |duo| duo.peer.rekey_child(C1))
+fn child_sa_by_the_peer_for_a_minute() -> Result<()> {
+    minute(Esp::InUdp, |duo| duo.peer.rekey_child(C1))
 }
 
 #[test]
-fn child_sa_by_the_member_every_second() -> Result<()> {
-    every_second(Esp::Plain, |duo| duo.member.rekey_child(C1))
+fn child_sa_by_the_member_for_a_minute() -> Result<()> {
+    minute(Esp::Plain, |duo| duo.member.rekey_child(C1))
 }
 
 #[test]
-fn ike_sa_by_the_peer_every_second() -> Result<()> {
-    every_second(Esp::Plain, |duo| duo.peer.rekey_ike(C1))
+fn ike_sa_by_the_peer_for_a_minute() -> Result<()> {
+    minute(Esp::Plain, |duo| duo.peer.rekey_ike(C1))
 }
 
 #[test]
-fn ike_sa_by_the_member_every_second() -> Result<()> {
-    every_second(Esp::InUdp, |duo| duo.member.rekey_ike(C1))
+fn ike_sa_by_the_member_for_a_minute() -> Result<()> {
+    minute(Esp::InUdp, |duo| duo.member.rekey_ike(C1))
 }
 
 #[test]

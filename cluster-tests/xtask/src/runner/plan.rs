@@ -54,7 +54,7 @@ const LONG: [&str; 11] = [
     "acme::",
     "cluster_fencer",
     "ciphers",
-    "_every_second",
+    "_for_a_minute",
     "liveness",
     "groups",
     "reauthentication",
