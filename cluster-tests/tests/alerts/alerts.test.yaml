@@ -237,17 +237,19 @@ tests:
               runbook_url: http://localhost:3000/how-to/runbooks.html#evergatepacketsdropped
   - interval: 1m
     input_series:
-      - series: 'evergate_trace_spans_total{job="vpn", instance="a", result="failed"}'
-        values: 0x30 5+5x30
+      - series: 'evergate_streamed_problems{job="vpn", instance="a", kind="flows"}'
+        values: 0x30 1x30
+      - series: 'evergate_streamed_problems{job="vpn", instance="b", kind="flows"}'
+        values: 0x30 2x30
     alert_rule_test:
-      - {alertname: EvergateTracesLost, eval_time: 29m}
-      - alertname: EvergateTracesLost
+      - {alertname: EvergateStateNotReplicated, eval_time: 29m}
+      - alertname: EvergateStateNotReplicated
         eval_time: 1h
         exp_alerts:
-          - exp_labels: {severity: info, job: vpn, instance: a, result: failed}
+          - exp_labels: {severity: warning, job: vpn, kind: flows}
             exp_annotations:
-              summary: "The collector does not take the traces of a."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetraceslost
+              summary: "Not all flows are replicated: a takeover would lose the rest."
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatestatenotreplicated
   - interval: 1m
     input_series:
       - series: 'evergate_route_hook_up{job="vpn", instance="a", gateway="g"}'
@@ -269,6 +271,19 @@ tests:
               runbook_url: http://localhost:3000/how-to/runbooks.html#evergateroutehookfailing
   - interval: 1m
     input_series:
+      - series: 'evergate_trace_spans_total{job="vpn", instance="a", result="failed"}'
+        values: 0x30 5+5x30
+    alert_rule_test:
+      - {alertname: EvergateTracesLost, eval_time: 29m}
+      - alertname: EvergateTracesLost
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: info, job: vpn, instance: a, result: failed}
+            exp_annotations:
+              summary: "The collector does not take the traces of a."
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatetraceslost
+  - interval: 1m
+    input_series:
       - series: 'evergate_controller_api_up{job="vpn", instance="a"}'
         values: 1x30 0x30
       - series: 'evergate_controller_api_up{job="vpn", instance="b"}'
@@ -282,21 +297,6 @@ tests:
             exp_annotations:
               summary: "The Kubernetes API does not work for a controller: endpoints, policy and scaling stand still."
               runbook_url: http://localhost:3000/how-to/runbooks.html#evergatekubernetesapidown
-  - interval: 1m
-    input_series:
-      - series: 'evergate_streamed_problems{job="vpn", instance="a", kind="flows"}'
-        values: 0x30 1x30
-      - series: 'evergate_streamed_problems{job="vpn", instance="b", kind="flows"}'
-        values: 0x30 2x30
-    alert_rule_test:
-      - {alertname: EvergateStateNotReplicated, eval_time: 29m}
-      - alertname: EvergateStateNotReplicated
-        eval_time: 1h
-        exp_alerts:
-          - exp_labels: {severity: warning, job: vpn, kind: flows}
-            exp_annotations:
-              summary: "Not all flows are replicated: a takeover would lose the rest."
-              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatestatenotreplicated
   - interval: 1m
     input_series:
       - series: 'evergate_controller_policy_valid{job="vpn", instance="a"}'

@@ -6,6 +6,7 @@ use evergate_cluster_tests::cluster::{MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::inner::{TcpConnections, UdpConnection};
 use evergate_cluster_tests::lab::Family::{V4, V6};
 use evergate_cluster_tests::lab::{GATEWAY_INSIDE, PROTECTED, inside};
+use evergate_cluster_tests::prometheus::Prometheus;
 use evergate_cluster_tests::{Result, secs, until};
 use std::time::Duration;
 
@@ -193,8 +194,22 @@ fn masqueraded_connections_survive() -> Result<()> {
 /// Also shows that the firewall lets no connection of the other drills survive by itself.
 #[test]
 fn without_conntrack_sync_no_connection_survives_a_move() -> Result<()> {
-    let (trio, [_, successor, _]) = start(&[("cluster", "conntrack_sync = false")])?;
+    let (mut trio, [owner, successor, _]) = start(&[])?;
+    trio.members[successor].stop()?;
+    trio.members[successor].reconfigure("[cluster]\n", "[cluster]\nconntrack_sync = false\n")?;
+    trio.start_again(successor)?;
     let old = trio.connect(V4, 8, BUSY)?;
+    trio.doctor_says(
+        owner,
+        &["takes no flows, because it has conntrack_sync = false"],
+    )?;
+    let target = format!("10.10.2.{}:9451", 11 + owner);
+    Prometheus::start(&trio.lab, "host", &[target])?.fires(&trio.lab, &["StateNotReplicated"])?;
+    let warnings = trio.members[owner]
+        .log()?
+        .matches("stream-incomplete")
+        .count();
+    ensure!(warnings == 1, "{warnings} warnings");
     move_gateway(&trio, successor)?;
     trio.connect(V4, 2, BUSY)?.close()?;
     let outcome = old.probe(secs(1))?;

@@ -5,6 +5,7 @@ use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Trio, host};
 use evergate_cluster_tests::lab::{Family, Lab};
 use evergate_cluster_tests::member::WITH_FENCER;
 use evergate_cluster_tests::process::{Process, run};
+use evergate_cluster_tests::prometheus::Prometheus;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
 use nix::sys::signal::Signal;
@@ -200,7 +201,8 @@ fn the_hook_for_aws_follows_the_gateway_and_undoes_a_late_call() -> Result<()> {
     drop(moto);
     trio.move_to(second, G, first)?;
     trio.doctor_says(first, &["announce for gateway g1 failed", "curl"])?;
-    trio.has_metric(first, r#"route_hook_up{gateway="g1"}"#, ..1.0)?;
+    let target = format!("10.10.2.{}:9451", 11 + first);
+    Prometheus::start(&trio.lab, "host", &[target])?.fires(&trio.lab, &["RouteHookFailing"])?;
     trio.traffic(Family::V4, 10)?.runs(20, secs(10))?;
     trio.keeps(G, &sas)?;
     trio.finish().map(drop)

@@ -78,6 +78,8 @@ fn every_alert_has_a_test_that_passes_a_drill_and_a_runbook() -> Result<()> {
     assert_eq!(after(ALERTS, url)?, anchors);
     let drills = read("cluster-tests/tests/drills/metrics.rs")?
         + &read("cluster-tests/tests/drills/kubernetes_controller.rs")?
+        + &read("cluster-tests/tests/drills/cluster_connections.rs")?
+        + &read("cluster-tests/tests/drills/cluster_routed.rs")?
         + &read("cluster-tests/tests/drills/radius/logins.rs")?;
     for alert in &alerts {
         let short = alert.trim_start_matches("Evergate");
