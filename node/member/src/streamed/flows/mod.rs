@@ -1,8 +1,8 @@
 //! Replicates the kernel's connection tracking for traffic through tunnels, so that connections
 //! through a stateful firewall or NAT survive a takeover.
 //!
-//! The other members write the entries into their kernels as they come. A takeover therefore takes
-//! no longer with many connections than with few.
+//! The other members write the entries into their kernels as they come. A takeover therefore only
+//! has to write the last few.
 //!
 //! - `source`: on the owner, keeps the table like the kernel's.
 //! - `tunnels`: says which gateway a flow belongs to.
