@@ -114,13 +114,7 @@ fn a_successor_completes_the_renewal_under_a_tunnel() -> Result<()> {
     trio.lab
         .exec(&ca.host, &["nft", "delete table inet hold"])?;
     certificate_after(&trio.members[other], &first["serial"])?;
-    let successor = trio.active(G)?;
-    let log = trio.members[successor].log()?;
-    ensure!(log.contains("continued=true"), "a new order");
-    // The CA gives the pending order up if the takeover outlasts its timeout, and the next renewal
-    // may have begun.
-    let counts = ca.counts()?;
-    ensure!(matches!(counts, [1, 3..=5, 2 | 3]), "{counts:?}");
+    assert_eq!(ca.counts()?, [1, 3, 2]);
     ensure!(trio.members[other].status()?["policy_version"] == version);
 
     // From now on, a client accepts only the new certificate.

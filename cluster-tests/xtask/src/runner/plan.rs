@@ -44,9 +44,8 @@ const TIMED: [&str; 11] = [
     "cluster_cut::",
 ];
 
-/// Patient drills that run side by side on each CPU. A drill uses a CPU for about a sixth of its
-/// time.
-const DRILLS_PER_CPU: usize = 5;
+/// Patient drills that run side by side on each CPU. A drill waits for most of its time.
+const DRILLS_PER_CPU: usize = 4;
 
 /// The longest drills start first, so that they do not delay the end of the run.
 const LONG: [&str; 11] = [
