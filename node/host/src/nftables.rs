@@ -7,6 +7,7 @@ mod lasting_table;
 mod tables;
 
 pub use expression::{Base, Expression, PortRange};
+pub(crate) use expression::{FAMILIES, within};
 pub(crate) use lasting_table::LastingTable;
 #[cfg(test)]
 pub(crate) use lasting_table::has_table;

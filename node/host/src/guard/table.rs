@@ -8,7 +8,7 @@ use super::{GuardDrops, GuardRules};
 use crate::{
     interfaces::InterfaceSpec,
     leak_filter::ADDRESS_OFFSETS,
-    nftables::{Base, Expression as E, NftFamily, NftKeyType, Transaction},
+    nftables::{Expression as E, FAMILIES, NftFamily, Transaction, within},
     pool_rules::add_sets,
 };
 use ipnet::IpNet;
@@ -47,7 +47,6 @@ const CLOSED_NETWORKS: [&str; 10] = [
 
 /// IPv6 extension headers. Behind a fragment header they can push the ports into a later fragment.
 const EXTENSION_HEADERS: [u8; 5] = [0, 43, 44, 51, 60];
-const FAMILIES: [(u8, NftKeyType); 2] = [(2, NftKeyType::V4), (10, NftKeyType::V6)];
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 const DNS: u16 = 53;
@@ -197,14 +196,4 @@ fn to_set<'a>(i: usize, sets: [&'a str; 2], rest: &[E<'a>]) -> Rule<'a> {
 
 fn bound_for(i: usize, set: &str) -> E<'_> {
     within(i, ADDRESS_OFFSETS[i].1, set, false)
-}
-
-fn within(i: usize, offset: u32, set: &str, inverted: bool) -> E<'_> {
-    E::In {
-        base: Base::Network,
-        offset,
-        key: FAMILIES[i].1,
-        set,
-        inverted,
-    }
 }

@@ -8,7 +8,7 @@ use crate::{
     AddressSide::{Inner, Outer},
     LOOPBACK,
     leak_filter::{ADDRESS_OFFSETS, octets},
-    nftables::{Base, Expression as E, NftFamily::Inet, NftKeyType, PortRange, Transaction},
+    nftables::{Expression as E, FAMILIES, NftFamily::Inet, PortRange, Transaction, within},
     pool_rules::{add_sets, refill_sets},
 };
 use evergate_model::GatewayId;
@@ -37,7 +37,6 @@ const PRIVATE: [&str; 6] = [
     "169.254.0.0/16",
     "fc00::/7",
 ];
-const FAMILIES: [(u8, NftKeyType); 2] = [(2, NftKeyType::V4), (10, NftKeyType::V6)];
 const TCP: u8 = 6;
 
 /// Adds everything but the peers and the rules of `served`.
@@ -190,14 +189,4 @@ fn sets_of(gateway: GatewayId, kind: &str) -> [String; 2] {
 fn from_set<'a>(i: usize, set: &'a str, chain: &'a str) -> [E<'a>; 3] {
     let source = within(i, ADDRESS_OFFSETS[i].0, set, false);
     [E::NfProto(FAMILIES[i].0), source, E::Jump(chain)]
-}
-
-fn within(i: usize, offset: u32, set: &str, inverted: bool) -> E<'_> {
-    E::In {
-        base: Base::Network,
-        offset,
-        key: FAMILIES[i].1,
-        set,
-        inverted,
-    }
 }

@@ -154,6 +154,20 @@ pub enum Expression<'a> {
     Drop,
 }
 
+/// The protocol family and the key type of IPv4, and of IPv6.
+pub(crate) const FAMILIES: [(u8, NftKeyType); 2] = [(2, NftKeyType::V4), (10, NftKeyType::V6)];
+
+/// Looks up the address at an offset of the IP header in a set, for the family with index `i`.
+pub(crate) fn within(i: usize, offset: u32, set: &str, inverted: bool) -> Expression<'_> {
+    Expression::In {
+        base: Base::Network,
+        offset,
+        key: FAMILIES[i].1,
+        set,
+        inverted,
+    }
+}
+
 /// Adds an expression, and the comparison that belongs to it.
 pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attributes {
     match *expression {
