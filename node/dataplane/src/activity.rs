@@ -5,6 +5,7 @@ use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
 };
+use tokio::sync::Notify;
 
 /// The inbound SPIs on which authentic packets arrived since the last [`take`](Self::take).
 ///
@@ -14,6 +15,7 @@ pub struct InboundActivity {
     /// Number of calls of `take`. The number changes only while `spis` is locked.
     round: AtomicU64,
     spis: Mutex<Vec<u32>>,
+    first_packet: Notify,
 }
 
 impl InboundActivity {
@@ -26,6 +28,13 @@ impl InboundActivity {
         self.round.fetch_add(1, Ordering::Relaxed);
         // The capacity stays, so that packet threads do not allocate in each round.
         spis.split_off(0)
+    }
+
+    /// Waits until the present round has a packet. Only one task may wait.
+    pub async fn begun(&self) {
+        while self.spis().is_empty() {
+            self.first_packet.notified().await;
+        }
     }
 
     /// Returns the marker with which a data plane records packets of one Child SA.
@@ -66,6 +75,9 @@ impl ActivityMarker {
         let round = self.activity.round.load(Ordering::Relaxed);
         if self.marked_in.swap(round, Ordering::Relaxed) != round {
             spis.push(self.spi_in);
+            if spis.len() == 1 {
+                self.activity.first_packet.notify_one();
+            }
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::{
     privileges::Privileges,
     reload,
     routed::RoutedAddresses,
-    streamed::Streams,
+    streamed::{RecentEdges, Streams},
     translation::Translation,
 };
 use anyhow::Context;
@@ -18,7 +18,7 @@ use evergate_cluster::{Replica, raft::InterconnectSource};
 use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FenceOrder, FencerError};
-use evergate_gateway::{clock::calendar, service::ServiceParts};
+use evergate_gateway::{clock::calendar, log::ReplicatedLog, service::ServiceParts};
 use evergate_host::{
     Addresses, AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses,
 };
@@ -26,6 +26,7 @@ use evergate_ike::policy::Policy;
 use evergate_interconnect::{FenceProof, TlsCredentials};
 use evergate_store::Storage;
 use std::{
+    io,
     net::IpAddr,
     sync::{Arc, OnceLock},
 };
@@ -153,9 +154,21 @@ impl Machine for LinuxMachine<'_> {
         host_addresses(&self.config.dataplane.tun)
     }
 
-    fn streams(&self, replica: &Replica, parts: &Arc<ServiceParts>) -> Streams {
+    fn recent_edges(&self, log: &ReplicatedLog) -> io::Result<Option<RecentEdges>> {
+        let is_alone = self.config.cluster.is_none();
+        RecentEdges::open(&self.member.state_dir, log.clone(), is_alone).map(Some)
+    }
+
+    fn streams(
+        &self,
+        replica: &Replica,
+        parts: &Arc<ServiceParts>,
+        edges: Option<Arc<RecentEdges>>,
+    ) -> Streams {
         let cluster = self.config.cluster.as_ref();
-        cluster.map_or_else(Streams::default, |c| Streams::start(c, replica, parts))
+        cluster.map_or_else(Streams::default, |c| {
+            Streams::start(c, replica, parts, edges)
+        })
     }
 
     fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {

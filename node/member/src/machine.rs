@@ -1,7 +1,10 @@
 //! A member's interface to its host. The simulation substitutes its own machine and runs the rest
 //! of the member unchanged.
 
-use crate::{privileges::Privileges, streamed::Streams};
+use crate::{
+    privileges::Privileges,
+    streamed::{RecentEdges, Streams},
+};
 use evergate_cluster::{Replica, raft::InterconnectSource};
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
 use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
@@ -14,6 +17,7 @@ use futures::future::BoxFuture;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     net::IpAddr,
     sync::Arc,
 };
@@ -66,8 +70,21 @@ pub trait Machine: Send + Sync {
     /// Addresses that a peer could use.
     fn addresses(&self) -> Vec<IpAddr>;
 
-    /// Starts to replicate the kernel's state that belongs to gateways, on a machine that has any.
-    fn streams(&self, _replica: &Replica, _parts: &Arc<ServiceParts>) -> Streams {
+    /// Opens the replay edges that are kept outside the log, on a machine that has files.
+    ///
+    /// # Errors
+    /// If their file cannot be read.
+    fn recent_edges(&self, _log: &ReplicatedLog) -> io::Result<Option<RecentEdges>> {
+        Ok(None)
+    }
+
+    /// Starts to replicate the state of gateways outside the log, on a machine that has threads.
+    fn streams(
+        &self,
+        _replica: &Replica,
+        _parts: &Arc<ServiceParts>,
+        _edges: Option<Arc<RecentEdges>>,
+    ) -> Streams {
         Streams::default()
     }
 

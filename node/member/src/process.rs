@@ -1,11 +1,12 @@
 //! This process's implementations of the traits that gateway services use.
 
-use crate::{health::Health, marked, pools::DhcpRelay, relay::Relays};
+use crate::{health::Health, marked, pools::DhcpRelay, relay::Relays, streamed::RecentEdges};
 use evergate_cluster::{ProposeError, Replica, raft::Cluster};
 use evergate_gateway::{
     dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},
     log::{LogFailed, Replicated},
     service::Process,
+    takeover::RecentEdge,
 };
 use evergate_model::{Endpoints, GatewayId};
 use evergate_state::{Command, Outcome, State};
@@ -56,6 +57,8 @@ pub(crate) struct MemberProcess {
     pub(crate) applied: watch::Receiver<u64>,
     /// False while nothing can be committed.
     pub(crate) can_commit: watch::Receiver<bool>,
+    /// The replay edges outside the log. Without them, all edges are committed.
+    pub(crate) edges: Option<Arc<RecentEdges>>,
     /// Talks to DHCP servers.
     pub(crate) dhcp: Arc<DhcpRelay>,
 }
@@ -76,6 +79,21 @@ impl Process for MemberProcess {
 
     fn can_commit(&self) -> watch::Receiver<bool> {
         self.can_commit.clone()
+    }
+
+    fn share_edges(
+        &self,
+        gateway: GatewayId,
+        edges: Vec<(u32, Option<RecentEdge>)>,
+    ) -> BoxFuture<'static, bool> {
+        match &self.edges {
+            Some(recent) => recent.share(gateway, edges),
+            None => async { false }.boxed(),
+        }
+    }
+
+    fn recent_edge(&self, spi_in: u32) -> Option<RecentEdge> {
+        self.edges.as_ref()?.get(spi_in)
     }
 
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {

@@ -146,7 +146,7 @@ pub async fn start_on(
     let (plane, from_plane) = plane(machine)?;
     describe(&replica, &me, plane.as_ref()).await?;
     let admission = AdmissionControl::new(limits(config), cookies);
-    let own = MemberParts::new(config, &replica, &coordinator, &plane);
+    let own = MemberParts::new(config, &replica, &coordinator, &plane, machine)?;
     let parts = own.service_parts(member, plane, local(member, machine, clock), admission)?;
     let parts = decorator.parts(parts);
     let from_plane = decorator.plane_events(from_plane, &parts.log);
@@ -170,7 +170,7 @@ pub async fn start_on(
     let parts = &context.gateways.parts;
     (parts.plane).guard(&GuardSettings::of(config).rules(parts, &[]));
     let settings = config.cluster.as_ref();
-    let streams = machine.streams(&context.replica, parts);
+    let streams = machine.streams(&context.replica, parts, own.process.edges.clone());
     let over = cluster::serve(
         &context, settings, &streams, machine, decorator, &stop, &tasks,
     )?;
@@ -219,7 +219,8 @@ impl MemberParts {
         replica: &Replica,
         coordinator: &Coordinator,
         plane: &Arc<dyn DataPlane>,
-    ) -> Self {
+        machine: &dyn Machine,
+    ) -> anyhow::Result<Self> {
         let health = Health::default();
         let log = ReplicatedLog::new(MemberLog {
             replica: replica.clone(),
@@ -228,7 +229,8 @@ impl MemberParts {
         let radius = Arc::new(Radius::new(coordinator.me.clone()));
         let credentials = MemberAuthenticator::new(config.limits.crl_bytes, Arc::clone(&radius));
         let relays = Arc::new(Relays::new(Arc::clone(plane)));
-        Self {
+        let edges = machine.recent_edges(&log)?.map(Arc::new);
+        Ok(Self {
             destinations: Arc::new(ClusterDestinations::new(log.clone())),
             log,
             credentials: Arc::new(credentials),
@@ -239,11 +241,12 @@ impl MemberParts {
                 ruled: coordinator.ruled.subscribe(),
                 applied: replica.applied(),
                 can_commit: coordinator.can_commit(),
+                edges,
                 dhcp: Arc::default(),
             }),
             relays,
             health,
-        }
+        })
     }
 
     /// Combines these parts with the others that the gateways' services need.

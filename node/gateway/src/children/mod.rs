@@ -5,7 +5,7 @@ pub mod protection;
 pub mod reservations;
 pub(crate) mod transport;
 
-use crate::{accounting, service::GatewayService};
+use crate::{accounting, service::GatewayService, takeover::recent_edge};
 use evergate_dataplane::{Activation, ChildSa, Gate, InboundActivity, OuterEndpoints, PlaneError};
 use evergate_host::local_address_within;
 use evergate_ike::{
@@ -102,19 +102,21 @@ impl ChildSettings {
     }
 }
 
-/// Returns what a Child SA starts with in an epoch.
+/// Returns what a Child SA starts with in a service's epoch.
 pub(crate) fn activation(
     state: &State,
-    epoch: u32,
+    service: &GatewayService,
     child: &ChildRecord,
     now: UnixMillis,
 ) -> Activation {
     // Only this epoch's sequence numbers are ours: a process that has taken over since then has its
     // own reservation.
-    let reservation = state.reservation_in(child.spi_in, epoch);
+    let reservation = state.reservation_in(child.spi_in, service.epoch);
     Activation {
         reservation: reservation.unwrap_or(Activation::default().reservation),
-        replay_edge: state.replay_edge(child.spi_in),
+        replay_edge: state
+            .replay_edge(child.spi_in)
+            .max(recent_edge(service, child)),
         defer_for: gives_way(child, now),
     }
 }
@@ -144,7 +146,7 @@ pub(crate) fn install(
             connection,
             is_client,
         );
-        (settings, activation(state, service.epoch, child, now))
+        (settings, activation(state, service, child, now))
     });
     let sa = settings.child_sa(child, &service.gate, &service.replay.activity);
     service.parts.plane.install(ChildSa {

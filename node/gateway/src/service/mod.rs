@@ -27,7 +27,7 @@ use crate::{
         mailbox::{Mailboxes, WorkerMessage},
         unknown_spi::UnknownSpiQueue,
     },
-    takeover::replay_state::ReplayState,
+    takeover::{RecentEdge, replay_state::ReplayState},
 };
 use arc_swap::ArcSwap;
 use evergate_catalog::log;
@@ -65,6 +65,18 @@ pub trait Process: Send + Sync {
 
     /// False while the process forwards although it can commit nothing.
     fn can_commit(&self) -> watch::Receiver<bool>;
+
+    /// Passes a gateway's replay edges, by inbound SPI, to this member's next process and to the
+    /// other members. `None` withdraws an edge that was committed. The edges are on their way when
+    /// the call returns; the future tells whether all have them, and may never complete.
+    fn share_edges(
+        &self,
+        gateway: GatewayId,
+        edges: Vec<(u32, Option<RecentEdge>)>,
+    ) -> BoxFuture<'static, bool>;
+
+    /// The latest replay edge for an inbound SPI that any process has shared with this one.
+    fn recent_edge(&self, spi_in: u32) -> Option<RecentEdge>;
 
     /// Resolves a host name.
     fn resolve(&self, name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;

@@ -1,56 +1,169 @@
 //! Replicates the edges of anti-replay windows, so that a successor rejects packets received before
 //! the takeover.
 //!
-//! Reports are advisory: they are coalesced and nothing waits for them. Packets received after the
-//! last report can be replayed after a takeover.
+//! Edges are [shared](crate::service::Process::share_edges) outside the log, and committed only
+//! rarely, or if a member may lack them. Nothing waits for either. Packets received after the last
+//! report can be replayed after a takeover.
 
 use crate::service::GatewayService;
-use evergate_state::Command;
+use evergate_model::UnixMillis;
+use evergate_state::{Command, State};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Fuse, FusedFuture},
+};
+use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Reporting interval, which bounds how long a recorded packet is useful to an attacker.
-const PERIOD: Duration = Duration::from_millis(100);
+evergate_catalog::limits! {
+    /// Least time between two reports of replay edges, and the time in which all members must
+    /// confirm a report. Packets of this time can be replayed after a takeover.
+    const PERIOD: Duration = Duration::from_millis(100);
+    /// Longest time for which a replay edge is streamed but not committed. It matters only to a
+    /// member that has lost its disk, or is new, and takes a gateway before any stream reaches it.
+    const COMMIT_DELAY: Duration = Duration::from_secs(60);
+}
 
 /// Maximum number of edges per command, which must fit into one log entry.
 const AT_ONCE: usize = 16_384;
 
+/// The replay edge of a Child SA, as members keep it outside the log. Of two edges for one SPI, the
+/// greater is the later.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RecentEdge {
+    /// When the Child SA was created, which tells it from others that had the same SPI.
+    pub created: UnixMillis,
+    /// The highest sequence number that was received.
+    pub number: u64,
+}
+
+/// Edges by inbound SPI.
+type Edges = Vec<(u32, u64)>;
+
 /// Reports until the member stops.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
-    let mut period = interval(PERIOD);
-    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut reported: BTreeMap<u32, u64> = BTreeMap::new();
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return report(&service, &mut reported).await,
-            () = service.passive.cancelled() => return,
-            _ = period.tick() => report(&service, &mut reported).await,
-        }
+    let mut reporter = Reporter::new(&service);
+    let reporting = service.passive.run_until_cancelled(reporter.run());
+    if stop.run_until_cancelled(reporting).await.is_none() && !service.passive.is_cancelled() {
+        reporter.read();
+        reporter.commit().await;
     }
 }
 
-/// Reports what has changed since the last time.
-async fn report(service: &GatewayService, reported: &mut BTreeMap<u32, u64>) {
-    let active = service.replay.activity.take();
-    let mut changed = changes(reported, &active, |spis| {
-        service.parts.plane.replay_edges(spis)
-    });
-    service.parts.log.read(|state| {
-        changed.retain(|(spi, _)| {
-            let owner = state.spi_owner(*spi).and_then(|sa| state.sa(sa));
-            owner.is_some_and(|record| record.gateway == service.gateway)
-        });
-    });
-    for edges in changed.chunks(AT_ONCE) {
-        let command = Command::ReportReplayEdges {
-            gateway: service.gateway,
-            epoch: service.epoch,
-            edges: edges.to_vec(),
+struct Reporter<'a> {
+    service: &'a GatewayService,
+    /// The edges of the Child SAs that were active in the last round.
+    reported: BTreeMap<u32, u64>,
+    /// The edges that the log lacks.
+    uncommitted: BTreeMap<u32, u64>,
+    /// When those are committed.
+    commit_at: Option<Instant>,
+}
+
+impl<'a> Reporter<'a> {
+    /// Begins with the edges that a predecessor has left uncommitted.
+    fn new(service: &'a GatewayService) -> Self {
+        let parts = &service.parts;
+        let records = (parts.log).read(|s| Vec::from_iter(s.sas_of(service.gateway).cloned()));
+        let children = records.iter().flat_map(|record| record.children());
+        let recent = |child| super::recent_edge(service, child).map(|edge| (child.spi_in, edge));
+        let mut edges: Edges = children.filter_map(recent).collect();
+        (parts.log).read(|state| edges.retain(|&(spi, edge)| state.replay_edge(spi) < Some(edge)));
+        Self {
+            service,
+            reported: BTreeMap::new(),
+            commit_at: (!edges.is_empty()).then(Instant::now),
+            uncommitted: edges.into_iter().collect(),
+        }
+    }
+
+    /// Never returns. Edges are shared also while a commit waits for a majority.
+    async fn run(&mut self) {
+        let activity = &self.service.replay.activity;
+        let (mut committing, mut next_round) = (Fuse::terminated(), Instant::now());
+        loop {
+            let is_idle = self.reported.is_empty();
+            let round = async {
+                if is_idle {
+                    activity.begun().await;
+                }
+                sleep_until(next_round).await;
+            };
+            let commit_at = self.commit_at.filter(|_| committing.is_terminated());
+            tokio::select! {
+                biased;
+                committed = &mut committing => self.forget(committed),
+                () = sleep_until(commit_at.unwrap_or(next_round)), if commit_at.is_some() => {
+                    committing = self.commit().fuse();
+                }
+                () = round => {
+                    next_round = Instant::now() + PERIOD;
+                    self.share().await;
+                }
+            }
+        }
+    }
+
+    /// Returns the edges that have moved since the last time.
+    fn read(&mut self) -> Vec<(u32, Option<RecentEdge>)> {
+        let (service, parts) = (self.service, &self.service.parts);
+        let active = service.replay.activity.take();
+        let changed = changes(&mut self.reported, &active, |s| parts.plane.replay_edges(s));
+        let recent = |state: &State, (spi_in, number): (u32, u64)| {
+            let record = state.sa(state.spi_owner(spi_in)?);
+            let record = record.filter(|record| record.gateway == service.gateway)?;
+            let created = (record.children().iter().find(|c| c.spi_in == spi_in))?.created;
+            Some((spi_in, RecentEdge { created, number }))
         };
-        if !service.report(command).await {
+        let edges = (parts.log)
+            .read(|state| Vec::from_iter(changed.iter().filter_map(|edge| recent(state, *edge))));
+        (self.uncommitted).extend(edges.iter().map(|(spi, edge)| (*spi, edge.number)));
+        edges.into_iter().map(|(spi, e)| (spi, Some(e))).collect()
+    }
+
+    async fn share(&mut self) {
+        let edges = self.read();
+        if edges.is_empty() {
             return;
         }
+        let shared = (self.service.parts.process).share_edges(self.service.gateway, edges);
+        let delay = match timeout(PERIOD, shared).await {
+            Ok(true) => COMMIT_DELAY,
+            Ok(false) | Err(_) => Duration::ZERO,
+        };
+        let due = Instant::now() + delay;
+        self.commit_at = Some(self.commit_at.map_or(due, |at| at.min(due)));
+    }
+
+    /// Commits the uncommitted edges, and returns them. If the log fails, the service is passive.
+    fn commit(&mut self) -> BoxFuture<'a, Edges> {
+        self.commit_at = None;
+        let (service, all) = (self.service, Vec::from_iter(self.uncommitted.clone()));
+        Box::pin(async move {
+            for edges in all.chunks(AT_ONCE) {
+                let command = Command::ReportReplayEdges {
+                    gateway: service.gateway,
+                    epoch: service.epoch,
+                    edges: edges.to_vec(),
+                };
+                if !service.report(command).await {
+                    return Vec::new();
+                }
+            }
+            all
+        })
+    }
+
+    /// Stops sharing those committed edges that have not moved since.
+    fn forget(&mut self, mut committed: Edges) {
+        committed.retain(|(spi, edge)| self.uncommitted.get(spi) == Some(edge));
+        for (spi, _) in &committed {
+            self.uncommitted.remove(spi);
+        }
+        let gone = committed.into_iter().map(|(spi, _)| (spi, None)).collect();
+        drop((self.service.parts.process).share_edges(self.service.gateway, gone));
     }
 }
 

@@ -7,8 +7,9 @@
 //!
 //! - `store`: the tables of a topic, and what changes them, without I/O of its own.
 //! - `worker`: the topic's thread, with its streams to and from the other members.
-//! - `flows`, `routes`: the topics.
+//! - `edges`, `flows`, `routes`: the topics.
 
+mod edges;
 mod flows;
 mod message;
 mod routes;
@@ -17,6 +18,7 @@ mod table;
 mod topic;
 mod worker;
 
+pub use edges::RecentEdges;
 pub use topic::Kind;
 
 use crate::cluster::CoordinationError;
@@ -112,6 +114,7 @@ impl Streams {
         config: &ClusterConfig,
         replica: &Replica,
         parts: &Arc<ServiceParts>,
+        edges: Option<Arc<RecentEdges>>,
     ) -> Self {
         let routed = RoutedNetworks::default();
         let routes = routes::Routes::open(
@@ -119,10 +122,14 @@ impl Streams {
             Arc::clone(&routed),
             replica.cluster().name(),
         );
-        let mut all = vec![TopicHandle::start(routes, replica)];
+        let mut all = vec![TopicHandle::start(|_| routes, replica)];
         if config.conntrack_sync {
             let flows = flows::Flows::open(Arc::clone(parts), routed);
-            all.push(TopicHandle::start(flows, replica));
+            all.push(TopicHandle::start(|_| flows, replica));
+        }
+        if let Some(recent) = edges {
+            let topic = |orders: &_| Ok(edges::Edges::new(recent, orders));
+            all.push(TopicHandle::start(topic, replica));
         }
         let streams = Self(all.into());
         // The cluster outlives the member, so the handler must not keep the threads alive.
@@ -214,11 +221,14 @@ impl Streams {
 }
 
 impl TopicHandle {
-    fn start<T: Topic>(topic: io::Result<T>, replica: &Replica) -> Self {
+    fn start<T: Topic>(
+        topic: impl FnOnce(&mpsc::UnboundedSender<Order>) -> io::Result<T>,
+        replica: &Replica,
+    ) -> Self {
         let (orders, receiver) = mpsc::unbounded_channel();
         let status = Arc::<Mutex<StreamStatus>>::default();
         let spawn = |topic| worker::spawn(topic, replica.clone(), receiver, Arc::clone(&status));
-        if let Err(error) = topic.and_then(spawn) {
+        if let Err(error) = topic(&orders).and_then(spawn) {
             let kind = T::KIND.label();
             let text = format!("this member cannot replicate {kind}: {error}");
             log!(StreamIncomplete, kind, "{text}");

@@ -162,8 +162,8 @@ mod tests {
         type Key = u32;
         type Value = u8;
 
-        fn notifications(&self) -> BorrowedFd<'_> {
-            unreachable!("no thread waits")
+        fn notifications(&self) -> Option<BorrowedFd<'_>> {
+            None
         }
 
         fn work(&mut self, _: &mut Tables<u32, u8>) -> Option<Instant> {

@@ -12,6 +12,8 @@ pub enum Kind {
     Flows,
     /// The routes that were learnt through tunnels.
     Routes,
+    /// The edges of anti-replay windows.
+    Edges,
 }
 
 impl Kind {
@@ -20,14 +22,16 @@ impl Kind {
         match self {
             Self::Flows => "flows",
             Self::Routes => "routes",
+            Self::Edges => "edges",
         }
     }
 
-    /// What a takeover loses without this state.
-    pub(super) fn loss(self) -> &'static str {
+    /// What a takeover loses without this state. Nothing, if the log then has the state.
+    pub(super) fn loss(self) -> Option<&'static str> {
         match self {
-            Self::Flows => "connections through a firewall or NAT would break",
-            Self::Routes => "learnt routes would be missing for a while",
+            Self::Flows => Some("connections through a firewall or NAT would break"),
+            Self::Routes => Some("learnt routes would be missing for a while"),
+            Self::Edges => None,
         }
     }
 }
@@ -60,8 +64,8 @@ pub(super) trait Topic: Send + 'static {
     /// The value of an entry.
     type Value: Clone + PartialEq + Serialize + DeserializeOwned;
 
-    /// The non-blocking socket that is readable while notifications of the kernel wait.
-    fn notifications(&self) -> BorrowedFd<'_>;
+    /// The non-blocking socket that is readable while notifications of the kernel wait, if any.
+    fn notifications(&self) -> Option<BorrowedFd<'_>>;
 
     /// Reads notifications into the owned tables, and does a part of any other work that is due.
     /// Returns the time at which more is due.

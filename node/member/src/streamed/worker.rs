@@ -61,6 +61,8 @@ pub(super) enum Order {
     Release(GatewayId),
     /// This member should have all changes.
     Flush(String, oneshot::Sender<()>),
+    /// All members should have all changes. The reply is sent only if they confirm that.
+    Confirm(oneshot::Sender<()>),
     /// A member has opened a stream, and waits for answers.
     Receive(String, BoxStream<'static, Bytes>, mpsc::Sender<Bytes>),
 }
@@ -104,7 +106,8 @@ pub(super) fn spawn<T: Topic>(
     orders: mpsc::UnboundedReceiver<Order>,
     status: Arc<Mutex<StreamStatus>>,
 ) -> io::Result<()> {
-    let notifications = topic.notifications().try_clone_to_owned()?;
+    let notifications = topic.notifications().map(|fd| fd.try_clone_to_owned());
+    let notifications = notifications.transpose()?;
     let runtime = runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -138,6 +141,7 @@ impl<T: Topic> Worker<T> {
                 Order::Serve(gateway) => self.store.borrow_mut().serve(gateway),
                 Order::Release(gateway) => self.store.borrow_mut().release(gateway),
                 Order::Flush(member, done) => self.flush(&member, done),
+                Order::Confirm(done) => self.confirm(done),
                 Order::Receive(from, messages, answers) => {
                     let task = spawn_local(Rc::clone(&self).receive(messages, answers));
                     receivers.insert(from, AbortOnDropHandle::new(task));
@@ -148,7 +152,7 @@ impl<T: Topic> Worker<T> {
     }
 
     /// Calls the topic whenever it has work, and sends the changes.
-    async fn work(self: Rc<Self>, notifications: OwnedFd) {
+    async fn work(self: Rc<Self>, notifications: Option<OwnedFd>) {
         let mut batch_ends = None;
         loop {
             let due = {
@@ -165,7 +169,7 @@ impl<T: Topic> Worker<T> {
             batch_ends = batch_ends.filter(|end| *end > now);
             let batch = async {
                 if batch_ends.is_none() {
-                    readable(&notifications).await;
+                    readable(notifications.as_ref()).await;
                     batch_ends = Some(Instant::now() + BATCH);
                 }
                 at(batch_ends).await;
@@ -223,19 +227,48 @@ impl<T: Topic> Worker<T> {
         self.connect();
     }
 
-    fn flush(&self, member: &str, mut done: oneshot::Sender<()>) {
+    /// Sends all changes, and asks the members to confirm the returned number.
+    fn request_flush(&self) -> u64 {
         let _ = (0..LAST_READS).any(|_| self.store.borrow_mut().catch_up());
         self.publish();
         let number = self.flushes.get() + 1;
         self.flushes.set(number);
         self.send(Vec::from_iter(self.flush_message()));
+        number
+    }
+
+    fn confirm(self: &Rc<Self>, mut done: oneshot::Sender<()>) {
+        self.connect();
+        let number = self.request_flush();
+        let mut all = Vec::from_iter(self.followers.borrow().values().map(|f| f.progress.clone()));
+        // A member that is several numbers behind is probably down.
+        let is_hopeless = all.iter().any(|progress| {
+            let progress = progress.borrow();
+            progress.refusal.is_some() || progress.confirmed + 2 < number
+        });
+        if is_hopeless {
+            return;
+        }
+        spawn_local(async move {
+            for progress in &mut all {
+                tokio::select! {
+                    got = progress.wait_for(|p| p.confirmed >= number) => if got.is_err() { return },
+                    () = done.closed() => return,
+                }
+            }
+            let _ = done.send(());
+        });
+    }
+
+    fn flush(&self, member: &str, mut done: oneshot::Sender<()>) {
+        let number = self.request_flush();
         self.retry.notify_waiters();
         let followers = self.followers.borrow();
         let Some(mut progress) = followers.get(member).map(|f| f.progress.clone()) else {
             return;
         };
         let (kind, member) = (T::KIND.label(), member.to_owned());
-        let has_entries = self.store.borrow().count(true) > 0;
+        let has_entries = T::KIND.loss().is_some() && self.store.borrow().count(true) > 0;
         spawn_local(async move {
             tokio::select! {
                 _ = progress.wait_for(|p| p.confirmed >= number || p.refusal.is_some()) => {}
@@ -355,8 +388,8 @@ impl<T: Topic> Worker<T> {
         for (name, follower) in self.followers.borrow_mut().iter_mut() {
             let refusal = &follower.progress.borrow().refusal;
             follower.has_missed = refusal.is_some() && (follower.has_missed || owned > 0);
-            if let Some(why) = refusal.as_ref().filter(|_| follower.has_missed) {
-                let loss = T::KIND.loss();
+            let why = refusal.as_ref().filter(|_| follower.has_missed);
+            if let Some((why, loss)) = why.zip(T::KIND.loss()) {
                 problems.push(format!(
                     "member {name} takes no {kind}, because {why}: if it took over, {loss}"
                 ));
@@ -384,7 +417,10 @@ impl<T: Topic> Worker<T> {
 
 /// Waits until a descriptor is readable. It is watched only during the wait, so that further
 /// notifications within a batch do not wake the thread.
-async fn readable(descriptor: &OwnedFd) {
+async fn readable(descriptor: Option<&OwnedFd>) {
+    let Some(descriptor) = descriptor else {
+        return pending().await;
+    };
     // After a failure, the caller reads once for each batch.
     if let Ok(watched) = (descriptor.try_clone()).and_then(|d| UdpSocket::from_std(d.into())) {
         let _ = watched.ready(Interest::READABLE | Interest::ERROR).await;

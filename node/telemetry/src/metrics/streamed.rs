@@ -10,7 +10,8 @@ pub(super) fn write(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fm
         let roles = [("owned", status.owned), ("copy", status.copies)];
         roles.map(|(role, count)| ([("kind", kind.label()), ("role", role)], count as u64))
     });
-    let help = "Replicated flows and routes, of this member's gateways and of the others'.";
+    let help =
+        "Streamed flows, routes and replay edges, of this member's gateways and the others'.";
     writer.gauges("streamed_entries", help, entries)?;
     let problems = all.iter();
     let problems = problems.map(|(kind, s)| ([("kind", kind.label())], s.problems.len() as u64));

@@ -93,7 +93,7 @@ impl Preinstalled {
             };
             let outdated: Vec<_> = changed.iter().filter_map(|id| self.remove(*id)).collect();
             let children = self.sas.values().flat_map(StandbySa::preinstalled);
-            let of = |child| activation(state, service.epoch, child, now);
+            let of = |child| activation(state, service, child, now);
             let all = children.map(|child| (child.spi_in, of(child)));
             (outdated, all.collect::<Vec<_>>())
         });

@@ -16,7 +16,7 @@ use crate::{
         authenticator::Authenticator,
         local::{IkePorts, LocalContext},
     },
-    takeover::standby::WarmStandby,
+    takeover::{RecentEdge, standby::WarmStandby},
 };
 use arc_swap::ArcSwap;
 use evergate_config::{LimitsTable, parse};
@@ -240,6 +240,18 @@ impl Process for Rules {
 
     fn is_member(&self, _: IpAddr) -> bool {
         false
+    }
+
+    fn share_edges(
+        &self,
+        _: GatewayId,
+        _: Vec<(u32, Option<RecentEdge>)>,
+    ) -> BoxFuture<'static, bool> {
+        std::future::ready(false).boxed()
+    }
+
+    fn recent_edge(&self, _: u32) -> Option<RecentEdge> {
+        None
     }
 
     fn resolve(&self, _: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {

@@ -84,8 +84,8 @@ impl Topic for Flows {
     type Key = FlowKey;
     type Value = Flow;
 
-    fn notifications(&self) -> BorrowedFd<'_> {
-        self.source.as_fd()
+    fn notifications(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.source.as_fd())
     }
 
     fn work(&mut self, tables: &mut FlowTables) -> Option<Instant> {

@@ -256,8 +256,8 @@ impl Topic for Routes {
     type Key = Key;
     type Value = Value;
 
-    fn notifications(&self) -> BorrowedFd<'_> {
-        self.kernel.notifications()
+    fn notifications(&self) -> Option<BorrowedFd<'_>> {
+        Some(self.kernel.notifications())
     }
 
     fn work(&mut self, tables: &mut RouteTables) -> Option<Instant> {

@@ -1,0 +1,279 @@
+//! A member's recent replay edges, in memory and in a file that outlasts the process.
+//!
+//! The file is an array of slots, each with one edge and a checksum. An edge that was once true
+//! stays harmless, so slots are overwritten in place, never cleared, and ignored if damaged. A
+//! write reaches the page cache at once, and the disk a few seconds later.
+
+use evergate_gateway::takeover::RecentEdge;
+use evergate_model::UnixMillis;
+use evergate_sync::{Condvar, Mutex};
+use std::{
+    collections::HashMap,
+    fs::{File, OpenOptions},
+    io::{self, Read},
+    ops::Range,
+    os::unix::fs::{FileExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+evergate_catalog::limits! {
+    /// Longest time for which written replay edges are not synced. If all members lose power,
+    /// packets of this time can be replayed afterwards.
+    const SYNC_DELAY: Duration = Duration::from_secs(5);
+    /// Replay edges that a member keeps outside the log. Further edges are committed.
+    pub(super) const MAX_EDGES: usize = 1_048_576;
+}
+
+/// Bytes of a slot: SPI, creation time, edge, zeros and a CRC-32. No slot spans two sectors.
+const SLOT: usize = 32;
+/// Bytes of a slot before its checksum.
+const CHECKED: usize = SLOT - 4;
+
+/// The edges, by inbound SPI. No method waits for the disk.
+pub(super) struct EdgeFile(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    slots: Mutex<Slots>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Slots {
+    all: Vec<(u32, RecentEdge)>,
+    by_spi: HashMap<u32, usize>,
+    free: Vec<usize>,
+    /// Covers the slots that differ from the file.
+    unwritten: Option<Range<usize>>,
+    /// Whether the last write or sync has failed.
+    is_failing: bool,
+    is_closed: bool,
+}
+
+impl EdgeFile {
+    /// Reads the file if it exists, and starts the thread that writes it.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or the thread cannot be started.
+    pub(super) fn open(path: PathBuf) -> io::Result<Self> {
+        let shared = Arc::new(Shared {
+            slots: Mutex::new(read(&path)?),
+            changed: Condvar::new(),
+        });
+        let own = Arc::clone(&shared);
+        let writer = thread::Builder::new().name("edge-file".into());
+        writer.spawn(move || own.keep_written(&path))?;
+        Ok(Self(shared))
+    }
+
+    pub(super) fn get(&self, spi_in: u32) -> Option<RecentEdge> {
+        let slots = self.0.slots.lock();
+        slots.by_spi.get(&spi_in).map(|&slot| slots.all[slot].1)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.slots.lock().by_spi.len()
+    }
+
+    pub(super) fn list(&self) -> Vec<(u32, RecentEdge)> {
+        let slots = self.0.slots.lock();
+        slots.by_spi.values().map(|&slot| slots.all[slot]).collect()
+    }
+
+    /// Keeps those edges that are later than the known ones. Returns whether the next process can
+    /// expect to find them all.
+    pub(super) fn raise(&self, edges: impl IntoIterator<Item = (u32, RecentEdge)>) -> bool {
+        let mut slots = self.0.slots.lock();
+        let mut fits = true;
+        for (spi_in, edge) in edges {
+            fits &= slots.raise(spi_in, edge);
+        }
+        if slots.unwritten.is_some() {
+            self.0.changed.notify_one();
+        }
+        fits && !slots.is_failing
+    }
+
+    /// Frees the slots of those edges that have not been raised since they were listed.
+    pub(super) fn forget(&self, edges: &[(u32, RecentEdge)]) {
+        let slots = &mut *self.0.slots.lock();
+        for edge in edges {
+            let slot = slots.by_spi.get(&edge.0);
+            if slot.is_some_and(|&slot| slots.all[slot] == *edge) {
+                slots.free.extend(slots.by_spi.remove(&edge.0));
+            }
+        }
+    }
+}
+
+impl Drop for EdgeFile {
+    fn drop(&mut self) {
+        self.0.slots.lock().is_closed = true;
+        self.0.changed.notify_one();
+    }
+}
+
+impl Slots {
+    /// Returns false if there is no room.
+    fn raise(&mut self, spi_in: u32, edge: RecentEdge) -> bool {
+        let slot = match self.by_spi.get(&spi_in) {
+            Some(&slot) if self.all[slot].1 >= edge => return true,
+            Some(&slot) => slot,
+            None if self.by_spi.len() >= MAX_EDGES => return false,
+            None => self.free.pop().unwrap_or(self.all.len()),
+        };
+        match self.all.get_mut(slot) {
+            Some(known) => *known = (spi_in, edge),
+            None => self.all.push((spi_in, edge)),
+        }
+        self.by_spi.insert(spi_in, slot);
+        let before = self.unwritten.take().unwrap_or(slot..slot);
+        self.unwritten = Some(before.start.min(slot)..before.end.max(slot + 1));
+        true
+    }
+}
+
+impl Shared {
+    fn keep_written(&self, path: &Path) {
+        let (mut file, mut sync_at) = (None, None);
+        while let Some((first, bytes)) = self.next_write(sync_at) {
+            let written = file.take().map_or_else(|| create(path), Ok);
+            let written = written.and_then(|file| {
+                file.write_all_at(&bytes, (first * SLOT) as u64)?;
+                if *sync_at.get_or_insert(Instant::now() + SYNC_DELAY) <= Instant::now() {
+                    sync_at = None;
+                    file.sync_data()?;
+                }
+                Ok(file)
+            });
+            file = written.ok();
+            sync_at = sync_at.filter(|_| file.is_some());
+            self.slots.lock().is_failing = file.is_none();
+        }
+    }
+
+    /// Waits for changes, or until a sync is due. Returns the first slot to write with the bytes
+    /// from there on, or `None` at the end.
+    fn next_write(&self, sync_at: Option<Instant>) -> Option<(usize, Vec<u8>)> {
+        let mut slots = self.slots.lock();
+        while slots.unwritten.is_none() {
+            slots = match sync_at.map(|at| at.saturating_duration_since(Instant::now())) {
+                _ if slots.is_closed => return None,
+                Some(Duration::ZERO) => break,
+                Some(left) => self.changed.wait_timeout(slots, left).0,
+                None => self.changed.wait(slots),
+            };
+        }
+        let range = slots.unwritten.take().unwrap_or_default();
+        let edges = slots.all[range.clone()].to_vec();
+        drop(slots);
+        Some((range.start, edges.into_iter().flat_map(encode).collect()))
+    }
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    let file = options.open(path)?;
+    File::open(path.parent().unwrap_or(path))?.sync_all()?;
+    Ok(file)
+}
+
+fn read(path: &Path) -> io::Result<Slots> {
+    let (mut slots, mut bytes) = (Slots::default(), Vec::new());
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(slots),
+        file => file?,
+    };
+    let most = (MAX_EDGES * SLOT) as u64;
+    file.take(most).read_to_end(&mut bytes)?;
+    for (slot, bytes) in bytes.as_chunks::<SLOT>().0.iter().enumerate() {
+        let found = decode(bytes);
+        slots.all.push(found.unwrap_or_default());
+        let known = found.and_then(|(spi_in, _)| slots.by_spi.get(&spi_in));
+        match found.filter(|found| known.is_none_or(|&known| slots.all[known].1 < found.1)) {
+            Some((spi_in, _)) => slots.free.extend(slots.by_spi.insert(spi_in, slot)),
+            None => slots.free.push(slot),
+        }
+    }
+    Ok(slots)
+}
+
+fn encode((spi_in, edge): (u32, RecentEdge)) -> [u8; SLOT] {
+    let mut slot = [0; SLOT];
+    slot[..4].copy_from_slice(&spi_in.to_be_bytes());
+    slot[4..12].copy_from_slice(&edge.created.0.to_be_bytes());
+    slot[12..20].copy_from_slice(&edge.number.to_be_bytes());
+    let checksum = crc32fast::hash(&slot[..CHECKED]);
+    slot[CHECKED..].copy_from_slice(&checksum.to_be_bytes());
+    slot
+}
+
+fn decode(slot: &[u8; SLOT]) -> Option<(u32, RecentEdge)> {
+    if slot[CHECKED..] != crc32fast::hash(&slot[..CHECKED]).to_be_bytes() {
+        return None;
+    }
+    let edge = RecentEdge {
+        created: UnixMillis(u64::from_be_bytes(*slot[4..].first_chunk()?)),
+        number: u64::from_be_bytes(*slot[12..].first_chunk()?),
+    };
+    Some((u32::from_be_bytes(*slot.first_chunk()?), edge))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn edge(created: u64, number: u64) -> RecentEdge {
+        let created = UnixMillis(created);
+        RecentEdge { created, number }
+    }
+
+    fn wait_until(condition: impl Fn() -> bool) {
+        let until = Instant::now() + Duration::from_secs(30);
+        while !condition() {
+            assert!(Instant::now() < until);
+            thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn the_next_process_finds_the_highest_edges_while_this_one_has_not_ended() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("edges");
+        let file = EdgeFile::open(path.clone()).unwrap();
+        assert!(file.raise([(256, edge(1, 50)), (257, edge(1, 9)), (256, edge(1, 40))]));
+        assert!(file.raise([(257, edge(2, 3))]), "the SPI is used again");
+        let expected = [(256, edge(1, 50)), (257, edge(2, 3))];
+        wait_until(|| read(&path).unwrap().all == expected);
+        let next = EdgeFile::open(path).unwrap();
+        assert_eq!(next.get(256), Some(edge(1, 50)));
+        assert_eq!(next.get(257), Some(edge(2, 3)));
+    }
+
+    #[test]
+    fn damaged_and_outdated_slots_are_ignored_and_used_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("edges");
+        let mut slots = [(256, 8), (256, 7), (257, 5)].map(|(spi, n)| encode((spi, edge(1, n))));
+        slots[2][12] ^= 0x80;
+        std::fs::write(&path, [slots.as_flattened(), &[0; SLOT + 3]].concat()).unwrap();
+        let file = EdgeFile::open(path).unwrap();
+        assert_eq!(file.list(), [(256, edge(1, 8))]);
+        file.forget(&[(256, edge(1, 7))]);
+        assert_eq!(file.count(), 1, "the edge has moved since it was listed");
+        file.forget(&file.list());
+        file.raise((300..304).map(|spi| (spi, edge(1, 1))));
+        assert_eq!(file.0.slots.lock().all.len(), 4);
+    }
+
+    #[test]
+    fn edges_that_cannot_be_written_are_not_promised() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = EdgeFile::open(directory.path().join("missing/edges")).unwrap();
+        wait_until(|| !file.raise([(256, edge(1, 1))]));
+    }
+}
