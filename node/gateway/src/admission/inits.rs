@@ -5,6 +5,7 @@ use evergate_model::SaId;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::{HashMap, hash_map::Entry},
+    hash::{BuildHasher, RandomState},
     net::SocketAddr,
     sync::Arc,
     time::Instant,
@@ -22,7 +23,15 @@ pub(crate) type InitKey = (SocketAddr, u64);
 /// IKE_SA_INIT requests whose IKE SA exists or is being created, so that a retransmission gets the
 /// same response and creates no second SA (RFC 7296 §2.1).
 #[derive(Debug, Default)]
-pub(crate) struct InitTable(Mutex<HashMap<InitKey, InitEntry>>);
+pub(crate) struct InitTable {
+    by_digest: Mutex<HashMap<Digest, InitEntry>>,
+    hasher: RandomState,
+}
+
+/// A keyed hash of an [`InitKey`], which takes a fifth of its memory. Nobody can aim at a
+/// collision. Beside a million SAs, one request in 2^44 collides by chance, and is taken for a
+/// retransmission.
+type Digest = u64;
 
 #[derive(Debug)]
 struct InitEntry {
@@ -35,18 +44,18 @@ struct InitEntry {
 #[derive(Debug)]
 pub(crate) struct InitClaim {
     inits: Arc<InitTable>,
-    key: InitKey,
+    digest: Digest,
 }
 
 impl InitTable {
-    fn known(&self) -> MutexGuard<'_, HashMap<InitKey, InitEntry>> {
-        self.0.lock()
+    fn known(&self) -> MutexGuard<'_, HashMap<Digest, InitEntry>> {
+        self.by_digest.lock()
     }
 
     /// Returns the SA of a request, if any, and whether the response may be retransmitted.
     pub(crate) fn find(&self, key: InitKey, now: Instant) -> Option<(SaId, bool)> {
         let mut all = self.known();
-        let known = all.get_mut(&key)?;
+        let known = all.get_mut(&self.hasher.hash_one(key))?;
         let limit = || Box::new(PerSecondLimit::new(RETRANSMITS_PER_SECOND));
         let repetitions = known.repetitions.get_or_insert_with(limit);
         Some((known.sa, repetitions.pass(now).is_some()))
@@ -54,7 +63,8 @@ impl InitTable {
 
     /// Registers the SA of a request, unless it already has one.
     pub(crate) fn claim(self: &Arc<Self>, key: InitKey, sa: SaId) -> Option<InitClaim> {
-        match self.known().entry(key) {
+        let digest = self.hasher.hash_one(key);
+        match self.known().entry(digest) {
             Entry::Occupied(_) => None,
             Entry::Vacant(place) => {
                 place.insert(InitEntry {
@@ -63,7 +73,7 @@ impl InitTable {
                 });
                 Some(InitClaim {
                     inits: Arc::clone(self),
-                    key,
+                    digest,
                 })
             }
         }
@@ -72,7 +82,7 @@ impl InitTable {
 
 impl Drop for InitClaim {
     fn drop(&mut self) {
-        self.inits.known().remove(&self.key);
+        self.inits.known().remove(&self.digest);
     }
 }
 

@@ -53,7 +53,7 @@ impl Worker {
             record.clone(),
             self.service.parts.local.clock.now(),
         ));
-        slot.permit = Some(permit);
+        slot.permit = Some(Box::new(permit));
         slot.claim = Some(claim);
         slot.trace = trace;
         self.propose_new(slot, record, effects.collect());

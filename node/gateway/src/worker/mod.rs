@@ -291,7 +291,7 @@ impl Worker {
         };
         // An unauthenticated initiator may have no keys and can send anything.
         let hears = |permit: &Permit| permit.allows_message(Instant::now());
-        if !slot.permit.as_ref().is_none_or(hears) {
+        if !slot.permit.as_deref().is_none_or(hears) {
             return self.service.parts.admission.drops.count(IkeDrop::SaBusy);
         }
         self.feed(sa, QueuedInput::Datagram { bytes, ends });
@@ -472,7 +472,8 @@ impl Worker {
         if slot.is_half_open() && slot.permit.is_none() {
             let first = (record.path.remote, record.remote_spi);
             let half_open = &self.service.parts.admission.half_open;
-            slot.permit = Some(half_open.permit(first.0, self.service.evictor(id)));
+            let permit = half_open.permit(first.0, self.service.evictor(id));
+            slot.permit = Some(Box::new(permit));
             slot.claim = self.service.inits.claim(first, id);
         }
         self.slots.insert(id, Box::new(slot));

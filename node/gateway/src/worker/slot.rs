@@ -140,8 +140,9 @@ pub(super) struct SaSlot {
     /// The former record, while the effects of the change that closed the SA are performed.
     pub(super) ended: Option<Arc<Record>>,
     queue: VecDeque<QueuedInput>,
-    /// The half-open permit. A failed SA keeps it until it is removed.
-    pub(super) permit: Option<Permit>,
+    /// The half-open permit. A failed SA keeps it until it is removed. Boxed, because an
+    /// established SA has none.
+    pub(super) permit: Option<Box<Permit>>,
     /// Keeps the SA's IKE_SA_INIT request from creating a second SA.
     pub(super) claim: Option<InitClaim>,
     /// Timers are suspended until this time after a refused change.
@@ -248,6 +249,13 @@ impl SaSlot {
 mod tests {
     use super::*;
     use evergate_ike::record::{CloseReason, Deadline};
+
+    #[test]
+    fn a_slot_stays_small() {
+        // There is one for each IKE SA: box a field that few SAs use.
+        let size = size_of::<SaSlot>();
+        assert!(size <= 600, "{size} bytes");
+    }
 
     #[test]
     fn datagrams_leave_room_for_commands_and_answers() {

@@ -61,12 +61,13 @@ impl Spis {
         if !self.recent.insert(spi) {
             return false;
         }
-        self.order.push_back(spi);
-        if self.order.len() > REMEMBERED
+        // One more entry would double the queue's capacity.
+        if self.order.len() == REMEMBERED
             && let Some(oldest) = self.order.pop_front()
         {
             self.recent.remove(&oldest);
         }
+        self.order.push_back(spi);
         true
     }
 }

@@ -106,6 +106,7 @@ impl<'t, 'e, P> StepContext<'t, 'e, P> {
     where
         P: Into<Phase>,
     {
+        self.runtime.shrink();
         let (record, phase) = self.record.replace_phase(());
         let phase = self.closed.map_or_else(|| phase.into(), Phase::Closed);
         let (mut record, ()) = record.replace_phase(phase);

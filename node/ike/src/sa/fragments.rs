@@ -8,6 +8,7 @@
 use super::{
     Failure,
     context::{StepContext, header},
+    sparse::free_if_empty,
 };
 use crate::{
     crypto::{self, IkeOpenError},
@@ -143,6 +144,11 @@ impl Reassembly {
     /// Drops expired incomplete messages.
     pub(super) fn expire(&mut self, now: UnixMillis) {
         self.0.retain(|_, p| p.expires_at > now);
+    }
+
+    /// Frees the buffer if it is empty.
+    pub(super) fn shrink(&mut self) {
+        free_if_empty(&mut self.0);
     }
 }
 

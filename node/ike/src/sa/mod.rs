@@ -59,6 +59,7 @@ mod resumption;
 mod retry;
 mod runtime;
 mod setup;
+mod sparse;
 mod tcp;
 #[cfg(test)]
 mod tests;

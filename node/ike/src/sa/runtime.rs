@@ -1,8 +1,12 @@
 //! An IKE SA on the member that serves it: the record plus local runtime state.
 
 use super::{
-    Env, Failure, Input, SaCommand, Step, Timer, auth::PendingAuth, context::StepContext,
-    fragments::Reassembly, message_id_sync::ProbeDelivery,
+    Env, Failure, Input, SaCommand, Step, Timer,
+    auth::PendingAuth,
+    context::StepContext,
+    fragments::Reassembly,
+    message_id_sync::ProbeDelivery,
+    sparse::{Sparse, free_if_empty, shared_default},
 };
 use crate::{
     eap::SharedTls,
@@ -106,10 +110,10 @@ pub(super) struct SaRuntime {
     pub(super) message_ids: MessageIds,
     /// The edges for a replay counter synchronisation that is due.
     pub(super) stale_edges: Vec<ReplayEdge>,
-    pub(super) commands: CommandQueue,
+    pub(super) commands: Sparse<CommandQueue>,
     pub(super) pacing: Pacing,
-    pub(super) rekey: RekeyState,
-    pub(super) retirement: Retirement,
+    pub(super) rekey: Sparse<RekeyState>,
+    pub(super) retirement: Sparse<Retirement>,
     pub(super) setup: SetupState,
     /// Partially reassembled messages.
     pub(super) reassembly: Reassembly,
@@ -123,6 +127,8 @@ pub(super) struct SaRuntime {
     /// Local roaming state.
     pub(super) roaming: Option<Box<super::mobike::Roaming>>,
 }
+
+shared_default!(CommandQueue, RekeyState, Retirement);
 
 /// Unreplicated state of our pending requests.
 #[derive(Debug)]
@@ -160,7 +166,7 @@ pub(super) struct MessageIds {
 }
 
 /// Queued commands from operators and the configuration.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct CommandQueue {
     /// The commands, in order.
     pub(super) waiting: VecDeque<SaCommand>,
@@ -184,7 +190,7 @@ pub(super) struct Pacing {
 }
 
 /// Rekey state: the SAs that are due, and state derived from the peer's refusals.
-#[derive(Debug)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct RekeyState {
     /// SAs that reached their volume limit: Child SAs by inbound SPI, `None` for the IKE SA.
     pub(super) spent: Vec<Option<u32>>,
@@ -204,7 +210,7 @@ pub(super) struct RekeyState {
 }
 
 /// The reason and timing of the SA's deletion.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct Retirement {
     /// Whether reauthentication has replaced this IKE SA.
     pub(super) retired: bool,
@@ -293,7 +299,7 @@ impl IkeSa {
                 ahead: if established { u32::MAX } else { 0 },
             },
             stale_edges: Vec::new(),
-            commands: CommandQueue::default(),
+            commands: Sparse::default(),
             pacing: Pacing {
                 not_before: None,
                 overlaps_until: now,
@@ -301,16 +307,8 @@ impl IkeSa {
                 next_hint: now,
                 keepalive_at: record.path.wants_keepalives().then_some(now),
             },
-            rekey: RekeyState {
-                without_aggfrag: Vec::new(),
-                spent: Vec::new(),
-                group_hint: None,
-                other_suite: false,
-                anew_after: now,
-                refusals: 0,
-                ike_not_before: UnixMillis::default(),
-            },
-            retirement: Retirement::default(),
+            rekey: Sparse::default(),
+            retirement: Sparse::default(),
             setup: SetupState::default(),
             reassembly: Reassembly::default(),
             flows: None,
@@ -551,6 +549,16 @@ impl IkeSa {
 }
 
 impl SaRuntime {
+    /// Frees the memory that only an exchange in progress needs.
+    pub(super) fn shrink(&mut self) {
+        self.commands.shrink();
+        self.rekey.shrink();
+        self.retirement.shrink();
+        self.reassembly.shrink();
+        free_if_empty(&mut self.requests.retransmits);
+        free_if_empty(&mut self.requests.answers);
+    }
+
     /// The roaming state, created on first use.
     pub(super) fn roaming(&mut self) -> &mut super::mobike::Roaming {
         self.roaming.get_or_insert_default()

@@ -34,7 +34,7 @@ const UNTIL_ASKED: Duration = Duration::from_millis(30);
 const TRANSMISSIONS: u32 = 4;
 
 /// A liveness check that decides whether a new IKE SA replaces this one.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Contest {
     /// The new IKE SA, if it is to be rejected when this one is alive.
     by: Option<SaId>,
