@@ -4,8 +4,8 @@ use crate::{
     ESP_HEADER_LEN, Key, ReplayWindow, Replayed, Selectors, outbound::Aad, packet::PacketSelectors,
     protocol, selector::FirstSelectorPair, table::RcuTable,
 };
-use evergate_crypto::prefetch_prefix;
-use std::{mem::offset_of, ops::Range, sync::Arc};
+use evergate_crypto::prefetch;
+use std::{ops::Range, sync::Arc};
 
 /// The reason an ESP packet was dropped. The caller counts drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -121,7 +121,7 @@ impl InboundSa {
 
     /// Prefetches the fields that every packet needs.
     pub fn fetch(&self) {
-        prefetch_prefix(self, offset_of!(Self, window) + ReplayWindow::EDGES_LEN);
+        prefetch(self);
     }
 
     /// Prefetches the remaining data needed to open a packet. A CPU can load this for several SAs

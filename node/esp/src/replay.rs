@@ -1,9 +1,9 @@
 //! The anti-replay window (RFC 4303 §3.4.3, Appendix A).
 
 use evergate_crypto::prefetch;
-use std::{
-    mem::offset_of,
-    sync::atomic::{AtomicU64, Ordering},
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicU64, Ordering},
 };
 
 evergate_catalog::limits! {
@@ -28,12 +28,12 @@ pub enum Replayed {
 /// Tracks received sequence numbers. The last `size` numbers up to the right edge are tracked
 /// individually; older ones are rejected.
 ///
-/// The window is thread-safe and lock-free. Each word of the ring holds the index of a *block* of
-/// 32 numbers and a bitmap of those received, and is updated atomically. The right edge advances
-/// before a word is reused for a later block. A thread that finds a different block in a word, and
-/// then an edge that still has its number in the window, therefore knows that the other block is
-/// older. A bit is set only in the same word value in which it was found clear, so no interleaving
-/// accepts a number twice.
+/// The window is thread-safe, and lock-free once the first authentic packet has allocated its ring.
+/// Each word of the ring holds the index of a *block* of 32 numbers and a bitmap of those received,
+/// and is updated atomically. The right edge advances before a word is reused for a later block. A
+/// thread that finds a different block in a word, and then an edge that still has its number in the
+/// window, therefore knows that the other block is older. A bit is set only in the same word value
+/// in which it was found clear, so no interleaving accepts a number twice.
 ///
 /// ```
 /// use evergate_esp::{ReplayWindow, Replayed};
@@ -46,59 +46,30 @@ pub enum Replayed {
 /// # Ok::<(), Replayed>(())
 /// ```
 #[derive(Debug)]
-#[repr(C)] // the edges lie with what is before them
 pub struct ReplayWindow {
     right_edge: AtomicU64,
     /// All numbers up to this one are rejected.
     floor: AtomicU64,
-    ring: ReplayRing,
+    /// The length of the ring: one more than the size in blocks, because the window may start
+    /// mid-block. Zero if anti-replay protection is disabled.
+    words: usize,
+    /// Allocated on first use, because a standby's SAs and idle ones receive nothing.
+    ring: OnceLock<Box<[AtomicU64]>>,
 }
 
 /// Sequence numbers per word.
 const BLOCK: u64 = 32;
-/// Words in a default-size window: one more than its size in blocks, because it may start
-/// mid-block.
-const INLINE_WORDS: usize = ReplayWindow::DEFAULT_SIZE / 32 + 1;
+/// Words in the ring of a default-size window.
+const USUAL_WORDS: usize = ReplayWindow::DEFAULT_SIZE / 32 + 1;
 
-/// The words of a window. The default size is stored inline to avoid a cache miss.
-#[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the large one is the usual one, and to be where it is"
-)]
-enum ReplayRing {
-    Usual([AtomicU64; INLINE_WORDS]),
-    Other(Box<[AtomicU64]>),
-    /// Anti-replay protection is disabled.
-    Off(AtomicU64),
-}
-
-impl ReplayRing {
-    fn new(words: usize) -> Self {
-        if words == INLINE_WORDS {
-            return Self::Usual(std::array::from_fn(|_| AtomicU64::new(0)));
-        }
-        Self::Other((0..words).map(|_| AtomicU64::new(0)).collect())
-    }
-
-    fn len(&self) -> usize {
-        match self {
-            Self::Usual(words) => words.len(),
-            Self::Other(words) => words.len(),
-            Self::Off(_) => 1,
-        }
-    }
-
-    /// Returns the word for a block, which later blocks reuse.
-    fn word(&self, block: u64) -> &AtomicU64 {
+/// Returns the word for the block of `seq`, which later blocks reuse.
+fn word_of(ring: &[AtomicU64], seq: u64) -> &AtomicU64 {
+    let place = match ring.len() {
         // The constant length avoids a division.
-        let (words, place) = match self {
-            Self::Usual(words) => (&words[..], block % INLINE_WORDS as u64),
-            Self::Other(words) => (&words[..], block % words.len() as u64),
-            Self::Off(word) => return word,
-        };
-        &words[usize::try_from(place).expect("below the length")]
-    }
+        USUAL_WORDS => seq / BLOCK % USUAL_WORDS as u64,
+        words => seq / BLOCK % words as u64,
+    };
+    &ring[usize::try_from(place).expect("below the length")]
 }
 
 /// Marks `seq` in a word of the same or an older block. The word stores its block modulo 2^32, so a
@@ -115,8 +86,6 @@ fn mark(word: u64, seq: u64) -> Result<u64, Replayed> {
 }
 
 impl ReplayWindow {
-    /// Length of the leading fields that every packet needs, in addition to one word of the ring.
-    pub(crate) const EDGES_LEN: usize = offset_of!(Self, ring);
     /// The default size.
     pub const DEFAULT_SIZE: usize = 1024;
     /// The smallest size.
@@ -128,11 +97,9 @@ impl ReplayWindow {
     /// of 64.
     pub fn new(size: usize) -> Self {
         let size = size.clamp(Self::MIN_SIZE, Self::MAX_SIZE);
-        let blocks = size.next_multiple_of(64) as u64 / BLOCK;
         Self {
-            right_edge: AtomicU64::new(0),
-            floor: AtomicU64::new(0),
-            ring: ReplayRing::new(usize::try_from(blocks).expect("the size is bounded") + 1),
+            words: size.next_multiple_of(64) / 32 + 1,
+            ..Self::off()
         }
     }
 
@@ -142,17 +109,18 @@ impl ReplayWindow {
         Self {
             right_edge: AtomicU64::new(0),
             floor: AtomicU64::new(0),
-            ring: ReplayRing::Off(AtomicU64::new(0)),
+            words: 0,
+            ring: OnceLock::new(),
         }
     }
 
     pub(crate) fn is_off(&self) -> bool {
-        matches!(self.ring, ReplayRing::Off(_))
+        self.words == 0
     }
 
     /// Returns the window size in sequence numbers.
     pub fn size(&self) -> usize {
-        (self.ring.len() - 1) * 32
+        self.words.saturating_sub(1) * 32
     }
 
     /// The highest number received (or resumed from); 0 before the first.
@@ -162,7 +130,9 @@ impl ReplayWindow {
 
     /// Prefetches the word in which the next number will most likely be marked.
     pub(crate) fn warm(&self) {
-        prefetch(self.word(self.right_edge()));
+        if let Some(ring) = self.ring.get() {
+            prefetch(word_of(ring, self.right_edge()));
+        }
     }
 
     /// After a takeover: rejects all sequence numbers at or below `edge`, seen or not. Never moves
@@ -180,7 +150,8 @@ impl ReplayWindow {
         if self.is_off() {
             return Ok(());
         }
-        let word = self.word(seq).load(Ordering::Acquire);
+        let ring = self.ring.get();
+        let word = ring.map_or(0, |ring| word_of(ring, seq).load(Ordering::Acquire));
         self.check_edges(seq)?;
         mark(word, seq).map(|_| ())
     }
@@ -210,7 +181,8 @@ impl ReplayWindow {
         if self.is_off() {
             return Ok(());
         }
-        let word = self.word(seq);
+        let empty = || (0..self.words).map(|_| AtomicU64::new(0)).collect();
+        let word = word_of(self.ring.get_or_init(empty), seq);
         let mut before = word.load(Ordering::Acquire);
         loop {
             // Must follow the read of the word; see the type's documentation.
@@ -247,10 +219,6 @@ impl ReplayWindow {
         };
         let high = high.ok_or(Replayed::TooOld)?;
         Ok(u64::from(high) << 32 | u64::from(low))
-    }
-
-    fn word(&self, seq: u64) -> &AtomicU64 {
-        self.ring.word(seq / BLOCK)
     }
 }
 
