@@ -48,12 +48,13 @@ pub struct AssociatedData<'a> {
 #[repr(C)] // what each packet needs lies together
 pub struct Key {
     cipher: Cipher,
-    lengths: CipherLengths,
-    expanded: OnceLock<ExpandedKey>,
+    /// The cipher's [`CipherLengths`], a byte each.
+    lengths: [u8; 3],
     /// A copy of the salt, which every packet needs, so that most packets need not touch
     /// `material`.
     salt: Zeroizing<[u8; MAX_SALT_LEN]>,
-    material: Zeroizing<Vec<u8>>,
+    expanded: OnceLock<ExpandedKey>,
+    material: Zeroizing<Box<[u8]>>,
 }
 
 /// The longest salt, in bytes.
@@ -71,14 +72,12 @@ pub struct CipherLengths {
 }
 
 impl CipherLengths {
-    fn of(cipher: Cipher) -> Self {
+    /// The lengths of the IV, the ICV and a block.
+    fn packed(cipher: Cipher) -> [u8; 3] {
         let block = cipher.block();
         debug_assert!(block.is_power_of_two());
-        Self {
-            iv_len: cipher.iv_len(),
-            icv_len: cipher.icv_len(),
-            block,
-        }
+        let lengths = [cipher.iv_len(), cipher.icv_len(), block];
+        lengths.map(|len| u8::try_from(len).expect("none is longer than a hash"))
     }
 }
 
@@ -115,10 +114,10 @@ impl Key {
         salt[..salt_len].copy_from_slice(&material[start..start + salt_len]);
         Ok(Self {
             cipher,
-            lengths: CipherLengths::of(cipher),
+            lengths: CipherLengths::packed(cipher),
             expanded: OnceLock::new(),
             salt,
-            material: Zeroizing::new(material.to_vec()),
+            material: Zeroizing::new(material.into()),
         })
     }
 
@@ -135,8 +134,14 @@ impl Key {
     }
 
     /// Returns the cipher's IV, ICV and block lengths.
+    #[inline]
     pub fn lengths(&self) -> CipherLengths {
-        self.lengths
+        let [iv_len, icv_len, block] = self.lengths.map(usize::from);
+        CipherLengths {
+            iv_len,
+            icv_len,
+            block,
+        }
     }
 
     /// The cipher that the key is for.
@@ -215,7 +220,7 @@ impl Key {
             Ok(iv) => u64::from_be_bytes(iv),
             Err(_) => number,
         };
-        let text_len = sealed.len().checked_sub(self.lengths.icv_len);
+        let text_len = sealed.len().checked_sub(self.lengths().icv_len);
         let text_len = text_len.ok_or(Forged)?;
         let (text, icv) = sealed.split_at_mut(text_len);
         match self.expanded() {
