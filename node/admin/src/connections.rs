@@ -21,7 +21,7 @@ struct Activity {
     connecting: bool,
     /// Live Child SAs, by name.
     children: HashMap<String, u32>,
-    last_failure: Option<(u64, Arc<Event>)>,
+    last_failure: Option<(u64, Event)>,
 }
 
 impl Activity {
@@ -92,12 +92,13 @@ async fn count(node: &RunningMember, all: &mut HashMap<String, Activity>) {
         };
         let failures = state
             .events_after(0)
-            .filter(|(_, event)| failed(event.kind));
+            .filter(|(_, event)| failed(event.kind()));
         failures
-            .map(|(number, event)| (number, Arc::clone(event)))
+            .map(|(number, event)| (number, event.clone()))
             .collect()
     });
     for (number, event) in failures {
+        let event = event.unpack();
         if let Some(activity) = event.sa.as_ref().and_then(|sa| all.get_mut(&sa.connection)) {
             activity.last_failure = Some((number, event));
         }

@@ -17,6 +17,9 @@ use std::{
     sync::Arc,
 };
 
+/// Bytes that hold most encoded events.
+const USUAL_LEN: usize = 256;
+
 macro_rules! event_kinds {
     ($($(#[$doc:meta])* $kind:ident = $label:literal,)*) => {
         /// The kind of an event. Encoded by position: new kinds go to the end.
@@ -159,6 +162,47 @@ impl Event {
     }
 }
 
+/// An event as the state keeps it: encoded, in a third of the memory. It is serialised as an
+/// [`Event`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Event", into = "Event")]
+pub struct PackedEvent {
+    kind: EventKind,
+    encoded: Arc<[u8]>,
+}
+
+impl PackedEvent {
+    fn new(event: &Event) -> Self {
+        let encoded = postcard::to_extend(event, Vec::with_capacity(USUAL_LEN));
+        Self {
+            kind: event.kind,
+            encoded: encoded.expect("an event can be encoded").into(),
+        }
+    }
+
+    /// The kind of event.
+    pub fn kind(&self) -> EventKind {
+        self.kind
+    }
+
+    /// Decodes the event.
+    pub fn unpack(&self) -> Event {
+        postcard::from_bytes(&self.encoded).expect("the bytes are those of an event")
+    }
+}
+
+impl From<Event> for PackedEvent {
+    fn from(event: Event) -> Self {
+        Self::new(&event)
+    }
+}
+
+impl From<PackedEvent> for Event {
+    fn from(packed: PackedEvent) -> Self {
+        packed.unpack()
+    }
+}
+
 /// A lasting condition that needs an operator. Name and subject identify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
@@ -184,16 +228,16 @@ impl Alert {
 pub(crate) struct EventLog {
     /// Number of events that are no longer kept.
     forgotten: u64,
-    latest: VecDeque<Arc<Event>>,
+    latest: VecDeque<PackedEvent>,
 }
 
 impl EventLog {
-    fn push(&mut self, event: Arc<Event>) {
+    fn push(&mut self, event: &Event) {
         if self.latest.len() >= MAX_EVENTS {
             self.latest.pop_front();
             self.forgotten = self.forgotten.saturating_add(1);
         }
-        self.latest.push_back(event);
+        self.latest.push_back(PackedEvent::new(event));
     }
 }
 
@@ -205,7 +249,7 @@ impl State {
     }
 
     /// The kept events with a higher number, in order, each with its number.
-    pub fn events_after(&self, number: u64) -> impl Iterator<Item = (u64, &Arc<Event>)> {
+    pub fn events_after(&self, number: u64) -> impl Iterator<Item = (u64, &PackedEvent)> {
         let log = &self.body.events;
         let seen = usize::try_from(number.saturating_sub(log.forgotten)).unwrap_or(usize::MAX);
         let seen = seen.min(log.latest.len());
@@ -219,7 +263,7 @@ impl State {
     }
 
     pub(crate) fn note(&mut self, event: Event) {
-        self.body.events.push(Arc::new(event));
+        self.body.events.push(&event);
     }
 
     /// Notes an event of a member. `what` continues a sentence that begins with the member's name.
@@ -230,7 +274,7 @@ impl State {
 
     pub(crate) fn record_events(&mut self, events: &[Arc<Event>]) -> Outcome {
         for event in events {
-            self.body.events.push(Arc::clone(event));
+            self.body.events.push(event);
         }
         Outcome::Applied
     }

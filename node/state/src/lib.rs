@@ -70,7 +70,7 @@ pub use capabilities::MemberCapabilities;
 pub use command::*;
 pub use endings::SaKey;
 pub use enrolment::{Enrolment, EnrolmentStage, MemberPlacement};
-pub use events::{Alert, Event, EventKind, EventSa};
+pub use events::{Alert, Event, EventKind, EventSa, PackedEvent};
 pub use format_version::FormatVersion;
 pub use keys::{KeyId, MemberKeys};
 pub use lease::{AddressLease, CONTEST_WAIT, PENDING_LEASE};

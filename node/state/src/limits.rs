@@ -82,7 +82,7 @@ evergate_catalog::limits! {
     /// 27 a second without a pause.
     pub const MAX_ORDERS: usize = 16_384;
 
-    /// Events that are kept. About 3 MB; a slower reader is notified that it missed events.
+    /// Events that are kept. About 1 MB; a slower reader is notified that it missed events.
     pub const MAX_EVENTS: usize = 8192;
 
     /// Alerts at a time. More would tell an operator nothing new.

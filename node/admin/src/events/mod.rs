@@ -78,24 +78,24 @@ fn kinds(names: &[String]) -> Result<Vec<EventKind>, AdminError> {
 }
 
 /// An event with a time. A new cluster's first events precede its clock, and count as its start.
-fn dated(state: &State, event: &Arc<Event>) -> Arc<Event> {
+fn dated(state: &State, event: Event) -> Event {
     let is_known = |at: &UnixMillis| *at != UnixMillis::default();
     if is_known(&event.at) {
-        return Arc::clone(event);
+        return event;
     }
-    let mut times = state.events_after(0).map(|(_, event)| event.at);
-    Arc::new(Event {
+    let mut times = state.events_after(0).map(|(_, event)| event.unpack().at);
+    Event {
         at: times.find(is_known).unwrap_or(state.clock()),
-        ..Event::clone(event)
-    })
+        ..event
+    }
 }
 
 /// Moves a position past the next piece of events. Returns the number of events before that piece
 /// that the reader has missed, and the piece.
-fn advance(state: &State, after: &mut Option<u64>) -> (u64, Vec<(u64, Arc<Event>)>) {
+fn advance(state: &State, after: &mut Option<u64>) -> (u64, Vec<(u64, Event)>) {
     let piece = state.events_after(after.unwrap_or(0)).take(PIECE);
     let piece: Vec<_> = piece
-        .map(|(number, event)| (number, dated(state, event)))
+        .map(|(number, event)| (number, dated(state, event.unpack())))
         .collect();
     let Some(((first, _), (last, _))) = piece.first().zip(piece.last()) else {
         return (0, piece);

@@ -259,7 +259,7 @@ impl ChildInitiator {
             return;
         }
         let events = seen.into_iter().flat_map(|seen| state.events_after(seen));
-        let ended = events.filter_map(|(_, event)| siblings::ended(event, policy, own));
+        let ended = events.filter_map(|(_, event)| siblings::ended(&event.unpack(), policy, own));
         child_events.ended.extend(ended);
         for connection in &policy.connections {
             let first = (connection.name.clone(), String::new());

@@ -55,9 +55,11 @@ pub(super) fn token(name: &str, until: u64) -> Command {
     }
 }
 
-fn kinds_after(state: &State, number: u64) -> Vec<(&'static str, &str)> {
+fn kinds_after(state: &State, number: u64) -> Vec<(&'static str, String)> {
     let events = state.events_after(number);
-    events.map(|(_, e)| (e.kind.label(), &*e.reason)).collect()
+    events
+        .map(|(_, e)| (e.kind().label(), e.unpack().reason))
+        .collect()
 }
 
 #[test]
@@ -96,6 +98,7 @@ fn apply_notes_each_change_of_members_and_owners_once() {
         ("member-restarted", ""),
         ("gateway-assigned", "takeover"),
     ];
+    let expected = expected.map(|(kind, reason)| (kind, reason.to_owned()));
     assert_eq!(kinds_after(&state, 0), expected);
 }
 
