@@ -118,7 +118,7 @@ struct SourceHint {
     start: IpAddr,
     end: IpAddr,
     source: IpAddr,
-    count: usize,
+    count: u32,
 }
 
 impl SourceHint {

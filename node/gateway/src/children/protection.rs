@@ -37,8 +37,8 @@ struct TrackerState {
     policy: ProtectedPrefixes,
     /// Host prefixes of members. Never protected, as that would break the cluster.
     members: BTreeSet<IpNet>,
-    /// Prefixes of Child SAs in the local data plane, by our SPI.
-    children: HashMap<u32, Vec<IpNet>>,
+    /// Prefixes of Child SAs in the local data plane, each with our SPI.
+    children: BTreeSet<(u32, IpNet)>,
     /// Prefixes outside the policy that IKE SAs anywhere in the cluster need.
     cluster: HashMap<SaId, Vec<IpNet>>,
     /// The fixed addresses that are reserved for particular peers, and the state's digest of them.
@@ -50,7 +50,7 @@ struct TrackerState {
     /// Whether a policy was set. Until then, a previous process's protection stays in place.
     begun: bool,
     /// Reference count per prefix, whether or not the policy covers it.
-    held: BTreeMap<IpNet, usize>,
+    held: BTreeMap<IpNet, u32>,
 }
 
 /// IKE SAs, and their records if they are still there.
@@ -265,10 +265,17 @@ impl TrackerState {
         }
     }
 
+    /// The recorded prefixes of a Child SA.
+    fn prefixes_of(&self, spi_in: u32) -> impl Iterator<Item = IpNet> {
+        // The default, 0.0.0.0/0, precedes every other prefix.
+        let from_here = self.children.range((spi_in, IpNet::default())..);
+        from_here.map_while(move |(spi, prefix)| (*spi == spi_in).then_some(*prefix))
+    }
+
     /// Records a Child SA's prefixes and returns the newly protected ones. Prefixes that the policy
     /// covers are recorded too, as a later policy may not cover them.
     fn hold(&mut self, spi_in: u32, remote_ts: &[TrafficSelector]) -> Vec<ProtectedPrefix> {
-        if self.children.contains_key(&spi_in) {
+        if self.prefixes_of(spi_in).next().is_some() {
             return Vec::new();
         }
         let needed: BTreeSet<IpNet> = remote_ts
@@ -276,14 +283,16 @@ impl TrackerState {
             .flat_map(TrafficSelector::networks)
             .collect();
         self.children
-            .insert(spi_in, needed.iter().copied().collect());
+            .extend(needed.iter().map(|prefix| (spi_in, *prefix)));
         let more = needed.into_iter().filter_map(|prefix| self.take(prefix));
         more.collect()
     }
 
     fn release(&mut self, spi_in: u32) -> Released {
         let mut released = Released::default();
-        for prefix in self.children.remove(&spi_in).unwrap_or_default() {
+        let prefixes: Vec<IpNet> = self.prefixes_of(spi_in).collect();
+        for prefix in prefixes {
+            self.children.remove(&(spi_in, prefix));
             self.give_back(prefix, &mut released);
         }
         released
