@@ -1,6 +1,6 @@
 //! Bounded FIFO queue of proposals waiting to be committed.
 
-use crate::group_commit::CommitPacer;
+use crate::group_commit::{CommitPacer, may_wait};
 use evergate_state::{Command, FormatVersion, Outcome};
 use evergate_sync::{Condvar, Mutex, MutexGuard};
 use std::{
@@ -84,6 +84,11 @@ impl QueuedProposal {
         })
     }
 
+    /// Whether a proposer waits for this proposal, and the proposal must not wait for others.
+    fn is_urgent(&self) -> bool {
+        self.answer.is_some() && !self.commands.iter().all(may_wait)
+    }
+
     /// Sends the outcomes to the proposer, if it is still waiting.
     pub(crate) fn finish(self, result: Result<Vec<Outcome>, ProposeError>) {
         if let Some(answer) = self.answer {
@@ -103,8 +108,10 @@ struct ProposalQueueState {
     waiting: VecDeque<QueuedProposal>,
     /// Deadline for flushing queued lazy proposals, unless an eager one flushes them first.
     due: Option<Instant>,
-    /// A proposer is waiting for its outcome.
-    eager: bool,
+    /// The number of proposers that wait for their outcomes.
+    proposers: usize,
+    /// Whether one of their proposals is urgent.
+    is_urgent: bool,
     pacer: CommitPacer,
     /// The reason the queue was closed.
     ended: Option<ProposeError>,
@@ -132,15 +139,18 @@ impl ProposalQueue {
         if let Some(why) = &inner.ended {
             return Err(why.clone());
         }
-        let before = (inner.eager, inner.due);
+        let now = Instant::now();
+        let before = inner.deadline(now);
         if proposal.answer.is_some() {
-            inner.eager = true;
+            inner.proposers += 1;
+            inner.is_urgent |= proposal.is_urgent();
+            inner.pacer.arrive(now);
         } else if inner.due.is_none() {
-            inner.due = Some(Instant::now() + tick);
+            inner.due = Some(now + tick);
         }
         inner.waiting.push_back(proposal);
-        // A wake-up is a system call, and the consumer needs one only when its deadline changes.
-        if before != (inner.eager, inner.due) {
+        // A wake-up is a system call, and the consumer needs one only for an earlier deadline.
+        if before.is_none() || inner.deadline(now) < before {
             self.changed.notify_one();
         }
         Ok(())
@@ -150,6 +160,8 @@ impl ProposalQueue {
     /// when the queue has ended and is empty.
     pub(crate) fn take(&self) -> Option<Vec<QueuedProposal>> {
         let mut inner = self.lock();
+        let waiting = inner.proposers;
+        inner.pacer.resume(waiting, Instant::now());
         loop {
             let now = Instant::now();
             let deadline = inner.deadline(now);
@@ -197,11 +209,14 @@ impl ProposalQueue {
 impl ProposalQueueState {
     /// The time at which the waiting proposals are taken, if there are any.
     fn deadline(&self, now: Instant) -> Option<Instant> {
-        match self {
-            _ if self.waiting.is_empty() => None,
-            Self { ended: Some(_), .. } => Some(now),
-            Self { eager: true, .. } => Some(self.pacer.next(now)),
-            Self { due, .. } => *due,
+        if self.waiting.is_empty() {
+            None
+        } else if self.ended.is_some() || self.is_urgent {
+            Some(now)
+        } else if self.proposers > 0 {
+            Some(self.pacer.next(self.proposers, now))
+        } else {
+            self.due
         }
     }
 
@@ -216,11 +231,12 @@ impl ProposalQueueState {
             })
             .count();
         let taken: Vec<_> = self.waiting.drain(..fits).collect();
-        self.eager = self.waiting.iter().any(|p| p.answer.is_some());
+        self.is_urgent = self.waiting.iter().any(QueuedProposal::is_urgent);
         if self.waiting.is_empty() {
             self.due = None;
         }
         let proposers = taken.iter().filter(|p| p.answer.is_some()).count();
+        self.proposers -= proposers;
         self.pacer.begin(proposers, now);
         taken
     }
@@ -230,16 +246,21 @@ impl ProposalQueueState {
 mod tests {
     use super::*;
     use crate::group_commit::SIBLINGS;
+    use evergate_model::GatewayId;
     use tokio::sync::Semaphore;
 
     /// Queues proposals whose proposers wait for them, or lazy ones.
     fn push(queue: &ProposalQueue, count: usize, eager: bool) {
         for _ in 0..count {
-            let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-            let answer = eager.then(|| oneshot::channel().0);
-            let proposal = QueuedProposal::new(Vec::new(), answer, permit).unwrap();
-            queue.push(proposal, Duration::from_secs(60)).unwrap();
+            push_commands(queue, Vec::new(), eager);
         }
+    }
+
+    fn push_commands(queue: &ProposalQueue, commands: Vec<Command>, eager: bool) {
+        let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let answer = eager.then(|| oneshot::channel().0);
+        let proposal = QueuedProposal::new(commands, answer, permit).unwrap();
+        queue.push(proposal, Duration::from_secs(60)).unwrap();
     }
 
     /// A queue with one waiting proposer, from which such an entry was taken at `now`.
@@ -256,6 +277,22 @@ mod tests {
     fn lazy_proposals_do_not_count_as_load() {
         let now = Instant::now();
         let queue = after_entry(SIBLINGS - 1, SIBLINGS, now);
+        assert_eq!(queue.lock().deadline(now), Some(now));
+    }
+
+    #[test]
+    fn an_assignment_does_not_wait_under_load() {
+        let now = Instant::now();
+        let queue = after_entry(SIBLINGS, 0, now);
+        let assign = Command::AssignGateway {
+            gateway: GatewayId(1),
+            member: "m1".into(),
+            incarnation: 1,
+            expected_epoch: 0,
+        };
+        push_commands(&queue, vec![assign.clone()], false);
+        assert!(queue.lock().deadline(now) > Some(now));
+        push_commands(&queue, vec![assign], true);
         assert_eq!(queue.lock().deadline(now), Some(now));
     }
 

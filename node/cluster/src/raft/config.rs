@@ -227,9 +227,9 @@ impl RaftConfig {
                 true => openraft::SnapshotPolicy::Never,
                 false => openraft::SnapshotPolicy::LogsSinceLast(entries),
             },
-            // For members that lag a little.
+            // For members that lag a little: seconds under full load. sled keeps them in memory.
             max_in_snapshot_log_to_keep: if self.credentials.is_some() {
-                entries.min(1000)
+                entries.min(256)
             } else {
                 0
             },
