@@ -17,6 +17,10 @@ use tonic::transport::Server;
 /// heartbeats.
 const RESET_CALLS: usize = 1024;
 
+/// The largest HTTP/2 frame that a member accepts. Each frame is written by a system call of its
+/// own, and the default of 16 KiB would split most entries under load.
+const FRAME: u32 = 256 << 10;
+
 evergate_catalog::limits! {
     /// Concurrent calls per member connection. Members need only a few.
     const CALLS: usize = 64;
@@ -77,6 +81,7 @@ async fn serve(
         .http2_max_pending_accept_reset_streams(Some(RESET_CALLS))
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(8 << 20)
+        .max_frame_size(FRAME)
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
         .add_service(service)

@@ -109,6 +109,20 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Observed<S> {
         Poll::Ready(written.inspect_err(|_| self.ended(&CLOSED)))
     }
 
+    /// Without this, HTTP/2 writes a frame's header and its payload in two system calls.
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, bufs));
+        Poll::Ready(written.inspect_err(|_| self.ended(&CLOSED)))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_flush(cx)
     }
