@@ -16,7 +16,8 @@ use std::{
 };
 
 /// sled puts values of a quarter of its segments (512 KiB) and more into files of their own; these
-/// stay far below.
+/// stay far below. A page of many such values still gets a file, but chunks small enough to avoid
+/// that make sled write a third more.
 const CHUNK: usize = 32 * 1024;
 
 /// sled's cache size. The log is read only at startup and for lagging members.
@@ -331,7 +332,8 @@ fn chunks(first: u64, packed: &[u8]) -> impl Iterator<Item = (ChunkKey, Vec<u8>)
 
 /// A chunk with its checksum (over its key too) and the number of chunks that follow.
 fn frame(key: &ChunkKey, follow: u32, chunk: &[u8]) -> Vec<u8> {
-    let mut out = vec![0; 4];
+    let mut out = Vec::with_capacity(CHUNK_HEADER + chunk.len());
+    out.extend([0_u8; 4]);
     out.extend(follow.to_be_bytes());
     out.extend(chunk);
     let sum = checksum(key, &out[4..]);
