@@ -8,6 +8,7 @@ use crate::{
     integrity::Mac,
     memory::prefetch,
     modes::{self, BLOCK, DetachedAead, UnauthenticatedCipher},
+    vaes::VaesGcm,
 };
 use aes::{
     Aes256,
@@ -85,6 +86,8 @@ impl CipherLengths {
 enum ExpandedKey {
     /// AES-GCM, ChaCha20-Poly1305.
     Aead(Box<Aead>),
+    /// AES-GCM, where this is faster.
+    VaesGcm(Box<VaesGcm>),
     Gmac(Box<Aead>),
     Ccm(Box<dyn DetachedAead>),
     Ctr(Box<(Box<dyn UnauthenticatedCipher>, Mac)>),
@@ -128,8 +131,10 @@ impl Key {
 
     /// Prefetches the expanded key into the cache. Does not expand it.
     pub fn warm(&self) {
-        if let Some(ExpandedKey::Aead(key)) = self.expanded.get() {
-            prefetch(&**key);
+        match self.expanded.get() {
+            Some(ExpandedKey::Aead(key)) => prefetch(&**key),
+            Some(ExpandedKey::VaesGcm(key)) => prefetch(&**key),
+            _ => {}
         }
     }
 
@@ -169,6 +174,10 @@ impl Key {
     ) {
         match self.expanded() {
             ExpandedKey::Aead(key) => {
+                iv.copy_from_slice(&number.to_be_bytes()[..iv.len()]);
+                key.seal(&self.nonce(number), associated.aead, text, icv);
+            }
+            ExpandedKey::VaesGcm(key) => {
                 iv.copy_from_slice(&number.to_be_bytes()[..iv.len()]);
                 key.seal(&self.nonce(number), associated.aead, text, icv);
             }
@@ -225,6 +234,7 @@ impl Key {
         let (text, icv) = sealed.split_at_mut(text_len);
         match self.expanded() {
             ExpandedKey::Aead(key) => key.open(&self.nonce(number), associated.aead, text, icv),
+            ExpandedKey::VaesGcm(key) => key.open(&self.nonce(number), associated.aead, text, icv),
             ExpandedKey::Gmac(key) => {
                 gmac::verify(key, &self.nonce(number), &[associated.aead, iv, text], icv)
             }
@@ -273,7 +283,11 @@ impl Key {
             Encryption::AesGcm16 { .. }
             | Encryption::AesGcm16Iiv { .. }
             | Encryption::AesGcm12 { .. }
-            | Encryption::AesGcm8 { .. } => aead(Algorithm::AesGcm),
+            | Encryption::AesGcm8 { .. } => {
+                let vaes = VaesGcm::is_faster().then(|| VaesGcm::new(key, encryption.icv_len()));
+                let vaes = vaes.flatten().map(ExpandedKey::VaesGcm);
+                vaes.or_else(|| aead(Algorithm::AesGcm))
+            }
             Encryption::ChaCha20Poly1305 | Encryption::ChaCha20Poly1305Iiv => {
                 aead(Algorithm::ChaCha20Poly1305)
             }
@@ -343,7 +357,7 @@ impl Drop for Key {
         const STACK_BYTES: usize = 32 * 1024;
         if !matches!(
             self.expanded.get(),
-            None | Some(ExpandedKey::Aead(_) | ExpandedKey::Gmac(_))
+            None | Some(ExpandedKey::Aead(_) | ExpandedKey::VaesGcm(_) | ExpandedKey::Gmac(_))
         ) {
             zeroize_stack::<STACK_BYTES>();
         }

@@ -36,6 +36,7 @@ mod memory;
 mod modes;
 #[cfg(test)]
 mod tests;
+mod vaes;
 
 pub use cipher::Cipher;
 pub use encryption::Encryption;
