@@ -8,7 +8,7 @@
 
 use crate::{
     ProtectionConfig,
-    nftables::{Base, Expression, NftFamily, NftKeyType, Nftables, Transaction},
+    nftables::{Base, Expression, FAMILIES, NftFamily, NftKeyType, Nftables, Transaction, within},
     routes::PrefixPolicy,
 };
 use evergate_catalog::log;
@@ -250,28 +250,27 @@ fn rules(config: &ProtectionConfig, has_xfrm: bool) -> Vec<Vec<Expression<'_>>> 
     ];
     // An XFRM interface passes each inner packet through the hook again, for the outer device.
     rules.extend(has_xfrm.then(|| vec![Expression::ToXfrm, Expression::Accept]));
+    // Each decrypted packet passes here too, and one of IPv4 need not try the rules for IPv6.
+    rules.extend(drops(0));
+    rules.push(vec![Expression::NfProto(FAMILIES[0].0), Expression::Accept]);
     for message in DISCOVERY {
         let is_it = Expression::Byte(Base::Transport, 0, message);
         rules.push(vec![Expression::L4Proto(58), is_it, Expression::Accept]);
     }
-    for (i, key) in [NftKeyType::V4, NftKeyType::V6].into_iter().enumerate() {
-        let bound_for = |set| Expression::In {
-            base: Base::Network,
-            offset: ADDRESS_OFFSETS[i].1,
-            key,
-            set,
-            inverted: false,
-        };
-        for protected in [HOSTS[i], NETS[i]] {
-            rules.push(vec![
-                Expression::NfProto(if i == 0 { 2 } else { 10 }),
-                bound_for(protected),
-                Expression::Count,
-                Expression::Drop,
-            ]);
-        }
-    }
+    rules.extend(drops(1));
     rules
+}
+
+/// The rules that drop packets to the protected destinations of the family with index `i`.
+fn drops(i: usize) -> [Vec<Expression<'static>>; 2] {
+    [HOSTS[i], NETS[i]].map(|protected| {
+        vec![
+            Expression::NfProto(FAMILIES[i].0),
+            within(i, ADDRESS_OFFSETS[i].1, protected, false),
+            Expression::Count,
+            Expression::Drop,
+        ]
+    })
 }
 
 fn is_host(net: &IpNet) -> bool {

@@ -1,8 +1,9 @@
 //! The guard's nf_tables table.
 //!
-//! The chain `screen` checks the destination. Only for a guarded destination do `member_port` and
-//! `link_local` check the device. The cost for other packets is thus independent of the number of
-//! interfaces.
+//! Every decrypted packet passes the chain `screen` twice, so that chain only compares a few
+//! values. It leaves the packets that may be guarded to `ports` and `addresses`, which look up the
+//! destination. Only for a guarded destination do `member_port` and `link_local` check the device.
+//! The cost for other packets is thus independent of the number of interfaces.
 
 use super::{GuardDrops, GuardRules};
 use crate::{
@@ -12,11 +13,14 @@ use crate::{
     pool_rules::add_sets,
 };
 use ipnet::IpNet;
+use std::collections::BTreeSet;
 
 /// The chains that drop, and their counters.
 pub(super) const MEMBER_PORT: &str = "member_port";
 pub(super) const LINK_LOCAL: &str = "link_local";
 const SCREEN: &str = "screen";
+const PORTS: &str = "ports";
+const ADDRESSES: &str = "addresses";
 const FRAGMENTS: &str = "fragments";
 /// The base chains in `prerouting`, before and after destination NAT: a host may translate the
 /// metadata address to a local agent, or a service's address to a member.
@@ -86,7 +90,9 @@ impl GuardTable<'_> {
             ),
             (LINK_LOCAL, self.link_local(&devices)),
             (FRAGMENTS, fragments()),
-            (SCREEN, self.screen(&port_sets)),
+            (ADDRESSES, addresses()),
+            (PORTS, self.ports(&port_sets)),
+            (SCREEN, self.screen()),
         ] {
             all.add_regular_chain(family, table, chain);
             for rule in rules {
@@ -106,8 +112,7 @@ impl GuardTable<'_> {
     /// Adds all sets, and returns the names of those of each port.
     fn add_sets(&self, all: &mut Transaction) -> Vec<[String; 2]> {
         let (table, rules) = (self.name, self.rules);
-        let closed = CLOSED_NETWORKS.iter().filter_map(|net| net.parse().ok());
-        add_sets(all, table, CLOSED, &closed.collect::<Vec<_>>());
+        add_sets(all, table, CLOSED, &closed_networks().collect::<Vec<_>>());
         add_sets(all, table, ALLOWED, &rules.link_local);
         add_sets(all, table, NAME_SERVERS, &rules.name_servers);
         add_sets(all, table, MANAGERS, &rules.management_from);
@@ -123,9 +128,21 @@ impl GuardTable<'_> {
         names
     }
 
-    /// The rules that pick out guarded destinations. This host's own ports come first, since this
-    /// host's settings apply to them, even at an address that any member may have.
-    fn screen<'a>(&self, port_sets: &'a [[String; 2]]) -> Vec<Rule<'a>> {
+    /// The rules that pick out the packets that may be guarded. Those for IPv4 addresses do not
+    /// test the family, which would cost more than the comparison: `addresses` tests it.
+    fn screen(&self) -> Vec<Rule<'static>> {
+        let ports: BTreeSet<u16> = self.rules.ports.iter().map(|p| p.port).collect();
+        let to_port = |port| vec![E::L4Proto(TCP), E::DestinationPort(port), E::Jump(PORTS)];
+        let mut rules: Vec<_> = ports.into_iter().map(to_port).collect();
+        let closed = closed_networks().filter(|net| net.addr().is_ipv4());
+        rules.extend(closed.map(|net| vec![E::DestinationWithin(net), E::Jump(ADDRESSES)]));
+        rules.push(vec![E::NfProto(FAMILIES[1].0), E::Jump(ADDRESSES)]);
+        rules
+    }
+
+    /// The rules that pick out guarded ports. This host's own ports come first, since this host's
+    /// settings apply to them, even at an address that any member may have.
+    fn ports<'a>(&self, port_sets: &'a [[String; 2]]) -> Vec<Rule<'a>> {
         let (mut own, mut others) = (Vec::new(), Vec::new());
         for (guarded, sets) in self.rules.ports.iter().zip(port_sets) {
             let to_port = [E::L4Proto(TCP), E::DestinationPort(guarded.port)];
@@ -144,13 +161,7 @@ impl GuardTable<'_> {
                 own.push([&to_port[..], &[E::Local, E::Jump(MEMBER_PORT)]].concat());
             }
         }
-        let jumps = [
-            (0, CLOSED, LINK_LOCAL),
-            (1, CLOSED, LINK_LOCAL),
-            (1, MEMBERS, FRAGMENTS),
-        ];
-        let jumps = jumps.map(|(i, sets, chain)| to_set(i, sets, &[E::Jump(chain)]));
-        own.into_iter().chain(others).chain(jumps).collect()
+        own.into_iter().chain(others).collect()
     }
 
     /// The rules for link-local destinations. `devices` has the matches for the plane's own device
@@ -176,6 +187,21 @@ impl GuardTable<'_> {
         rules.extend(tunnels.map(|tunnel| dropped(*tunnel, LINK_LOCAL)));
         rules
     }
+}
+
+fn closed_networks() -> impl Iterator<Item = IpNet> {
+    CLOSED_NETWORKS.iter().filter_map(|net| net.parse().ok())
+}
+
+/// The rules that pick out guarded addresses.
+fn addresses() -> Vec<Rule<'static>> {
+    let jumps = [
+        (0, CLOSED, LINK_LOCAL),
+        (1, CLOSED, LINK_LOCAL),
+        (1, MEMBERS, FRAGMENTS),
+    ];
+    let jumps = jumps.map(|(i, sets, chain)| to_set(i, sets, &[E::Jump(chain)]));
+    jumps.into()
 }
 
 /// The rules for IPv6 fragments to members that may hide their port. Any other first fragment
