@@ -368,7 +368,10 @@ fn send_up_to<const N: usize>(
             len: 0,
         };
         writer.source(message.from);
-        if let (Some(class), SendTarget::Host(host)) = (message.traffic_class, message.to) {
+        // Zero is the class of every socket. Without this message, the kernel need not allocate
+        // memory for the control messages of an IPv4 datagram.
+        let class = message.traffic_class.filter(|&class| class != 0);
+        if let (Some(class), SendTarget::Host(host)) = (class, message.to) {
             writer.traffic_class(host.is_ipv4(), class);
         }
         if let Some(size) = message.segment.and_then(|size| u16::try_from(size).ok()) {

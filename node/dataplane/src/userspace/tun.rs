@@ -5,11 +5,15 @@ use crate::{
     sys::{self, TunQueueRole},
     userspace::virtio,
 };
+use smallvec::SmallVec;
 use std::{
     fs::{File, OpenOptions},
-    io::{self, IoSlice, IoSliceMut, Read, Write},
+    io::{self, IoSlice, Read, Write},
     os::{fd::AsFd, unix::fs::OpenOptionsExt},
 };
+
+/// Up to this many bytes, copying a packet behind its header costs less than a vectored write.
+const COPIED: usize = 2048;
 
 /// A TUN device, removed on drop. Each packet has an offload header ([`virtio`]), so that TCP
 /// segments and UDP datagrams of one flow can pass as a single packet.
@@ -87,16 +91,11 @@ impl Tun {
         &self.queues[queue]
     }
 
-    /// Reads the next packet and its offload header from this queue. `None` if the queue is empty.
-    pub(crate) fn read(
-        &self,
-        queue: usize,
-        header: &mut [u8; virtio::LEN],
-        buffer: &mut [u8],
-    ) -> io::Result<Option<usize>> {
+    /// Reads an offload header and the packet behind it from this queue, and returns the packet's
+    /// length. `None` if the queue is empty.
+    pub(crate) fn read(&self, queue: usize, buffer: &mut [u8]) -> io::Result<Option<usize>> {
         loop {
-            let mut parts = [IoSliceMut::new(header), IoSliceMut::new(buffer)];
-            match (&self.queues[queue]).read_vectored(&mut parts) {
+            match (&self.queues[queue]).read(buffer) {
                 Ok(len) => return Ok(Some(len.saturating_sub(virtio::LEN))),
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -108,13 +107,22 @@ impl Tun {
     /// Hands a packet to the kernel as received on the device.
     pub(crate) fn write(&self, packet: &[u8]) -> io::Result<()> {
         let header = [0; virtio::LEN];
-        self.write_parts(&[IoSlice::new(&header), IoSlice::new(packet)])
+        if virtio::LEN + packet.len() > COPIED {
+            return self.write_parts(&[IoSlice::new(&header), IoSlice::new(packet)]);
+        }
+        let mut whole = SmallVec::<[u8; COPIED]>::new();
+        whole.extend_from_slice(&header);
+        whole.extend_from_slice(packet);
+        self.writer().write(&whole).map(|_| ())
     }
 
     /// Writes a packet given as an offload header and several slices.
     pub(crate) fn write_parts(&self, parts: &[IoSlice<'_>]) -> io::Result<()> {
-        let mut file = self.writing.as_ref().unwrap_or(&self.queues[0]);
-        file.write_vectored(parts).map(|_| ())
+        self.writer().write_vectored(parts).map(|_| ())
+    }
+
+    fn writer(&self) -> &File {
+        self.writing.as_ref().unwrap_or(&self.queues[0])
     }
 }
 

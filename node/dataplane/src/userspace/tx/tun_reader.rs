@@ -19,9 +19,10 @@ pub(crate) struct TunReader {
 }
 
 struct ReadSlot {
-    header: [u8; virtio::LEN],
-    /// Sized for the longest packet; untouched pages cost nothing.
+    /// The offload header and the packet, together because a vectored read costs more. Sized for
+    /// the longest packet; untouched pages cost nothing.
     bytes: Vec<u8>,
+    /// The packet's length.
     len: usize,
 }
 
@@ -29,8 +30,7 @@ impl TunReader {
     /// Creates an empty reader.
     pub(crate) fn new() -> Self {
         let slot = |_| ReadSlot {
-            header: [0; virtio::LEN],
-            bytes: vec![0; MAX_INNER],
+            bytes: vec![0; virtio::LEN + MAX_INNER],
             len: 0,
         };
         Self {
@@ -47,7 +47,7 @@ impl TunReader {
     pub(crate) fn fill(&mut self, tun: &Tun, queue: usize, most: usize) -> io::Result<bool> {
         self.filled = 0;
         for slot in self.slots.iter_mut().take(most) {
-            let Some(len) = tun.read(queue, &mut slot.header, &mut slot.bytes)? else {
+            let Some(len) = tun.read(queue, &mut slot.bytes)? else {
                 return Ok(false);
             };
             slot.len = len;
@@ -67,7 +67,10 @@ impl TunReader {
     /// Returns the buffered packets in arrival order.
     pub(crate) fn packets(&mut self) -> impl Iterator<Item = (&[u8; virtio::LEN], &mut [u8])> {
         let filled = self.slots[..self.filled].iter_mut();
-        filled.map(|slot| (&slot.header, &mut slot.bytes[..slot.len]))
+        filled.filter_map(|slot| {
+            let (header, packet) = slot.bytes.split_first_chunk_mut::<{ virtio::LEN }>()?;
+            Some((&*header, &mut packet[..slot.len]))
+        })
     }
 
     /// Prefetches the state needed to send these packets. Consecutive packets of one flow count
@@ -75,7 +78,7 @@ impl TunReader {
     pub(crate) fn look_ahead(&self, tables: &SaTables) {
         let all = self.slots[..self.filled].iter();
         let mut selectors = all.filter_map(|slot| {
-            let inner = packet::parse(&slot.bytes[..slot.len]).ok()?;
+            let inner = packet::parse(&slot.bytes[virtio::LEN..][..slot.len]).ok()?;
             Some(inner.selectors)
         });
         let Some(first) = selectors.next() else {
