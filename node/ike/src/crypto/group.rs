@@ -56,11 +56,17 @@ pub enum Group {
 /// The implementation behind a key exchange method.
 enum GroupImpl {
     Modp(Modp),
-    /// Points on the wire have no leading byte.
-    Ecp(&'static Algorithm),
-    X25519,
+    Curve(Curve),
     X448,
     Kem(MlKem),
+}
+
+/// An elliptic curve that AWS-LC implements.
+#[derive(Clone, Copy)]
+struct Curve {
+    algorithm: &'static Algorithm,
+    /// The bytes that precede a public value in the library's encoding, but not on the wire.
+    prefix: &'static [u8],
 }
 
 /// The peer's public value is invalid: it has the wrong length, is not on the curve, produces an
@@ -143,16 +149,19 @@ impl Group {
     }
 
     fn math(self) -> GroupImpl {
+        let curve = |algorithm: &'static Algorithm, prefix: &'static [u8]| {
+            GroupImpl::Curve(Curve { algorithm, prefix })
+        };
         match self {
             Self::Modp2048 => GroupImpl::Modp(Modp::Bits2048),
             Self::Modp3072 => GroupImpl::Modp(Modp::Bits3072),
             Self::Modp4096 => GroupImpl::Modp(Modp::Bits4096),
             Self::Modp6144 => GroupImpl::Modp(Modp::Bits6144),
             Self::Modp8192 => GroupImpl::Modp(Modp::Bits8192),
-            Self::Ecp256 => GroupImpl::Ecp(&ECDH_P256),
-            Self::Ecp384 => GroupImpl::Ecp(&ECDH_P384),
-            Self::Ecp521 => GroupImpl::Ecp(&ECDH_P521),
-            Self::Curve25519 => GroupImpl::X25519,
+            Self::Ecp256 => curve(&ECDH_P256, &[UNCOMPRESSED]),
+            Self::Ecp384 => curve(&ECDH_P384, &[UNCOMPRESSED]),
+            Self::Ecp521 => curve(&ECDH_P521, &[UNCOMPRESSED]),
+            Self::Curve25519 => curve(&X25519, &[]),
             Self::Curve448 => GroupImpl::X448,
             Self::MlKem512 => GroupImpl::Kem(MlKem::MlKem512),
             Self::MlKem768 => GroupImpl::Kem(MlKem::MlKem768),
@@ -171,7 +180,7 @@ impl Group {
             _ => match self.math() {
                 GroupImpl::Modp(modp) => modp.len(),
                 GroupImpl::Kem(kem) => kem.public_len(),
-                GroupImpl::Ecp(_) | GroupImpl::X25519 | GroupImpl::X448 => {
+                GroupImpl::Curve(_) | GroupImpl::X448 => {
                     unreachable!("named above")
                 }
             },
@@ -190,8 +199,8 @@ impl Group {
     fn private_len(self) -> usize {
         match self.math() {
             GroupImpl::Modp(modp) => modp.exponent_len(),
-            GroupImpl::Ecp(_) => self.public_len() / 2,
-            GroupImpl::X25519 | GroupImpl::X448 => self.public_len(),
+            GroupImpl::Curve(_) if self != Self::Curve25519 => self.public_len() / 2,
+            GroupImpl::Curve(_) | GroupImpl::X448 => self.public_len(),
             GroupImpl::Kem(_) => mlkem::SEED_LEN,
         }
     }
@@ -211,9 +220,34 @@ impl Group {
             rng.fill(&mut *message);
             return kem.encapsulate(peer, &message).ok_or(BadPublicValue(self));
         }
+        if let GroupImpl::Curve(curve) = self.math() {
+            // Loading a private key computes its public key, so the key is loaded only once.
+            let (key, public) = self.draw(rng, |private| {
+                let key = curve.load(private)?;
+                let public = curve.public(&key)?;
+                Some((key, public))
+            });
+            let shared = (peer.len() == self.public_len()).then(|| curve.agree(&key, peer));
+            return Ok((public, shared.flatten().ok_or(BadPublicValue(self))?));
+        }
         let pair = KeyPair::generate(self, rng);
         let shared = pair.agree(peer)?;
         Ok((pair.public, shared))
+    }
+
+    /// Draws private values until `load` accepts one.
+    fn draw<T>(self, rng: &mut dyn Entropy, load: impl Fn(&[u8]) -> Option<T>) -> T {
+        let mut private = Zeroizing::new(vec![0; self.private_len()]);
+        for _ in 0..SCALAR_DRAWS {
+            rng.fill(&mut private);
+            if self == Self::Ecp521 {
+                private[0] &= 1; // 521 bits in 66 bytes
+            }
+            if let Some(loaded) = load(private.as_slice()) {
+                return loaded;
+            }
+        }
+        panic!("the source of randomness yields no valid scalar");
     }
 }
 
@@ -223,31 +257,14 @@ impl KeyPair {
     /// # Panics
     /// If `rng` is so broken that it produces no valid scalar.
     pub fn generate(group: Group, rng: &mut dyn Entropy) -> Self {
-        let mut private = Zeroizing::new(vec![0; group.private_len()]);
-        for _ in 0..SCALAR_DRAWS {
-            rng.fill(&mut private);
-            if group == Group::Ecp521 {
-                private[0] &= 1; // 521 bits in 66 bytes
-            }
-            if let Some(pair) = Self::from_private(group, &private) {
-                return pair;
-            }
-        }
-        panic!("the source of randomness yields no valid scalar");
+        group.draw(rng, |private| Self::from_private(group, private))
     }
 
     /// Builds the pair from a private value, if that is valid for the group.
     fn from_private(group: Group, private: &[u8]) -> Option<Self> {
         let public = match group.math() {
             GroupImpl::Modp(modp) => modp.public(private)?,
-            GroupImpl::Ecp(algorithm) => {
-                let key = PrivateKey::from_private_key(algorithm, private).ok()?;
-                key.compute_public_key().ok()?.as_ref().get(1..)?.to_vec()
-            }
-            GroupImpl::X25519 => {
-                let key = PrivateKey::from_private_key(&X25519, private).ok()?;
-                key.compute_public_key().ok()?.as_ref().to_vec()
-            }
+            GroupImpl::Curve(curve) => curve.public(&curve.load(private)?)?,
             GroupImpl::X448 => x448_base(private.try_into().ok()?).to_vec(),
             GroupImpl::Kem(kem) => kem.public(private)?,
         };
@@ -281,15 +298,9 @@ impl KeyPair {
         let private = self.private.expose();
         match self.group.math() {
             GroupImpl::Modp(modp) => modp.agree(private, peer).ok_or(bad),
-            GroupImpl::Ecp(algorithm) => {
-                let key = PrivateKey::from_private_key(algorithm, private).map_err(|_| bad)?;
-                let point = [&[UNCOMPRESSED], peer].concat();
-                derive(&key, &point, bad)
-            }
-            GroupImpl::X25519 => {
-                let key = PrivateKey::from_private_key(&X25519, private).map_err(|_| bad)?;
-                derive(&key, peer, bad)
-            }
+            GroupImpl::Curve(curve) => curve
+                .agree(&curve.load(private).ok_or(bad)?, peer)
+                .ok_or(bad),
             GroupImpl::X448 => {
                 let peer = peer.try_into().map_err(|_| bad)?;
                 let shared = Zeroizing::new(x448(peer, private.try_into().map_err(|_| bad)?));
@@ -303,10 +314,25 @@ impl KeyPair {
     }
 }
 
-/// Validates the peer's value and computes the shared secret; an all-zero result is also an error.
-fn derive(key: &PrivateKey, peer: &[u8], bad: BadPublicValue) -> Result<Secret, BadPublicValue> {
-    let peer = UnparsedPublicKey::new(key.algorithm(), peer);
-    agreement::agree(key, peer, bad, |secret| Ok(Secret::new(secret.to_vec())))
+impl Curve {
+    /// Loads a private value, if it is valid for the curve.
+    fn load(self, private: &[u8]) -> Option<PrivateKey> {
+        PrivateKey::from_private_key(self.algorithm, private).ok()
+    }
+
+    /// The public value as encoded in a KE payload.
+    fn public(self, key: &PrivateKey) -> Option<Vec<u8>> {
+        let point = key.compute_public_key().ok()?;
+        Some(point.as_ref().strip_prefix(self.prefix)?.to_vec())
+    }
+
+    /// Validates the peer's value and computes the shared secret; an all-zero result is also an
+    /// error.
+    fn agree(self, key: &PrivateKey, peer: &[u8]) -> Option<Secret> {
+        let point = [self.prefix, peer].concat();
+        let peer = UnparsedPublicKey::new(self.algorithm, point.as_slice());
+        agreement::agree(key, peer, (), |secret| Ok(Secret::new(secret.to_vec()))).ok()
+    }
 }
 
 #[cfg(test)]
