@@ -7,7 +7,8 @@
 use crate::clock::SystemEntropy;
 use evergate_ike::crypto::{BadPublicValue, Group};
 use evergate_model::Secret;
-use std::{future::Future, io, thread};
+use evergate_sync::{Condvar, Mutex};
+use std::{collections::VecDeque, future::Future, io, sync::Arc, thread};
 use tokio::sync::oneshot;
 
 evergate_catalog::limits! {
@@ -34,7 +35,59 @@ type Exchanged = Result<(Vec<u8>, Secret), BadPublicValue>;
 type Work = Box<dyn FnOnce() + Send>;
 
 /// Threads for key exchanges. The threads end when the pool is dropped.
-pub struct KeyExchangePool(crossbeam_channel::Sender<Work>);
+pub struct KeyExchangePool(Arc<Queue>);
+
+/// The jobs for the threads. A channel's receivers spin and yield before they sleep, which costs
+/// more than a context switch for each handshake.
+#[derive(Default)]
+struct Queue {
+    state: Mutex<QueueState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct QueueState {
+    jobs: VecDeque<Work>,
+    /// The number of threads that wait for a job.
+    idle: usize,
+    is_closed: bool,
+}
+
+impl Queue {
+    /// Appends a job. Returns false if the queue is full.
+    fn push(&self, work: Work) -> bool {
+        let mut state = self.state.lock();
+        if state.jobs.len() >= EXCHANGES {
+            return false;
+        }
+        state.jobs.push_back(work);
+        let has_idle = state.idle > 0;
+        drop(state);
+        // A notification is a system call even if no thread waits.
+        if has_idle {
+            self.changed.notify_one();
+        }
+        true
+    }
+
+    /// Waits for the next job. Returns `None` once the queue is closed and empty.
+    fn pop(&self) -> Option<Work> {
+        let mut state = self.state.lock();
+        while state.jobs.is_empty() && !state.is_closed {
+            state.idle += 1;
+            state = self.changed.wait(state);
+            state.idle -= 1;
+        }
+        state.jobs.pop_front()
+    }
+}
+
+impl Drop for KeyExchangePool {
+    fn drop(&mut self) {
+        self.0.state.lock().is_closed = true;
+        self.0.changed.notify_all();
+    }
+}
 
 impl KeyExchangePool {
     /// Starts the threads.
@@ -42,27 +95,27 @@ impl KeyExchangePool {
     /// # Errors
     /// If a thread cannot be spawned.
     pub fn start() -> io::Result<Self> {
-        let (work, waiting) = crossbeam_channel::bounded::<Work>(EXCHANGES);
+        let pool = Self(Arc::default());
         let processors = thread::available_parallelism().map_or(1, usize::from);
         for n in 0..processors {
-            let waiting = waiting.clone();
+            let queue = Arc::clone(&pool.0);
             spawn_low_priority(format!("exchanges{n}"), move || {
-                for work in waiting {
+                while let Some(work) = queue.pop() {
                     work();
                 }
             })?;
         }
-        Ok(Self(work))
+        Ok(pool)
     }
 
     /// Whether there is room for a first key exchange.
     pub(crate) fn have_room(&self) -> bool {
-        self.0.len() < EXCHANGES - RESERVED_FOR_ADDITIONAL
+        self.0.state.lock().jobs.len() < EXCHANGES - RESERVED_FOR_ADDITIONAL
     }
 
     /// Queues a job for an initial key exchange. Returns false if the queue is full.
     pub(crate) fn first(&self, work: impl FnOnce() + Send + 'static) -> bool {
-        self.0.try_send(Box::new(work)).is_ok()
+        self.0.push(Box::new(work))
     }
 
     /// Computes our side of an additional key exchange. Returns `None` if the queue is full.
@@ -77,7 +130,7 @@ impl KeyExchangePool {
             let _ = reply.send(group.answer(&theirs, &mut SystemEntropy));
         };
         // If the queue rejects the job, the reply channel closes.
-        let _ = self.0.try_send(Box::new(work));
+        self.0.push(Box::new(work));
         async move { answer.await.ok() }
     }
 }
@@ -115,5 +168,34 @@ fn lower_priority() {
             sched_period: 0,
         };
         libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::{sync::mpsc, time::Duration};
+
+    #[test]
+    fn a_full_queue_refuses_jobs() {
+        let pool = KeyExchangePool(Arc::default());
+        let accepted = (0..2 * EXCHANGES).filter(|_| pool.first(|| ())).count();
+        assert_eq!(accepted, EXCHANGES);
+        assert!(!pool.have_room());
+    }
+
+    #[test]
+    fn each_job_wakes_a_thread_and_the_threads_end_with_the_pool() {
+        let pool = KeyExchangePool(Arc::default());
+        let (queue, (done, results)) = (Arc::clone(&pool.0), mpsc::channel());
+        let thread =
+            thread::spawn(move || std::iter::from_fn(|| queue.pop()).for_each(|job| job()));
+        for n in 0..100 {
+            let done = done.clone();
+            assert!(pool.first(move || done.send(n).unwrap()));
+            assert_eq!(results.recv_timeout(Duration::from_secs(60)), Ok(n));
+        }
+        drop(pool);
+        thread.join().unwrap();
     }
 }
