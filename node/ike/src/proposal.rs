@@ -9,6 +9,7 @@ mod tests;
 
 use crate::crypto::{ADDITIONAL, Encryption, Group, Integrity, Prf};
 use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
 
 pub(crate) use describe::{Offered, describe, differ_in_key_exchange_only};
 pub use keywords::algorithms;
@@ -152,9 +153,12 @@ pub fn default_esp() -> Vec<EspProposal> {
 }
 
 /// The proposals that apply to an IKE SA that we have `initiated`, or that the peer has.
-pub fn applicable(all: &[EspProposal], initiated: bool) -> Vec<EspProposal> {
+pub fn applicable(all: &[EspProposal], initiated: bool) -> Cow<'_, [EspProposal]> {
     let applies = |p: &&EspProposal| !(initiated && p.responder_only);
-    all.iter().filter(applies).cloned().collect()
+    match all.iter().all(|p| applies(&p)) {
+        true => Cow::Borrowed(all),
+        false => Cow::Owned(all.iter().filter(applies).cloned().collect()),
+    }
 }
 
 /// Parses an IKE proposal, or the keyword `default`.

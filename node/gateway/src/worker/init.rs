@@ -45,12 +45,12 @@ impl Worker {
         if !self.spis.admit(record.id) {
             return;
         }
-        let ends = record.path.ends();
+        let (ends, record) = (record.path.ends(), Arc::new(record));
         let response = record.inbound.response(0).cloned();
         let datagrams = response.into_iter().flatten();
         let effects = datagrams.map(|datagram| Effect::Send { datagram, ends });
         let mut slot = SaSlot::new(IkeSa::created(
-            record.clone(),
+            Arc::clone(&record),
             self.service.parts.local.clock.now(),
         ));
         slot.permit = Some(Box::new(permit));
@@ -73,9 +73,9 @@ impl Worker {
     }
 
     /// Adds a new SA and proposes its first record.
-    fn propose_new(&mut self, mut slot: SaSlot, record: Record, effects: Vec<Effect>) {
+    fn propose_new(&mut self, mut slot: SaSlot, record: Arc<Record>, effects: Vec<Effect>) {
         let id = record.id;
-        let records = vec![Arc::new(record)];
+        let records = vec![record];
         let proposal = self.service.parts.log.propose(Command::PutSas {
             epoch: self.service.epoch,
             records: records.clone(),
@@ -175,7 +175,7 @@ impl Worker {
         );
         let failures = &service.parts.events.failures.connections;
         let record = match started {
-            Ok(record) => record,
+            Ok(record) => Arc::new(record),
             Err(failure) => {
                 if failures.is_news(connection, "initiate-failed", &failure) {
                     log!(
@@ -196,7 +196,7 @@ impl Worker {
         } else {
             log!(Initiating, sa = %id, connection, child, %peer, "initiating an IKE SA");
         }
-        let mut slot = SaSlot::new(IkeSa::created(record.clone(), env.now));
+        let mut slot = SaSlot::new(IkeSa::created(Arc::clone(&record), env.now));
         slot.trace =
             service
                 .parts

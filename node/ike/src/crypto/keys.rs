@@ -81,12 +81,14 @@ impl IkeKeys {
         Self::rekeyed(suite, suite.prf, &self.d, &[shared], exchanged)
     }
 
-    /// Drops the AUTH keys, which are not needed once both ends are authenticated.
-    pub fn of_established(self) -> Self {
+    /// A copy without the AUTH keys, which are not needed once both ends are authenticated.
+    pub fn of_established(&self) -> Self {
         Self {
+            d: self.d.clone(),
+            ei: self.ei.clone(),
+            er: self.er.clone(),
             pi: Secret::default(),
             pr: Secret::default(),
-            ..self
         }
     }
 
@@ -105,16 +107,15 @@ impl IkeKeys {
         let material = suite.prf.expand(skeyseed.expose(), &seed, len);
         let mut rest = material.expose();
         let d = take(&mut rest, prf_len);
-        let (ai, ar) = (
-            take(&mut rest, integrity_len),
-            take(&mut rest, integrity_len),
-        );
-        let (ei, er) = (take(&mut rest, cipher_len), take(&mut rest, cipher_len));
-        let joined = |e: &Secret, a: &Secret| Secret::new([e.expose(), a.expose()].concat());
+        let (ai, rest) = rest.split_at(integrity_len);
+        let (ar, rest) = rest.split_at(integrity_len);
+        let (ei, rest) = rest.split_at(cipher_len);
+        let (er, mut rest) = rest.split_at(cipher_len);
+        let joined = |e: &[u8], a: &[u8]| Secret::new([e, a].concat());
         Self {
             d,
-            ei: joined(&ei, &ai),
-            er: joined(&er, &ar),
+            ei: joined(ei, ai),
+            er: joined(er, ar),
             pi: take(&mut rest, prf_len),
             pr: take(&mut rest, prf_len),
         }

@@ -4,7 +4,7 @@
 use super::{DnPattern, IdPattern, Identity, IdentityError, dn};
 use crate::wire::{IdType, MAX_ID_LEN};
 use base16ct::HexDisplay;
-use std::{fmt, net::IpAddr, str::FromStr};
+use std::{borrow::Cow, fmt, net::IpAddr, str::FromStr};
 
 impl FromStr for Identity {
     type Err = IdentityError;
@@ -117,11 +117,16 @@ fn write_hex(f: &mut fmt::Formatter<'_>, prefix: &str, data: &[u8]) -> fmt::Resu
 }
 
 impl Identity {
-    /// The first of `candidates` that reads back as this identity.
-    fn readable(&self, candidates: [String; 2]) -> Option<String> {
-        let is_this = |text: &str| text.parse().is_ok_and(|id| self.is_equivalent(&id));
-        let mut all = candidates.into_iter();
-        all.find(|text| printable(text).is_some() && is_this(text))
+    /// The text without or else with its prefix, if that reads back as this identity.
+    fn readable<'t>(&self, prefix: &str, text: &'t str) -> Option<Cow<'t, str>> {
+        let is_this = |text: &str| {
+            printable(text).is_some() && text.parse().is_ok_and(|id| self.is_equivalent(&id))
+        };
+        if is_this(text) {
+            return Some(Cow::Borrowed(text));
+        }
+        let prefixed = format!("{prefix}:{text}");
+        is_this(&prefixed).then_some(Cow::Owned(prefixed))
     }
 }
 
@@ -131,7 +136,7 @@ impl fmt::Display for Identity {
             Self::Address(ip) => return write!(f, "{ip}"),
             Self::Dn(der) => {
                 let text = dn::to_text(der).unwrap_or_default();
-                match self.readable([text.clone(), format!("dn:{text}")]) {
+                match self.readable("dn", &text) {
                     Some(text) => return f.write_str(&text),
                     None => return write_hex(f, "dn", der),
                 }
@@ -144,8 +149,8 @@ impl fmt::Display for Identity {
                     None => return write_hex(f, "keyid", data),
                 }
             }
-            Self::Fqdn(name) => self.readable([name.clone(), format!("fqdn:{name}")]),
-            Self::Email(name) => self.readable([name.clone(), format!("email:{name}")]),
+            Self::Fqdn(name) => self.readable("fqdn", name),
+            Self::Email(name) => self.readable("email", name),
         };
         match text {
             Some(text) => f.write_str(&text),

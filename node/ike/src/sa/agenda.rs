@@ -308,15 +308,15 @@ pub(super) fn next_timeout(
     policy: &Policy,
 ) -> Option<(UnixMillis, Timer)> {
     let repeat = runtime.requests.retransmits.values().map(|r| r.at).min();
-    let mut timers = vec![
+    let always = earliest([
         (repeat, Timer::Retransmit),
         // Reassembly timeout.
         (runtime.reassembly.expires_at(), Timer::Expire),
-    ];
-    match &record.phase {
-        Phase::HalfOpen(h) => timers.push((Some(h.expires_at), Timer::Expire)),
-        Phase::Closed(c) => timers.push((Some(c.expires_at), Timer::Expire)),
-        Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_) => {}
+    ]);
+    let of_phase = match &record.phase {
+        Phase::HalfOpen(h) => Some((h.expires_at, Timer::Expire)),
+        Phase::Closed(c) => Some((c.expires_at, Timer::Expire)),
+        Phase::InitSent(_) | Phase::Intermediate(_) | Phase::AuthSent(_) => None,
         Phase::Established(e) => {
             let sync = runtime
                 .message_ids
@@ -325,7 +325,7 @@ pub(super) fn next_timeout(
             let esp = runtime.roaming.as_ref().and_then(|r| r.follow_at());
             let contest = runtime.retirement.contest.map(|contest| contest.next_at);
             let childless = super::childless::deletion_time(e, record.outbound.tasks());
-            timers.extend([
+            let fixed = earliest([
                 (sync.map(|repeat| repeat.at), Timer::Retransmit),
                 (runtime.pacing.keepalive_at, Timer::Keepalive),
                 // A rate-limited address update from ESP is pending.
@@ -339,9 +339,16 @@ pub(super) fn next_timeout(
                 (e.deadlines().min(), Timer::Expire),
             ]);
             let due = agenda(e, record, runtime, policy).into_iter();
-            timers.extend(due.map(|(at, due)| (Some(at), due.timer())));
+            due.map(|(at, due)| (at, due.timer())).chain(fixed).min()
         }
-    }
+    };
+    always.into_iter().chain(of_phase).min()
+}
+
+/// The first of the timers that are set.
+fn earliest<const N: usize>(
+    timers: [(Option<UnixMillis>, Timer); N],
+) -> Option<(UnixMillis, Timer)> {
     timers
         .into_iter()
         .filter_map(|(at, timer)| Some((at?, timer)))

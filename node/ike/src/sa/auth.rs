@@ -93,15 +93,15 @@ impl<'e> StepContext<'_, 'e> {
             return;
         };
         let half = (**half).clone();
-        let negotiated = half.negotiated.clone();
-        let id = half.rounds.message_id(&negotiated);
+        let negotiated = &half.negotiated;
+        let id = half.rounds.message_id(negotiated);
         if negotiated.next_exchange().is_some() {
             let early = Refused::syntax("IKE_AUTH before the additional key exchanges");
             return self.refuse(ExchangeType::IKE_AUTH, id, early);
         }
         self.heard_before_auth(local, remote);
         if let Some(session) = negotiated.resumes.clone() {
-            let keys = ppk::PpkKeys::plain(negotiated);
+            let keys = ppk::PpkKeys::plain(negotiated.clone());
             let request = AuthRequest::new(payloads, &half, keys, local, remote);
             return self.resumed_auth_request(request, session);
         }
@@ -111,10 +111,10 @@ impl<'e> StepContext<'_, 'e> {
             if half.rounds.done > 0 {
                 // Any PPK was mixed in during the first round.
                 let identified = self.identify_again(&half, &payloads, auth)?;
-                return Ok((identified, ppk::PpkKeys::plain(negotiated)));
+                return Ok((identified, ppk::PpkKeys::plain(negotiated.clone())));
             }
             let policy = self.env.policy;
-            let (mixed, auth) = ppk::of_request(&negotiated, policy, &payloads, auth)?;
+            let (mixed, auth) = ppk::of_request(negotiated, policy, &payloads, auth)?;
             Ok((self.identify(&mixed, &payloads, auth.as_ref())?, mixed))
         });
         let (identified, mixed) = match identified {

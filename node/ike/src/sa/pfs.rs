@@ -35,7 +35,7 @@ impl EstablishedContext<'_, '_> {
         ke: Option<&KeyExchange>,
         in_auth: bool,
     ) -> Option<Chosen<EspSuite>> {
-        let ours = &proposal::applicable(&config.esp_proposals, self.record.phase.initiated);
+        let ours = &*proposal::applicable(&config.esp_proposals, self.record.phase.initiated);
         let group = ke.map(|k| k.group);
         if in_auth {
             return proposal::choose_esp(ours, offered, group, false);
@@ -179,12 +179,12 @@ pub(super) fn offered(
     group: Option<Group>,
     initiated: bool,
 ) -> Vec<EspProposal> {
-    let ours = &proposal::applicable(&config.esp_proposals, initiated);
+    let ours = &*proposal::applicable(&config.esp_proposals, initiated);
     let plain = || proposal::without_key_exchange(ours);
     match group {
         None => plain(),
         Some(group) if named(config).any(|g| g == group) => {
-            proposal::with_group_first(ours.clone(), group)
+            proposal::with_group_first(ours.to_vec(), group)
         }
         Some(group) => {
             let with = proposal::with_key_exchange(&plain(), &connection.proposals);

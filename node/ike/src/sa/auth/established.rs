@@ -61,7 +61,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
                 leased,
             } => {
                 let identities = (peer.local_id, peer.remote_id);
-                let negotiated = request.ppk_keys.negotiated.clone();
+                let negotiated = &request.ppk_keys.negotiated;
                 let asked = request.first();
                 let proof = &request.rounds.proof;
                 let mut ctx =
@@ -77,16 +77,15 @@ impl<'t, 'e> StepContext<'t, 'e> {
                 payloads,
             } => {
                 let identities = (asked.local_id, remote_id);
-                let nonce_r = asked.negotiated.nonce_r.clone();
                 let mut ctx = self.into_established(
                     connection,
-                    asked.negotiated,
+                    &asked.negotiated,
                     identities,
                     &asked.rounds.proof,
                     &payloads,
                 );
                 let child = (asked.child, asked.childless);
-                ctx.use_auth_response(connection, child, &nonce_r, &payloads);
+                ctx.use_auth_response(connection, child, &asked.negotiated.nonce_r, &payloads);
                 ctx
             }
         }
@@ -120,7 +119,7 @@ impl<'t, 'e> StepContext<'t, 'e> {
     fn into_established(
         mut self,
         connection: &Connection,
-        negotiated: Negotiated,
+        negotiated: &Negotiated,
         (local_id, remote_id): (Identity, Identity),
         proof: &Proof,
         payloads: &[Payload],
@@ -137,10 +136,10 @@ impl<'t, 'e> StepContext<'t, 'e> {
             .flatten();
         let syncs = |kind| connection.message_id_sync && find_notify(payloads, kind).is_some();
         let identities = (&local_id, &remote_id);
-        let proof = self.final_proof(connection, &negotiated, identities, proof);
+        let proof = self.final_proof(connection, negotiated, identities, proof);
         let resumption = self
             .uses_tickets(connection, payloads)
-            .then(|| self.resumable(connection, &negotiated, identities, &proof));
+            .then(|| self.resumable(connection, negotiated, identities, &proof));
         self.record.connection = connection.name.clone();
         // The window size was one until now (RFC 7296 §2.3), so earlier requests can no longer be
         // retransmitted.

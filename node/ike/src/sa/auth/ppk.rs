@@ -73,8 +73,8 @@ pub(super) fn of_request(
 ) -> Result<(PpkKeys, Option<Auth>), Refused> {
     let plain = || PpkKeys::plain(negotiated.clone());
     // Both ends must have announced support.
-    let both = announced(&negotiated.init_request) && announced(&negotiated.init_response);
-    let named = find_notify(payloads, NotifyType::PPK_IDENTITY).filter(|_| both);
+    let both = || announced(&negotiated.init_request) && announced(&negotiated.init_response);
+    let named = find_notify(payloads, NotifyType::PPK_IDENTITY).filter(|_| both());
     let (Some(named), Some(auth)) = (named, auth) else {
         return Ok((plain(), auth.cloned()));
     };

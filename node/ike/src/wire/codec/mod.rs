@@ -15,6 +15,8 @@ use super::{
 const GENERIC_LEN: usize = 4;
 /// The critical bit in a generic payload header.
 const CRITICAL: u8 = 0x80;
+/// Room for each payload in a new buffer, with which most messages need no second allocation.
+const USUAL_PAYLOAD_LEN: usize = 40;
 
 impl<'a> Message<'a> {
     /// Parses a whole datagram, without a non-ESP marker.
@@ -90,7 +92,8 @@ pub(crate) fn skim(
 /// # Panics
 /// As [`emit_chain`].
 pub fn emit(header: &Header, payloads: &[Payload]) -> Vec<u8> {
-    let mut out = vec![0; HEADER_LEN];
+    let mut out = Vec::with_capacity(HEADER_LEN + payloads.len() * USUAL_PAYLOAD_LEN);
+    out.resize(HEADER_LEN, 0);
     emit_into(&mut out, payloads);
     let length = u32::try_from(out.len()).expect("a message is shorter than 4 GiB");
     out[..HEADER_LEN].copy_from_slice(&header.to_bytes(first_kind(payloads), length));
@@ -105,7 +108,7 @@ pub fn emit(header: &Header, payloads: &[Payload]) -> Vec<u8> {
 /// # Panics
 /// If a payload exceeds 65,535 bytes or a list exceeds 255 elements. Parsed payloads never do.
 pub fn emit_chain(payloads: &[Payload]) -> (PayloadType, Vec<u8>) {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(payloads.len() * USUAL_PAYLOAD_LEN);
     emit_into(&mut out, payloads);
     (first_kind(payloads), out)
 }
