@@ -50,7 +50,7 @@ pub use addresses::{
     AssignedAddress, LOOPBACK,
     conflict::{AddressUse, ConflictSocket},
 };
-pub use clock::boot_time;
+pub use clock::{boot_time, until_tick};
 pub use config::ProtectionConfig;
 pub use deadman::{DeadMan, DeadManConfig, DeadManTrigger};
 pub use error::{HostError, refused};
