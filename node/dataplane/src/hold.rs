@@ -409,6 +409,11 @@ impl Inbox {
         }
         packets.for_each(|packet| self.queue.push(packet));
         self.pending.store(true, Ordering::Release);
+        self.wake();
+    }
+
+    /// Makes the descriptor readable.
+    pub(crate) fn wake(&self) {
         // Fails only if the counter is saturated, in which case the descriptor is readable anyway.
         let _ = self.event.write(1);
     }

@@ -56,6 +56,11 @@ impl Directory {
         has_room
     }
 
+    /// Whether any packet waits for its SA.
+    pub(crate) fn has_strays(&self) -> bool {
+        !self.strays.0.lock().is_empty()
+    }
+
     /// Ends the wait of the packets that are due, and returns how many are lost.
     pub(crate) fn expire_strays(&self, now: Instant, holds: &Holds) -> usize {
         let mut waiting = self.strays.0.lock();

@@ -30,7 +30,10 @@ use evergate_sync::{Mutex, MutexGuard};
 use std::{
     io,
     os::fd::AsFd,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant, SystemTime},
 };
 
@@ -70,6 +73,8 @@ pub(crate) struct PlaneContext {
     pub(super) clear: Inbox,
     /// Injected packets, processed as if read from the sockets.
     pub(super) outer: Inbox,
+    /// Whether the first receive thread must wake up for its next sweep.
+    pub(super) needs_sweep: AtomicBool,
     pub(super) started: Instant,
     /// Readable from the moment that the plane stops.
     pub(super) stop: Stop,
@@ -154,6 +159,14 @@ impl PlaneContext {
     pub(crate) fn invalidate_path_mtus(&self, clock: &BatchTime) {
         if self.links.as_ref().is_some_and(|l| l.may_refresh(clock.ms)) {
             self.paths.forget_all();
+        }
+    }
+
+    /// Has the first receive thread sweep until no deadline and no stray packet is left. Call this
+    /// method after adding either.
+    pub(crate) fn request_sweep(&self) {
+        if !self.needs_sweep.swap(true, Ordering::SeqCst) {
+            self.outer.wake();
         }
     }
 

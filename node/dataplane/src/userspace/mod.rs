@@ -161,6 +161,7 @@ impl Userspace {
             clear: Inbox::new(Arc::clone(&hold_budget))?,
             outer: Inbox::new(Arc::clone(&hold_budget))?,
             hold_budget,
+            needs_sweep: false.into(),
             started: Instant::now(),
             stop,
         });
@@ -279,6 +280,9 @@ impl DataPlane for Userspace {
         self.check(&child)?;
         self.shared.devices.prepare(&Steering::of(&child))?;
         self.shared.tables.install(&child, Instant::now())?;
+        if !child.defer_for.is_zero() {
+            self.shared.request_sweep();
+        }
         if matches!(child.mode, Mode::Iptfs(settings) if settings.is_paced()) {
             let paced = Arc::downgrade(&self.shared.tables.live(child.spi_in)?);
             // Sending fails only after the plane has stopped.
@@ -316,6 +320,9 @@ impl DataPlane for Userspace {
         let until = now.checked_add(grace).unwrap_or(now);
         let removed = self.shared.tables.remove(spi_in, until)?;
         self.shared.tables.sweep(now);
+        if !grace.is_zero() {
+            self.shared.request_sweep();
+        }
         self.shared.directory.note_arrival(spi_in, None);
         if let Some(child) = removed
             && let Some(&source) = child.source_hint.get()

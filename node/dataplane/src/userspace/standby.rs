@@ -19,7 +19,12 @@ impl StandbyPlane for Userspace {
     }
 
     fn activate(&self, spi_in: u32, activation: Activation) -> Result<(), PlaneError> {
-        (self.shared.tables).activate(spi_in, activation, Instant::now())
+        let defers = !activation.defer_for.is_zero();
+        (self.shared.tables).activate(spi_in, activation, Instant::now())?;
+        if defers {
+            self.shared.request_sweep();
+        }
+        Ok(())
     }
 
     fn set_source_hint(&self, spi_in: u32, source: IpAddr) {

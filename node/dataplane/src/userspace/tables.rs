@@ -261,6 +261,12 @@ impl SaTables {
         first.into_iter().flatten().any(|(until, _)| *until <= now)
     }
 
+    /// Whether [`Self::sweep`] has work now or later.
+    pub(crate) fn has_deadlines(&self) -> bool {
+        let writer = self.writer();
+        !writer.ends.is_empty() || !writer.deferring.is_empty()
+    }
+
     /// Removes SAs whose grace period has ended, and promotes those that have deferred long enough.
     pub(crate) fn sweep(&self, now: Instant) {
         let pop = |set: &mut BTreeSet<(Instant, u32)>| {

@@ -32,7 +32,7 @@ use outer::ipv4_header_len;
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::fd::AsFd,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 use tun_writer::TunWriterBuffers;
@@ -40,7 +40,8 @@ use tun_writer::TunWriterBuffers;
 /// Bytes of reassembled IP-TFS packets that can be coalesced in one batch. Pages that are never
 /// used cost nothing.
 const JOINED_ROOM: usize = 1 << 20;
-/// Interval between sweeps for SAs whose grace period has ended.
+/// Interval between sweeps for SAs whose grace period has ended, and for stray packets. No sweep
+/// runs while there are neither.
 const SWEEP: Duration = Duration::from_millis(100);
 
 /// The thread that reads a worker's outer sockets.
@@ -84,12 +85,13 @@ impl RxWorker {
         let mut fds: Vec<&dyn AsFd> = sockets.iter().map(|s| s as &dyn AsFd).collect();
         fds.push(&shared.mailboxes[self.worker]);
         // The first worker does the plane-wide tasks.
-        let sweep = (self.worker == 0).then_some(SWEEP);
+        let is_first = self.worker == 0;
+        let sweep = || (is_first && shared.needs_sweep.load(Ordering::SeqCst)).then_some(SWEEP);
         if self.worker == 0 {
             fds.push(&shared.outer);
             fds.extend(shared.too_big.descriptors());
         }
-        while let Some(ready) = shared.wait(&fds, sweep) {
+        while let Some(ready) = shared.wait(&fds, sweep()) {
             self.clock = shared.clock();
             if self.worker == 0 {
                 shared.outer.clear_wakeup();
@@ -231,6 +233,11 @@ impl RxWorker {
             .dropped_many(DropReason::UnknownSpi, lost);
         if self.shared.tables.is_due(now) {
             self.shared.tables.sweep(now);
+        }
+        // The flag is cleared first, so that work which is added meanwhile sets it again.
+        self.shared.needs_sweep.store(false, Ordering::SeqCst);
+        if self.shared.tables.has_deadlines() || self.shared.directory.has_strays() {
+            self.shared.needs_sweep.store(true, Ordering::SeqCst);
         }
     }
 }

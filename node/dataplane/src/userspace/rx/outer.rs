@@ -301,6 +301,8 @@ impl<'a> RxContext<'a> {
     fn unknown(&mut self, spi: u32, meta: &RecvMeta, datagram: impl FnOnce() -> OuterDatagram) {
         if self.is_fed || !(self.shared.directory).keep_stray(spi, self.clock.instant, datagram) {
             self.shared.traffic.dropped(DropReason::UnknownSpi);
+        } else {
+            self.shared.request_sweep();
         }
         if self
             .limit
