@@ -14,7 +14,7 @@ use crate::context::ReplicaContext;
 use evergate_catalog::log;
 use evergate_ownership::election::MAX_VOTERS;
 use evergate_state::{Command, Enrolment, EnrolmentStage, State};
-use openraft::ChangeMembers;
+use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -22,8 +22,12 @@ use std::{
 };
 use tokio::time::{self, MissedTickBehavior};
 
-/// Reconciliation interval.
+/// Reconciliation interval while a member is joining or has stopped.
 const PERIOD: Duration = Duration::from_millis(100);
+
+/// Passes without work after which the reconciler waits for a change. Raft's metrics may show a
+/// change a moment after its notification.
+const CALM_PASSES: u32 = 2;
 
 evergate_catalog::limits! {
     /// Entries by which a learner may lag when promoted. A few round trips' worth under load.
@@ -72,6 +76,14 @@ struct MembershipView<'a> {
 impl MembershipView<'_> {
     fn member(&self, id: NodeId) -> Option<&MemberStatus> {
         self.members.iter().find(|m| m.id == id)
+    }
+
+    /// Whether a step can become due by the progress of a member alone, of which there is no
+    /// notification.
+    fn awaits_member(&self) -> bool {
+        let mut all = self.state.enrolments();
+        all.any(|(_, enrolment)| !matches!(enrolment.stage, EnrolmentStage::Invited { .. }))
+            || self.rejoining().is_some()
     }
 
     fn next(&self) -> Option<MembershipStep> {
@@ -235,13 +247,27 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
     let mut period = time::interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut learners: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    let (mut applied, mut server) = (shared.applied.subscribe(), cluster.0.raft.server_metrics());
+    let mut calm_passes = 0;
     loop {
+        if calm_passes >= CALM_PASSES {
+            let has_ended = tokio::select! {
+                changed = applied.changed() => changed.is_err(),
+                changed = server.changed() => changed.is_err(),
+            };
+            if has_ended {
+                return;
+            }
+            calm_passes = 0;
+        }
         period.tick().await;
+        calm_passes += 1;
         if !cluster.is_leader() {
             learners.clear();
             continue;
         }
         if cluster.is_changing() {
+            calm_passes = 0;
             finish(&cluster, &shared).await;
             continue;
         }
@@ -254,15 +280,18 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
             .iter()
             .filter(|(_, since)| since.elapsed() >= MIN_LEARNER_TIME);
         let promotable = long.map(|(id, _)| *id).collect();
-        let step = shared.read(|state| {
+        let (step, awaits_member) = shared.read(|state| {
             let view = MembershipView {
                 state,
                 members: &members,
                 own: cluster.id(),
                 promotable: &promotable,
             };
-            view.next()
+            (view.next(), view.awaits_member())
         });
+        if step.is_some() || awaits_member {
+            calm_passes = 0;
+        }
         if let Some(step) = step
             && let Err(why) = take(&cluster, &shared, step).await
         {

@@ -8,7 +8,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{self, MissedTickBehavior};
 
-/// Polling interval. A key rotation takes minutes.
+/// Interval between steps, and least time between two checks. A key rotation takes minutes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The keys needed to open everything on this member's disk.
@@ -22,16 +22,28 @@ pub(super) fn needed(raft: &Raft, shared: &ReplicaContext) -> Vec<KeyId> {
 pub(super) async fn reseal(raft: Raft, shared: Arc<ReplicaContext>) {
     let mut look = time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut applied, mut is_done) = (shared.applied.subscribe(), false);
     loop {
+        if std::mem::take(&mut is_done) {
+            if applied.changed().await.is_err() {
+                return;
+            }
+            // A snapshot that is being installed records its key meanwhile.
+            look.reset();
+        }
         look.tick().await;
         // Called for its side effect: purged entries are forgotten.
         needed(&raft, &shared);
         let Some(key) = shared.read(State::sealing_key) else {
+            is_done = true;
             continue;
         };
         let snapshot = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
         let done = match shared.keys_in_use.next(key, snapshot) {
-            ResealStep::Nothing => Ok(()),
+            ResealStep::Nothing => {
+                is_done = true;
+                Ok(())
+            }
             ResealStep::Snapshot => raft.trigger().snapshot().await,
             ResealStep::Purge(last) => raft.trigger().purge_log(last).await,
         };
