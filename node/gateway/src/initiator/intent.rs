@@ -176,6 +176,12 @@ impl ChildIntent {
         true
     }
 
+    /// Whether nothing is due until traffic arrives or the replicated state changes.
+    pub(super) fn is_at_rest(&self) -> bool {
+        let is_wanted = self.mode == IntentMode::Wanted || self.triggered.is_some();
+        !self.busy && self.reason_due.is_none() && (self.was_up || !is_wanted)
+    }
+
     /// Whether the child should be up but is down.
     pub(super) fn is_missing(&self, status: ChildStatus) -> bool {
         status != ChildStatus::Up && (self.mode == IntentMode::Wanted || self.gave_up)
@@ -223,6 +229,18 @@ pub(super) mod tests {
             dpd,
             tries: 0,
         }
+    }
+
+    #[test]
+    fn a_child_is_at_rest_unless_it_should_be_up_and_is_not() {
+        assert!(ChildIntent::new(actions(Trap, Start, Start)).is_at_rest());
+        let mut intent = ChildIntent::new(actions(Start, Nothing, Nothing));
+        assert!(!intent.is_at_rest());
+        intent.was_up = true;
+        assert!(intent.is_at_rest());
+        (intent.was_up, intent.mode) = (false, IntentMode::Idle);
+        intent.await_reason(Instant::now(), true);
+        assert!(!intent.is_at_rest());
     }
 
     #[test]

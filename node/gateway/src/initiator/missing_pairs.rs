@@ -66,6 +66,11 @@ impl PairRequest {
 }
 
 impl MissingPairRequests {
+    /// Whether the last check was made at or after this time, and found no pair missing.
+    pub(super) fn found_none_since(&self, time: Instant) -> bool {
+        self.known.is_empty() && self.checked.is_some_and(|at| at >= time)
+    }
+
     /// Makes the IKE SAs of the `wanted` children request the missing pairs, and records these
     /// pairs for operators.
     pub(super) fn complete<'a>(

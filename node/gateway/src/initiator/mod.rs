@@ -46,7 +46,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks, in addition to those triggered by events. No periodic checks run while
-/// the policy has no child that this gateway initiates.
+/// every child is at rest and the replicated state does not change.
 const PERIOD: Duration = Duration::from_millis(500);
 evergate_catalog::limits! {
     /// IKE SAs and Child SAs that a gateway initiates at once. The rest follow at the next check.
@@ -96,16 +96,25 @@ pub(crate) async fn run(
         last_event: None,
         rng: SystemEntropy,
     };
-    let mut is_idle = false;
+    let (mut is_idle, mut woken) = (false, Instant::now());
+    let mut applied = service.applied();
     loop {
+        let has_intents = !initiator.intents.is_empty();
+        let changed = async {
+            tokio::select! {
+                () = service.initiator.policy_changed.notified() => {}
+                Ok(()) = applied.changed(), if has_intents => {}
+            }
+        };
         let mut is_reason = tokio::select! {
             () = stop.cancelled() => return,
             () = service.passive.cancelled() => return,
             _ = period.tick(), if !is_idle => true,
-            () = service.initiator.policy_changed.notified(), if is_idle => {
-                // The delay lets the member add the addresses of the new policy first.
+            () = changed, if is_idle => {
+                // The delay lets the member add the addresses of a new policy first, and the
+                // workers publish why a Child SA has ended.
                 period.reset();
-                is_idle = false;
+                (is_idle, woken) = (false, Instant::now());
                 false
             }
             () = service.initiator.acquires.wait() => true,
@@ -128,7 +137,9 @@ pub(crate) async fn run(
             initiator.reconcile();
             initiator.complete();
             let intents = &initiator.intents;
-            is_idle = intents.is_empty();
+            is_idle = intents.is_empty()
+                || (intents.values().all(ChildIntent::is_at_rest)
+                    && initiator.missing_pairs.found_none_since(woken));
             (service.initiator.down)
                 .retried(|target| intents.get(target).map(ChildIntent::retries));
         }
