@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use evergate_catalog::log;
 use evergate_config::AdminConfig;
 use evergate_gateway::clock::calendar;
+use evergate_host::until_tick;
 use evergate_ike::{
     certificate::{Certificate, CertificateError},
     identity::{IdPattern, Identity},
@@ -175,7 +176,7 @@ impl ApiTls {
         let mut said = None;
         loop {
             self.share_revocations(&node);
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(until_tick(POLL_INTERVAL)).await;
             let wrong = self.reload().err().map(|error| format!("{error:#}"));
             if let Some(error) = wrong.as_ref().filter(|_| wrong != said) {
                 log!(

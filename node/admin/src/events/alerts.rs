@@ -5,6 +5,7 @@ use super::condition::Found;
 use crate::{acme, certificates, error::clipped, pools};
 use evergate_config::review::renewal_overdue;
 use evergate_gateway::clock::calendar;
+use evergate_host::until_tick;
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_proto::admin::{self, ListAlertsResponse};
@@ -21,7 +22,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 pub(crate) async fn keep(node: Arc<RunningMember>) {
     let (mut suspected, mut known) = (Vec::<Alert>::new(), ((0, 0), Vec::new()));
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(until_tick(CHECK_INTERVAL)).await;
         if !node.coordinator.leads() || node.coordinator.quorum.lost_for().is_some() {
             suspected.clear();
             continue;

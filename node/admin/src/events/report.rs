@@ -6,6 +6,7 @@
 
 use super::describe::describe;
 use evergate_gateway::events::{GatewayEvent, Notice, StreamItem};
+use evergate_host::until_tick;
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
 use evergate_state::{Command, Event, EventKind};
@@ -54,6 +55,12 @@ pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
     async move {
         let mut period = interval(REPORT_INTERVAL);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let node = Arc::clone(&reporter.node);
+        let (mut applied, mut served) = (node.replica.applied(), node.gateways.served());
+        let mut leader = node.replica.cluster().leader();
+        // A holdover changes this value, but not the served gateways.
+        let mut can_commit = node.coordinator.can_commit();
+        let mut is_idle = false;
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -65,10 +72,19 @@ pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
                     reporter.on_item(item);
                 }
                 Some(notice) = notices.next() => reporter.on_notice(notice),
-                _ = period.tick() => {
+                Ok(()) = applied.changed(), if is_idle => {}
+                Ok(()) = served.changed(), if is_idle => {}
+                Ok(()) = leader.changed(), if is_idle => {}
+                Ok(()) = can_commit.changed(), if is_idle => {}
+                _ = period.tick(), if !is_idle => {
                     reporter.look();
                     reporter.report();
+                    is_idle = reporter.is_settled() && *can_commit.borrow();
+                    continue;
                 }
+            }
+            if std::mem::take(&mut is_idle) {
+                period.reset_after(until_tick(REPORT_INTERVAL));
             }
         }
         while let Some(item) = events.try_next() {
@@ -165,7 +181,12 @@ impl Reporter {
         }
     }
 
-    /// Polls for the changes that publish no event: those of leases, and of the leader.
+    /// Whether everything is reported, and every served gateway has its lease.
+    fn is_settled(&self) -> bool {
+        self.lost == 0 && self.served.values().all(|(_, is_leased)| *is_leased)
+    }
+
+    /// Checks for the changes that publish no event: those of leases, and of the leader.
     fn look(&mut self) {
         for service in self.node.gateways.all() {
             let holds_over = self.node.coordinator.is_in_holdover(&service);
