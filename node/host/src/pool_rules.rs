@@ -37,6 +37,13 @@ pub struct PoolTreatment {
     pub dhcp: bool,
 }
 
+impl PoolTreatment {
+    /// Whether this treatment needs a table.
+    pub fn needs_rules(&self) -> bool {
+        self.dhcp || !self.isolated.is_empty()
+    }
+}
+
 /// The table, in the network namespace of the thread that first sets it. The table outlives a
 /// killed process, whose kernel may still forward, and is removed on drop.
 pub struct PoolRules {
@@ -66,7 +73,7 @@ impl PoolRules {
             return Ok(());
         }
         self.installed = None;
-        if wanted.dhcp || !wanted.isolated.is_empty() {
+        if wanted.needs_rules() {
             let made = self
                 .table
                 .replace(|all, table| fill(all, table, &self.tun, wanted));

@@ -238,6 +238,10 @@ impl AddressManager for KernelAddressManager {
         })
     }
 
+    fn next_check(&self) -> Option<Instant> {
+        self.translation.next_check()
+    }
+
     fn leave(&mut self, policy: &Policy, gateway: GatewayId) {
         self.defences.remove(&gateway);
         if self.held.remove(&gateway).is_some() {

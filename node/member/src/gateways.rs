@@ -36,6 +36,7 @@ pub struct Gateways {
     pub(crate) relays: Arc<Relays>,
     services: RwLock<BTreeMap<GatewayId, Arc<GatewayService>>>,
     served: watch::Sender<Vec<ServedGateway>>,
+    changes: watch::Sender<()>,
     /// The moves of SAs to siblings.
     pub(crate) moves: Moves,
 }
@@ -48,6 +49,7 @@ impl Gateways {
             relays,
             services: RwLock::default(),
             served: watch::Sender::default(),
+            changes: watch::Sender::default(),
             moves: Moves::default(),
         }
     }
@@ -56,6 +58,7 @@ impl Gateways {
     pub(crate) fn register(&self, service: &Arc<GatewayService>) {
         let mut services = self.services.write();
         services.insert(service.gateway, Arc::clone(service));
+        self.changes.send_replace(());
     }
 
     /// Unregisters a gateway's service.
@@ -63,6 +66,7 @@ impl Gateways {
         let mut services = self.services.write();
         services.remove(&gateway);
         drop(services);
+        self.changes.send_replace(());
         self.parts.events.release(gateway);
     }
 
@@ -81,6 +85,26 @@ impl Gateways {
     /// Watches the gateways that have their addresses here, and may send.
     pub fn served(&self) -> watch::Receiver<Vec<ServedGateway>> {
         self.served.subscribe()
+    }
+
+    /// Watches for changes of the policy in force, the local services and this host's addresses.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Waits until the policy in force meets a condition.
+    pub(crate) async fn until_policy(&self, is_met: impl Fn(&Policy) -> bool) {
+        let mut changes = self.changes();
+        while !is_met(&self.parts.policy.load()) {
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Publishes this host's addresses.
+    pub(crate) fn set_host_addresses(&self, addresses: Vec<IpAddr>) {
+        self.parts.local.addresses.store(Arc::new(addresses));
+        self.changes.send_replace(());
     }
 
     /// Whether a service has its SAs, its addresses and a lease.
@@ -185,6 +209,7 @@ impl Gateways {
         parts.policy.store(Arc::clone(&policy));
         crate::marked::follow_policy(&policy);
         (parts.protection).set_policy(&parts.plane, &policy, &parts.log);
+        self.changes.send_replace(());
         for service in self.all() {
             service.policy_changed().await;
         }

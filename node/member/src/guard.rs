@@ -70,16 +70,20 @@ impl GuardSettings {
         replica: Replica,
         mut endpoints: watch::Receiver<Vec<SocketAddr>>,
     ) {
-        let mut applied = replica.applied();
+        let (mut applied, mut last) = (replica.applied(), None);
         loop {
             let changed = tokio::select! {
-                changed = applied.changed() => changed,
-                changed = endpoints.changed() => changed,
+                changed = applied.changed() => changed.map(|()| true),
+                changed = endpoints.changed() => changed.map(|()| false),
             };
-            if changed.is_err() {
+            let Ok(is_commit) = changed else {
                 return;
-            }
+            };
             let rules = self.rules(&parts, &endpoints.borrow_and_update());
+            if !is_commit && last.as_ref() == Some(&rules) {
+                continue;
+            }
+            last = Some(rules.clone());
             let plane = parts.plane.clone();
             // This fails only while the runtime shuts down.
             let _ = spawn_blocking(move || plane.guard(&rules)).await;

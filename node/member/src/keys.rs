@@ -4,10 +4,11 @@
 use crate::registration::commit;
 use evergate_catalog::log;
 use evergate_cluster::Replica;
+use evergate_host::until_tick;
 use evergate_state::{Command, KeyId, MemberKeys, Owner};
 use evergate_store::{ClusterKey, KeyRing};
 use std::{path::Path, time::Duration};
-use tokio::time::{self, MissedTickBehavior};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks for changes to announce.
@@ -16,24 +17,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Announces the keys that this member (process `me`) has and needs, whenever they differ from the
 /// replicated state.
 pub(crate) async fn announce(replica: Replica, me: Owner, stop: CancellationToken) {
-    let mut look = time::interval(POLL_INTERVAL);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            _ = look.tick() => {}
-            () = stop.cancelled() => return,
-        }
-        let Some(command) = news(&replica, &me) else {
-            continue;
-        };
-        tokio::select! {
-            told = commit(&replica, command) => if let Err(error) = told {
+    let announcing = async {
+        loop {
+            if let Some(command) = news(&replica, &me)
+                && let Err(error) = commit(&replica, command).await
+            {
                 // There is no majority, or a newer process of this member is running.
                 tracing::debug!(%error, "cannot report this member's keys to the cluster");
-            },
-            () = stop.cancelled() => return,
+            }
+            sleep(until_tick(POLL_INTERVAL)).await;
         }
-    }
+    };
+    stop.run_until_cancelled(announcing).await;
 }
 
 fn news(replica: &Replica, me: &Owner) -> Option<Command> {

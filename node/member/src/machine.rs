@@ -20,6 +20,7 @@ use std::{
     io,
     net::IpAddr,
     sync::Arc,
+    time::Instant,
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -150,6 +151,12 @@ pub trait AddressManager: Send {
     fn translate(&mut self, inputs: TranslationInputs<'_>) -> Result<bool, HostError> {
         drop(inputs);
         Ok(false)
+    }
+
+    /// The time at which [`Self::translate`] must be called to notice removed rules. `None` if
+    /// there are no rules.
+    fn next_check(&self) -> Option<Instant> {
+        None
     }
 
     /// Removes a gateway's addresses.

@@ -20,7 +20,9 @@ evergate_catalog::limits! {
     const SETTLE: Duration = Duration::from_millis(100);
 }
 
-/// Interval at which the watcher thread checks for shutdown.
+/// Interval at which the watcher thread checks for removed nftables tables, and for shutdown. A
+/// subscriber to the notifications of nf_tables would be woken by every refresh of the dead-man
+/// switch.
 const LOOK_UP: Duration = Duration::from_millis(500);
 
 /// Watches addresses and routes until cancelled.
@@ -144,7 +146,7 @@ async fn look(context: &MemberContext, tun: &str) {
         "addresses or routes of this host changed"
     );
     let gateways = &context.gateways;
-    gateways.parts.local.addresses.store(Arc::new(addresses));
+    gateways.set_host_addresses(addresses);
     for service in gateways.all() {
         service.network_changed().await;
     }

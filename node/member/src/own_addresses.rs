@@ -1,17 +1,19 @@
 //! Reports this host's addresses to the cluster, so that no other member assigns one of them to a
 //! peer. Also reports this member's ports, so that no member lets a peer reach them.
 
-use evergate_gateway::service::ServiceParts;
+use crate::gateways::Gateways;
 use evergate_ike::policy::Policy;
 use evergate_state::{Command, MAX_MEMBER_ADDRESSES, MemberPorts, Owner};
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Interval between comparisons, and so the minimum time between two reports.
+/// Least time between two comparisons, and so between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports the addresses whenever they differ from those in the replicated state.
-pub(crate) async fn report(parts: Arc<ServiceParts>, me: Owner, ports: MemberPorts) {
+pub(crate) async fn report(gateways: Arc<Gateways>, me: Owner, ports: MemberPorts) {
+    let parts = &gateways.parts;
+    let (mut applied, mut changes) = (parts.process.applied(), gateways.changes());
     loop {
         let addresses = reportable(&parts.policy.load(), &parts.local.addresses.load());
         let is_news = parts.log.read(|state| {
@@ -29,6 +31,12 @@ pub(crate) async fn report(parts: Arc<ServiceParts>, me: Owner, ports: MemberPor
             let _ = parts.log.propose(command).await;
         }
         sleep(INTERVAL).await;
+        if !is_news {
+            tokio::select! {
+                Ok(()) = applied.changed() => {}
+                _ = changes.changed() => {}
+            }
+        }
     }
 }
 

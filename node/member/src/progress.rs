@@ -15,6 +15,9 @@ evergate_catalog::limits! {
     const STALLED_CHECKS: u32 = 40;
 }
 
+/// Checks between two empty tasks for the runtime. Each task wakes one of the runtime's threads.
+const TASK_CHECKS: u32 = 4;
+
 /// Number of recent checks that the wait for a CPU is taken from.
 const SAMPLES: usize = 16;
 
@@ -47,7 +50,7 @@ impl RunningMember {
 /// Checks the progress from an ordinary thread outside the runtime.
 pub(crate) struct ProgressWatch {
     runtime: Handle,
-    /// An empty task, and the checks that it has outlasted. A standby has no workers to check.
+    /// An empty task, and the checks since it was spawned. A standby has no workers to check.
     task: (JoinHandle<()>, u32),
     delays: VecDeque<Duration>,
     was_stalled: bool,
@@ -66,12 +69,18 @@ impl ProgressWatch {
 
     /// Makes a check, for which the calling thread has woken `delay` too late.
     pub(crate) fn check(&mut self, gateways: &Gateways, delay: Duration) -> Progress {
-        match self.task.0.is_finished() {
-            true => self.task = (self.runtime.spawn(async {}), 0),
-            false => self.task.1 += 1,
+        self.task.1 += 1;
+        let is_finished = self.task.0.is_finished();
+        if is_finished && self.task.1 >= TASK_CHECKS {
+            self.task = (self.runtime.spawn(async {}), 0);
         }
+        // The runtime may have stalled just after the previous task.
+        let waited = match is_finished {
+            true => 0,
+            false => self.task.1 + TASK_CHECKS - 1,
+        };
         let workers = gateways.all().into_iter().map(|s| s.check_progress());
-        let is_stalled = workers.fold(self.task.1, u32::max) >= STALLED_CHECKS;
+        let is_stalled = workers.fold(waited, u32::max) >= STALLED_CHECKS;
         match (
             std::mem::replace(&mut self.was_stalled, is_stalled),
             is_stalled,

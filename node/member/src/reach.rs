@@ -4,6 +4,7 @@
 use crate::marked;
 use evergate_cluster::raft::Cluster;
 use evergate_gateway::service::ServiceParts;
+use evergate_host::until_tick;
 use evergate_ownership::paths::split;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,7 +67,7 @@ pub(crate) async fn keep(
         parts.protection.except(&parts.plane, all);
         others.send_replace(ports_of_others(&cluster, &named));
         round = round.wrapping_add(1);
-        let wait = tokio::time::sleep(POLL_INTERVAL);
+        let wait = tokio::time::sleep(until_tick(POLL_INTERVAL));
         if stop.run_until_cancelled(wait).await.is_none() {
             return;
         }

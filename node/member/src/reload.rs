@@ -6,6 +6,7 @@ use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_config::{ClusterConfig, MemberTable};
 use evergate_gateway::clock::calendar;
+use evergate_host::until_tick;
 use evergate_ike::certificate::Certificate;
 use evergate_interconnect::{TlsCredentials, TlsError};
 use evergate_model::UnixMillis;
@@ -17,14 +18,12 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{
-    sync::Notify,
-    time::{self, MissedTickBehavior},
-};
+use tokio::{sync::Notify, time};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
-/// Polling interval for the files.
+/// Polling interval for the files. inotify misses changes on network file systems, and of the
+/// symbolic links on a file's path.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Paths of the reloadable files.
@@ -112,8 +111,6 @@ pub(crate) async fn watch(
     now: Arc<Notify>,
     stop: CancellationToken,
 ) {
-    let mut look = time::interval(POLL_INTERVAL);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut keys = Watched::new(vec![files.keys.clone()]);
     let parts = |c: &ClusterConfig| -> Vec<PathBuf> {
         let all = [&c.ca, &c.cert, &c.key].into_iter().chain(&c.crl);
@@ -126,7 +123,7 @@ pub(crate) async fn watch(
     let mut certificate_checked = time::Instant::now();
     loop {
         let asked = tokio::select! {
-            _ = look.tick() => false,
+            () = time::sleep(until_tick(POLL_INTERVAL)) => false,
             () = now.notified() => true,
             () = stop.cancelled() => return,
         };

@@ -32,7 +32,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Interval at which the records are read.
+/// Least time between two readings of the records.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 /// Delay before a failed change is tried again.
@@ -120,6 +120,7 @@ impl Resolver {
     /// Keeps the resolver in line with the tunnels until cancelled.
     pub(crate) async fn keep(mut self, gateways: Arc<Gateways>, stop: CancellationToken) {
         let mut given = (!self.in_use.exists()).then(Wanted::default);
+        let (mut applied, mut changes) = (gateways.parts.process.applied(), gateways.changes());
         while !stop.is_cancelled() {
             let (wanted, mut pause) = (wanted(&gateways), LOOK_AGAIN);
             if given.as_ref() != Some(&wanted) {
@@ -127,6 +128,13 @@ impl Resolver {
                 pause = if given.is_some() { pause } else { RETRY };
             }
             stop.run_until_cancelled(sleep(pause)).await;
+            if given.is_some() {
+                tokio::select! {
+                    () = stop.cancelled() => {}
+                    Ok(()) = applied.changed() => {}
+                    Ok(()) = changes.changed() => {}
+                }
+            }
         }
         if self.guard.is_some() {
             self.change(Wanted::default()).await;

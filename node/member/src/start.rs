@@ -99,7 +99,8 @@ pub async fn start(
         tasks.spawn(stop.clone().run_until_cancelled_owned(keeper.keep()));
     }
     if config.cluster.is_some() {
-        let reports = own_addresses::report(parts.clone(), running.coordinator.me.clone(), ports);
+        let me = running.coordinator.me.clone();
+        let reports = own_addresses::report(Arc::clone(&running.gateways), me, ports);
         tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
         uplinks::watch(
             running.context(),
@@ -109,7 +110,7 @@ pub async fn start(
             stop.clone(),
         );
     }
-    let radius = Arc::clone(&running.radius).run(parts.clone());
+    let radius = Arc::clone(&running.radius).run(Arc::clone(&running.gateways));
     tasks.spawn(stop.clone().run_until_cancelled_owned(radius));
     let files = ReloadPaths::new(member, config.cluster.as_ref());
     let needs = (
@@ -391,7 +392,7 @@ fn keep_up(
         stop.clone()
             .run_until_cancelled_owned(failure::watch_log(context.clone())),
     );
-    let reports = balance::report::run(parts.clone(), me.clone());
+    let reports = balance::report::run(Arc::clone(&context.gateways), me.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
     let shedding = balance::shed::run(Arc::clone(&context.gateways), destinations);
     tasks.spawn(stop.clone().run_until_cancelled_owned(shedding));

@@ -15,7 +15,7 @@ use crate::{
 use evergate_catalog::log;
 use evergate_config::{MemberTable, UplinkCheck};
 use evergate_host::{
-    HostLink, LOOPBACK, boot_time, host_links,
+    HostLink, LOOPBACK, NetworkChanges, NetworkWatch, boot_time, host_links,
     uplink::{Neighbour, NextHop, UplinkProbe},
 };
 use evergate_ike::policy::{Connection, GatewayConfig, Policy};
@@ -31,7 +31,8 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Interval between checks.
+/// Interval between checks. The kernel does not report that a next hop has become silent unless it
+/// is probed, and a stall of the workers is the absence of events.
 const PERIOD: Duration = Duration::from_millis(250);
 evergate_catalog::limits! {
     /// Peers whose route is checked, for each outer address. Most share a next hop.
@@ -57,6 +58,9 @@ pub(crate) fn watch(
         let mut checker = Checker {
             member: member.clone(),
             probe: UplinkProbe::open(mark)?,
+            // No device and no port is ours here, so that every change counts.
+            watch: NetworkWatch::open("", u32::MAX)?,
+            links: host_links(),
             policy: Arc::default(),
             peers: HashMap::new(),
             routed: BTreeSet::new(),
@@ -73,11 +77,15 @@ pub(crate) fn watch(
                     uplink_health.is_observed &= !streams.is_catching_up();
                     let uplinks = &context.coordinator.uplinks;
                     log_changes(&uplinks.faults(), &faults);
+                    let has_changed = uplinks.lock().uplink_health != uplink_health;
                     *uplinks.lock() = Checked {
                         uplink_health,
                         faults,
                         progress,
                     };
+                    if has_changed {
+                        context.coordinator.look_at_fitness();
+                    }
                     let due = Instant::now() + PERIOD;
                     thread::sleep(PERIOD);
                     delay = due.elapsed();
@@ -104,6 +112,9 @@ fn log_changes(before: &BTreeSet<UplinkFault>, now: &BTreeSet<UplinkFault>) {
 struct Checker {
     member: MemberTable,
     probe: UplinkProbe,
+    watch: NetworkWatch,
+    /// This host's links, which are read again when `watch` reports a change.
+    links: Vec<HostLink>,
     policy: Arc<Policy>,
     /// The peers or inner probes to check, by a gateway's address.
     peers: HashMap<IpAddr, Vec<IpAddr>>,
@@ -143,8 +154,12 @@ impl Checker {
             }
             self.policy = Arc::clone(&policy);
         }
+        let changes = self.watch.wait(Duration::ZERO);
+        if changes.ok().is_none_or(NetworkChanges::anything) {
+            self.links = host_links();
+        }
         let mut round = Round {
-            links: host_links(),
+            links: self.links.clone(),
             next_hops: HashMap::new(),
             silent: HashMap::new(),
         };

@@ -1,5 +1,6 @@
 //! Measures the load of this process, and reports it when it has changed.
 
+use crate::gateways::Gateways;
 use evergate_gateway::service::ServiceParts;
 use evergate_host::boot_time;
 use evergate_state::{Command, MemberLoad, Owner};
@@ -12,13 +13,15 @@ const PERIOD: Duration = Duration::from_secs(5);
 
 /// Reports the load for as long as the future is polled. Nothing is measured unless peers are
 /// spread by load.
-pub(crate) async fn run(parts: Arc<ServiceParts>, me: Owner) {
+pub(crate) async fn run(gateways: Arc<Gateways>, me: Owner) {
+    let parts = &*gateways.parts;
     let cpus = available_parallelism().map_or(1, usize::from);
     loop {
-        let before = super::is_in_use(&parts.policy.load()).then(|| LoadSample::of(&parts));
+        let is_measured = super::is_in_use(&parts.policy.load());
+        let before = is_measured.then(|| LoadSample::of(parts));
         sleep(PERIOD).await;
         let load = before.map_or_else(MemberLoad::default, |before| {
-            LoadSample::of(&parts).since(&before, cpus)
+            LoadSample::of(parts).since(&before, cpus)
         });
         if load.differs_from(parts.log.read(|state| state.load(&me.member))) {
             let report = Command::ReportLoad {
@@ -28,6 +31,8 @@ pub(crate) async fn run(parts: Arc<ServiceParts>, me: Owner) {
             };
             // If this fails, the next round finds the same difference.
             let _ = parts.log.propose(report).await;
+        } else if !is_measured {
+            gateways.until_policy(super::is_in_use).await;
         }
     }
 }

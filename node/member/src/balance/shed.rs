@@ -41,6 +41,7 @@ const BATCH: usize = 50;
 pub(crate) async fn run(gateways: Arc<Gateways>, destinations: Arc<ClusterDestinations>) {
     let mut is_logged = false;
     loop {
+        gateways.until_policy(super::is_in_use).await;
         sleep(ROUND).await;
         let services = gateways.all();
         let shedder = Shedder {

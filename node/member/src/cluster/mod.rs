@@ -153,6 +153,12 @@ impl Coordinator {
         self.supervisor.send(SupervisorMessage::AddressesChanged);
     }
 
+    /// Signals that a condition of [`Self::volunteers`] has changed, other than the replicated
+    /// state.
+    pub(crate) fn look_at_fitness(&self) {
+        self.supervisor.send(SupervisorMessage::FitnessChanged);
+    }
+
     /// Whether there is no other member that could own a gateway.
     pub fn is_alone(&self) -> bool {
         self.cluster.was_alone()
@@ -162,6 +168,7 @@ impl Coordinator {
     /// unless no other member can take it.
     pub fn leave(&self) {
         self.leases.leave();
+        self.look_at_fitness();
     }
 
     /// Whether [`Self::leave`] was called.

@@ -48,6 +48,13 @@ impl Quorum {
         is_heard && self.lost_for().is_none()
     }
 
+    /// Whether no leader has replied yet, or quorum is lost, however briefly. The supervisor is
+    /// notified when a loss begins.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        let lost = self.0.lock();
+        lost.heard.is_none() || lost.since.is_some()
+    }
+
     /// Records a reply from the leader.
     pub(super) fn heard(&self) {
         self.0.lock().heard = Some(Instant::now());
@@ -73,6 +80,9 @@ impl Quorum {
             false => lost.heard.is_some_and(|at| at.elapsed() < HEARD),
         };
         if !there {
+            if lost.since.is_none() {
+                coordinator.look_at_fitness();
+            }
             let since = lost.since.get_or_insert_with(Instant::now).elapsed();
             let takeover = LONGER + coordinator.cluster.measured().commit() * 10;
             if since > takeover + coordinator.timing.election_timeout_max * 3 {

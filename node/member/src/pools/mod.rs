@@ -16,9 +16,6 @@ use evergate_state::State;
 use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Interval at which the policy is checked for pools that need a service.
-const LOOK_AGAIN: Duration = Duration::from_millis(200);
-
 /// Delay before a service that has failed starts again.
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -56,10 +53,9 @@ async fn while_needed<F: Future<Output = anyhow::Result<Infallible>>>(
 }
 
 async fn until_needed(gateways: &Gateways, needs: fn(&Pool) -> bool, so: bool) {
-    let is_needed = || gateways.parts.policy.load().pools.iter().any(needs);
-    while is_needed() != so {
-        sleep(LOOK_AGAIN).await;
-    }
+    gateways
+        .until_policy(|policy| policy.pools.iter().any(needs) == so)
+        .await;
 }
 
 /// The SA that receives the packets for a leased address, if this member serves the SA and has the

@@ -6,11 +6,13 @@
 //! effect.
 
 use super::{DRIFT_CHECK_PERIOD, Group, Radius, grant::MAX_CLASSES, nas::NasPort};
+use crate::gateways::Gateways;
 use aws_lc_rs::digest::{Context, SHA256};
 use evergate_catalog::log;
 use evergate_gateway::{
     admission::rate::PerSecondLimit, clock::calendar, log::ReplicatedLog, service::ServiceParts,
 };
+use evergate_host::until_tick;
 use evergate_ike::policy::{DynamicAuthorization, Policy};
 use evergate_model::Secret;
 use evergate_radius::{
@@ -93,11 +95,15 @@ struct Listeners {
 }
 
 /// Keeps the ports open that the policy names, forever.
-pub(super) async fn run(radius: &Arc<Radius>, parts: &Arc<ServiceParts>) {
+pub(super) async fn run(radius: &Arc<Radius>, gateways: &Gateways) {
     let mut listeners = Listeners::default();
     loop {
-        listeners.follow_policy(radius, parts);
-        sleep(DRIFT_CHECK_PERIOD).await;
+        listeners.follow_policy(radius, &gateways.parts);
+        sleep(until_tick(DRIFT_CHECK_PERIOD)).await;
+        if listeners.open.is_empty() && radius.dae.closed.lock().is_empty() {
+            let has_ports = |policy: &Policy| policy.radius.iter().any(|g| g.dae.is_some());
+            gateways.until_policy(has_ports).await;
+        }
     }
 }
 

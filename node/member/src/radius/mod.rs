@@ -14,8 +14,10 @@ mod relay;
 
 pub use dae::DaeResult;
 
+use crate::gateways::Gateways;
 use evergate_dns::names;
-use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
+use evergate_gateway::log::ReplicatedLog;
+use evergate_host::until_tick;
 use evergate_ike::policy::{Policy, PublicCredential, RadiusGroup, RadiusServer};
 use evergate_model::Secret;
 use evergate_radius::{
@@ -30,7 +32,7 @@ use futures::{
 use std::{collections::BTreeMap, io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
-/// Interval between checks of the policy and of unresponsive servers.
+/// Interval between checks of the policy and of unresponsive servers, while there are servers.
 const DRIFT_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// This process's RADIUS clients.
@@ -216,26 +218,31 @@ impl Radius {
     }
 
     /// Serves dynamic authorization and monitors unresponsive servers, forever.
-    pub(crate) async fn run(self: Arc<Self>, parts: Arc<ServiceParts>) {
+    pub(crate) async fn run(self: Arc<Self>, gateways: Arc<Gateways>) {
+        let parts = &gateways.parts;
         let drift = async {
             loop {
-                sleep(DRIFT_CHECK_PERIOD).await;
+                sleep(until_tick(DRIFT_CHECK_PERIOD)).await;
                 let policy = parts.policy.load_full();
                 self.groups
                     .lock()
                     .retain(|name, _| policy.radius_group(name).is_some());
-                self.report_silent(&policy, &parts.log).await;
+                let has_reported = self.report_silent(&policy, &parts.log).await;
                 let groups = self.groups(&policy);
                 let clients = groups.iter().flat_map(|group| group.clients(&policy));
                 let watches: Vec<_> = clients.map(Client::watch).collect();
                 join_all(watches).await;
+                if policy.radius.is_empty() && !has_reported {
+                    gateways.until_policy(|p| !p.radius.is_empty()).await;
+                }
             }
         };
-        tokio::join!(drift, dae::run(&self, &parts));
+        tokio::join!(drift, dae::run(&self, &gateways));
     }
 
-    /// Replicates which servers are unresponsive, for the leader's alerts.
-    async fn report_silent(&self, policy: &Policy, log: &ReplicatedLog) {
+    /// Replicates which servers are unresponsive, for the leader's alerts. Returns whether the
+    /// replicated list differed.
+    async fn report_silent(&self, policy: &Policy, log: &ReplicatedLog) -> bool {
         let (me, mut servers) = (&self.me, self.servers(policy));
         servers.retain(|(_, server)| server.silence.is_some());
         servers.truncate(MAX_ALERTS);
@@ -253,5 +260,6 @@ impl Radius {
             // If the proposal fails, the next round finds the same difference and retries.
             let _ = log.propose(command).await;
         }
+        is_news
     }
 }

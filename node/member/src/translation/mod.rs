@@ -24,7 +24,8 @@ use std::{
 };
 use wanted::DeviceOf;
 
-/// Interval between checks for a table that another program removed.
+/// Interval between checks for a table that another program removed. A subscriber to the
+/// notifications of nf_tables would be woken by every refresh of the dead-man switch.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The tables for forwarded gateways, masquerading, NAT in tunnels and pools.
@@ -119,6 +120,16 @@ impl Translation {
             self.is_current &= !was_gone;
         }
         self.apply(policy, epochs).map(|()| was_gone)
+    }
+
+    /// See [`AddressManager::next_check`](crate::machine::AddressManager::next_check).
+    pub(crate) fn next_check(&self) -> Option<Instant> {
+        let policy = self.policy.as_ref()?;
+        let has_tables = policy.gateways.iter().any(|g| g.forwarded.is_some())
+            || self.masquerades(policy)
+            || !self.translations.is_empty()
+            || self.treatment.needs_rules();
+        has_tables.then(|| self.checked + CHECK_INTERVAL)
     }
 
     fn derive_from_policy(&mut self, policy: &Policy, device_of: DeviceOf<'_>) {

@@ -90,6 +90,11 @@ impl WarmStandby {
         }
     }
 
+    /// Whether [`Self::follow`] has more to do even if the state does not change.
+    pub fn has_work(&self) -> bool {
+        !self.suspect.is_empty() || (!self.waiting.is_empty() && self.count() < self.limit)
+    }
+
     /// Gives up a gateway's preinstalled Child SAs, for the service that takes it over.
     pub fn take(&mut self, gateway: GatewayId) -> Preinstalled {
         let plane = Arc::clone(&self.parts.plane);

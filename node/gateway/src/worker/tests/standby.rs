@@ -106,6 +106,7 @@ async fn it_keeps_to_its_limit_and_the_takeover_installs_the_rest() {
     up(&a).await.unwrap();
     let mut spare = b.spare(&net, 1);
     assert_eq!(spare.follow().len(), 1);
+    assert!(!spare.standby.has_work(), "a full standby rests");
     spare.standby.follow(&BTreeSet::new());
     assert!(spare.plane.preinstalled.lock().is_empty());
     let preinstalled = spare.follow();

@@ -37,6 +37,11 @@ impl GatewaySupervisor {
         let streamed = self.streams.acquire(gateway, epoch).shared();
         let preinstalled = self.standby.take(gateway);
         let service = preinstalled.new_service(&self.gateways.parts, gateway, epoch);
+        let (passive, ended) = (service.passive.clone(), Arc::clone(&self.ended));
+        tokio::spawn(async move {
+            passive.cancelled().await;
+            ended.notify_one();
+        });
         if let Some(former) = self.lingering.remove(&gateway) {
             former.end();
         }

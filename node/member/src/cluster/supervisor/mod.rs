@@ -14,6 +14,7 @@ mod shared;
 use super::{
     Coordinator, MemberContext,
     handover::{HandedOver, HeldGateway},
+    lease::at,
 };
 use crate::{
     gateways::Gateways,
@@ -41,13 +42,16 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// Interval between checks, in addition to those triggered by changes.
+/// Interval between checks while the supervisor [is busy](GatewaySupervisor::is_busy). Otherwise
+/// only changes and deadlines trigger a check.
 const PERIOD: Duration = Duration::from_millis(50);
 
 /// A message to the supervisor. Each is followed by a reconciliation.
 pub(super) enum SupervisorMessage {
     /// A gateway may send, or may send no more.
     LeasesChanged,
+    /// This member's fitness to [attract packets](Coordinator::volunteers) may have changed.
+    FitnessChanged,
     /// Another program has changed this host's addresses, possibly those of gateways.
     AddressesChanged,
     /// The leader asks for these handovers.
@@ -91,7 +95,7 @@ struct GatewaySupervisor {
     begun: BTreeMap<GatewayId, u32>,
     /// The last epoch this process released, by gateway.
     given_back: BTreeMap<GatewayId, u32>,
-    /// Notified when a gateway's tasks have ended.
+    /// Notified when a gateway has stopped sending, and when its tasks have ended.
     ended: Arc<Notify>,
     /// Whether the process is stopping and accepts no new gateways.
     leaving: bool,
@@ -141,20 +145,42 @@ pub(super) async fn run(
         policy,
     };
     let ended = Arc::clone(&supervisor.ended);
+    let health = supervisor.health.clone();
+    let (mut is_busy, mut has_failed) = (true, false);
     loop {
+        let deadline = supervisor.deadline().map(Into::into);
         tokio::select! {
             () = stop.cancelled() => return supervisor.give_up().await,
-            _ = period.tick() => {}
+            _ = period.tick(), if is_busy => {}
+            () = at(deadline) => {}
+            () = health.failed(), if !has_failed => has_failed = true,
             changed = applied.changed() => if changed.is_err() { return supervisor.give_up().await },
             () = coordinator.supervisor.arrival() => {}
             () = ended.notified() => {}
         }
+        // The quorum is read first: if it returns during the check, another check must follow.
+        is_busy = coordinator.quorum.is_in_doubt();
         supervisor.reconcile().await;
         supervisor.stand_by();
+        is_busy |= supervisor.is_busy();
     }
 }
 
 impl GatewaySupervisor {
+    /// Whether there is work that no event announces: a gateway waits for its lease or is ending,
+    /// Child SAs wait to be preinstalled, or the kernel has refused the rules for translation.
+    fn is_busy(&self) -> bool {
+        self.gateways.served().borrow().len() != self.assigned.len()
+            || self.standby.has_work()
+            || self.drift.is_broken(DriftPart::Nat)
+    }
+
+    /// The time of the next check that is due without any change.
+    fn deadline(&self) -> Option<Instant> {
+        let lingering = self.lingering.values().map(|left| left.until);
+        lingering.chain(self.address_manager.next_check()).min()
+    }
+
     async fn reconcile(&mut self) {
         self.adopt().await;
         let id = self.coordinator.cluster.id();
@@ -194,7 +220,7 @@ impl GatewaySupervisor {
 
     async fn handle(&mut self, message: SupervisorMessage) {
         match message {
-            SupervisorMessage::LeasesChanged => {}
+            SupervisorMessage::LeasesChanged | SupervisorMessage::FitnessChanged => {}
             SupervisorMessage::AddressesChanged => self.restore_addresses(),
             SupervisorMessage::HandOver(all) => {
                 for wanted in all {
