@@ -105,6 +105,11 @@ impl ExitWatch {
         ending(self.word().load(Ordering::SeqCst))
     }
 
+    /// Whether a thread has taken hold, so that the kernel reports its death to a waiter.
+    pub(crate) fn is_held(&self) -> bool {
+        self.word().load(Ordering::SeqCst) & WAITERS != 0
+    }
+
     /// Waits for an ending, for this many milliseconds at most.
     pub(crate) fn wait(&self, millis: u16) -> Option<Ending> {
         let seen = self.word().load(Ordering::SeqCst);

@@ -21,9 +21,12 @@ use std::{
     time::Duration,
 };
 
-/// Milliseconds between checks of the channel and the pidfd. The exit watch wakes the fencer at
-/// once.
+/// Milliseconds between checks of the channel and the pidfd, while no thread holds the exit watch.
 const LOOK_MS: u16 = 100;
+
+/// The same once the exit watch is held, and so wakes the fencer at once. The checks then only keep
+/// the channel from filling up: a thread cannot wait for both a futex and a socket.
+const HELD_LOOK_MS: u16 = 5000;
 
 /// Timeouts of the attempts to connect to a member. TCP would repeat a lost SYN only after a
 /// second, when the leases have run out anyway.
@@ -131,7 +134,11 @@ impl LinuxFenceHost {
 impl FenceHost for LinuxFenceHost {
     fn await_end(&mut self) -> Ending {
         loop {
-            let ending = self.exit_watch.wait(LOOK_MS).or_else(|| self.exit());
+            let limit = match self.exit_watch.is_held() {
+                true => HELD_LOOK_MS,
+                false => LOOK_MS,
+            };
+            let ending = self.exit_watch.wait(limit).or_else(|| self.exit());
             if let Some(contacts) = self.channel.receive_contacts() {
                 self.contacts = contacts;
             }
