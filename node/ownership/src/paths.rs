@@ -99,6 +99,14 @@ impl PathTable {
         times.max().unwrap_or_default()
     }
 
+    /// Whether a member has a single path, which works and has a round trip of at most `limit`.
+    pub fn is_near(&self, addresses: &str, limit: Duration, now: Instant) -> bool {
+        // A list of several addresses is no key of the table.
+        self.0.get(addresses).is_some_and(|path| {
+            path.down_for(now).is_none() && path.round_trip().is_some_and(|took| took <= limit)
+        })
+    }
+
     /// Returns the state of each path to a member.
     pub fn status(&self, addresses: &str, now: Instant) -> Vec<PathStatus> {
         let status = |address: &str| {
@@ -138,6 +146,22 @@ mod tests {
         assert_eq!(table.choose(BOTH, at(900)), "b:1", "both are down");
         table.answered("a:1", None);
         assert_eq!(table.choose(BOTH, at(900)), "a:1");
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    fn a_member_is_near_while_its_only_path_answers_quickly() {
+        let (start, mut table) = (Instant::now(), PathTable::default());
+        let ms = Duration::from_millis;
+        assert!(!table.is_near("a:1", ms(5), start), "nothing is measured");
+        for address in ["a:1", "a:1", "b:1", "b:1"] {
+            table.answered(address, Some(ms(2)));
+        }
+        assert!(table.is_near("a:1", ms(5), start));
+        assert!(!table.is_near("a:1", ms(1), start));
+        assert!(!table.is_near(BOTH, ms(5), start));
+        table.asked("a:1", start);
+        assert!(!table.is_near("a:1", ms(5), start + ms(200)));
     }
 
     #[test]

@@ -15,10 +15,12 @@ use super::{
     leader_view::LeaderView,
     measurements::Measurements,
     meta::vote_parts,
+    renewals::Attachment,
     transport::MemberClients,
     types::{NodeId, RaftNode, Vote},
 };
 use evergate_catalog::log;
+use evergate_model::wire::Added;
 use evergate_ownership::{
     ElectionBackoff, PreVoteTieBreak, Promise, Promises, VOTE_HOLDS_PER_PROMISE, VoteHold,
     election::ElectionTiming, paths::split,
@@ -354,28 +356,44 @@ impl<'a> Term<'a> {
         let raft = self.cluster.0.raft.clone();
         let runtime = &self.cluster.0.runtime;
         drop(runtime.spawn(async move { raft.trigger().heartbeat().await.is_ok() }));
-        let mut beat = every(timing.heartbeat);
+        let mut beat = self.every(timing.heartbeat);
         loop {
             beat.tick().await;
             let sent = Instant::now();
-            if self.is_worth_keeping(sent)
-                && let Some(LeaseHeartbeatAnswer { lasts, promises }) =
-                    stream.send(&self.lease_heartbeat_for(id, sent)).await?
-            {
-                self.learn(&promises);
-                self.peers.vote_held(id, &self.vote, sent, lasts);
-                if self.cluster.quorum_vote_hold().is_some() {
-                    self.peers
-                        .lease_heartbeats()
-                        .backoff()
-                        .led(vote_parts(&self.vote).0);
-                }
-                let period = timing.lease_heartbeat_interval(lasts);
-                if period != beat.period() {
-                    beat = every(period);
-                }
+            if !self.is_worth_keeping(sent) {
+                continue;
+            }
+            let lease_heartbeat = self.lease_heartbeat_for(id, sent);
+            let offer = Added(Some(Attachment::Offer(beat.period())));
+            let (answer, Added(request)) = stream.send(&(lease_heartbeat, offer)).await?;
+            let Some(LeaseHeartbeatAnswer { lasts, promises }) = answer else {
+                continue;
+            };
+            self.learn(&promises);
+            self.peers.vote_held(id, &self.vote, sent, lasts);
+            if self.cluster.quorum_vote_hold().is_some() {
+                self.peers
+                    .lease_heartbeats()
+                    .backoff()
+                    .led(vote_parts(&self.vote).0);
+            }
+            let grant = request.and_then(|request| self.cluster.grant_carried(id, to.0, request));
+            if grant.is_some() {
+                stream.post(&(lease_heartbeat, Added(grant)))?;
+            }
+            let period = timing.lease_heartbeat_interval(lasts);
+            if period != beat.period() {
+                beat = self.every(period);
             }
         }
+    }
+
+    /// A timer that fires at once, and then together with the timers of the other streams, so that
+    /// one wake-up serves all voters.
+    fn every(&self, period: Duration) -> time::Interval {
+        let mut interval = time::interval_at(time::Instant::from_std(self.began), period);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        interval
     }
 
     /// Notes a voter's promises. The voter's vote hold must not count before its promises are
@@ -460,10 +478,4 @@ impl<'a> Term<'a> {
             successors: small(self.voters.len()),
         }
     }
-}
-
-fn every(period: Duration) -> time::Interval {
-    let mut interval = time::interval(period);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    interval
 }

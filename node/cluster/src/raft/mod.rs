@@ -7,7 +7,7 @@
 //! - `transport`: RPC between members. `liveness`: keeps connections open, and probes them.
 //!   `state_stream`: carries state that is replicated outside the log.
 //! - `lease_heartbeat`: keeps the leader's quorum lease while Raft is busy, and ranks its
-//!   successors.
+//!   successors. `renewals`: the lease requests that its answers carry.
 //! - `promises`: keep an owner's gateways from being reassigned while no leader grants leases.
 //! - `election`: when this member starts an election. `measurements`: the round trips and disk
 //!   writes that timers follow.
@@ -56,6 +56,7 @@ mod promises;
 mod proposer;
 mod reconciler;
 mod releases;
+mod renewals;
 mod reseal;
 mod rollback;
 #[cfg(feature = "testing")]
@@ -78,6 +79,7 @@ pub use log::sealed_proposals;
 pub use measurements::Measured;
 pub use recovery::{NewGeneration, OfflineStore};
 pub use releases::Release;
+pub use renewals::{GrantHandler, RenewalSource};
 pub use state_stream::StreamError;
 pub use transport::{
     DeathHandler, EnrolmentHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler,

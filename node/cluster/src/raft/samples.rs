@@ -7,10 +7,12 @@ use super::{
     machine::ProposerProgress,
     member_list::MemberList,
     meta::{log_id, vote},
+    renewals::Attachment,
     transport::{decode, encode},
     types::{Membership, NodeId, ProposalBatch, RaftNode, SnapshotMeta, TypeConfig},
 };
 use bytes::Bytes;
+use evergate_model::wire::Added;
 use evergate_ownership::Promise;
 use openraft::{
     Entry, EntryPayload,
@@ -157,8 +159,14 @@ fn leases() -> Vec<Sample> {
         vote_held_for: Duration::from_millis(20),
         free_since: Duration::from_secs(3),
     };
+    let offer = Added(Some(Attachment::Offer(Duration::from_millis(20))));
+    let grant = Added(Some(Attachment::Grant(vec![1, 2])));
+    let request = (None::<LeaseHeartbeatAnswer>, Added(Some(vec![3_u8, 4])));
     vec![
         sample("lease-heartbeat", heartbeat),
+        sample("lease-heartbeat-offer", (heartbeat, offer)),
+        sample("lease-heartbeat-grant", (heartbeat, grant)),
+        sample("lease-heartbeat-request", request),
         sample("lease-heartbeat-answer", answer),
         sample("promise-request", Some(log_id((5, 40)))),
         sample("promise", Some(promise)),

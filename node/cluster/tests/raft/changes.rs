@@ -173,6 +173,33 @@ async fn leases_are_asked_of_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn answers_to_lease_heartbeats_carry_lease_requests() {
+    let mut lab = Lab::new(3);
+    let replicas = lab.start_all().await;
+    let (sender, mut replies) = mpsc::channel::<(String, bytes::Bytes)>(1);
+    for replica in &replicas {
+        let cluster = replica.cluster();
+        cluster.on_renew_leases(Arc::new(|who, what| {
+            let answer = [who.as_bytes(), b":", &what].concat();
+            Box::pin(async move { Ok(answer.into()) })
+        }));
+        let own = (cluster.name().to_owned(), sender.clone());
+        cluster.on_lease_heartbeat(Arc::new(move |_, _, _| {
+            let (name, sender) = own.clone();
+            let handler: evergate_cluster::raft::GrantHandler = Box::new(move |reply| {
+                let _ = sender.try_send((name, reply));
+            });
+            Some(("gw1".into(), handler))
+        }));
+    }
+    // The stream goes on after a grant.
+    for _ in 0..10 {
+        let (name, reply) = within(replies.recv()).await.unwrap();
+        assert_eq!(reply, format!("{name}:gw1"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packets_go_from_member_to_member_until_it_takes_no_more() {
     let mut lab = Lab::new(3);
     let replicas = lab.start_all().await;

@@ -7,8 +7,8 @@ use super::{
     decode, encode,
 };
 use crate::raft::{
-    lease_heartbeat::{LeaseHeartbeat, LeaseHeartbeatAnswer},
     measurements::Measurements,
+    renewals::{LeaderMessage, VoterMessage},
     types::NodeId,
 };
 use evergate_proto::cluster::Payload;
@@ -34,7 +34,8 @@ impl MemberClients {
         to: Target<'_>,
         deadline: Duration,
     ) -> Result<LeaseHeartbeatStream, Status> {
-        let (lease_heartbeats, queued) = mpsc::channel(1);
+        // A lease heartbeat may follow a grant that is still queued.
+        let (lease_heartbeats, queued) = mpsc::channel(2);
         let mut request = Request::new(ReceiverStream::new(queued));
         request.metadata_mut().insert(TO_NODE, id.into());
         let mut client = self.client(to, Purpose::Lease);
@@ -55,20 +56,24 @@ impl MemberClients {
 }
 
 impl LeaseHeartbeatStream {
-    /// Sends a lease heartbeat, and returns the answer if the member holds its vote.
-    pub(crate) async fn send(
-        &mut self,
-        lease_heartbeat: &LeaseHeartbeat,
-    ) -> Result<Option<LeaseHeartbeatAnswer>, Status> {
-        let ended = || Status::unavailable("the stream of lease heartbeats has ended");
-        let value = encode(lease_heartbeat)?;
+    /// Sends a message without waiting for an answer.
+    pub(crate) fn post(&self, message: &LeaderMessage) -> Result<(), Status> {
+        let value = encode(message)?;
+        let queued = self.lease_heartbeats.try_send(Payload { value });
+        queued.map_err(|_| ended())
+    }
+
+    /// Sends a lease heartbeat, and returns the answer.
+    pub(crate) async fn send(&mut self, message: &LeaderMessage) -> Result<VoterMessage, Status> {
         let asked = self.measurements.asked(&self.address);
-        self.lease_heartbeats
-            .try_send(Payload { value })
-            .map_err(|_| ended())?;
+        self.post(message)?;
         let answer = within(self.deadline, self.answers.message()).await?;
         let answer = answer.ok_or_else(ended)?;
         self.measurements.answered(&self.address, Some(asked));
         decode(&answer.value)
     }
+}
+
+fn ended() -> Status {
+    Status::unavailable("the stream of lease heartbeats has ended")
 }

@@ -20,6 +20,7 @@ use crate::{
         meta::{candidacy, vote_parts},
         proposer::log_batches,
         releases::RELEASE,
+        renewals::VoterEnd,
         rollback,
         types::{
             LogId, NodeId, ProposalBatch, Snapshot, SnapshotMeta, TypeConfig, Vote, is_arbiter,
@@ -40,6 +41,7 @@ use evergate_store::{
 use evergate_sync::Mutex;
 use futures::{
     Stream, StreamExt,
+    future::ready,
     stream::{self, BoxStream},
 };
 use openraft::{
@@ -327,14 +329,14 @@ impl Member for RpcHandler {
         let (caller, handler) = (self.caller(&request)?, self.clone());
         let mut members = self.known.latest().nodes.into_iter();
         let leader = members.find(|node| node.name == caller).unwrap_or_default();
-        let answers = request.into_inner().map(move |lease_heartbeat| {
+        let mut voter = VoterEnd::new(&self.lease_heartbeats, &self.services, leader);
+        let answers = request.into_inner().map(move |message| {
             handler.ensure_working()?;
-            let answer = handler
-                .lease_heartbeats
-                .answer(decode(&lease_heartbeat?.value)?, &leader.address);
-            let value = encode(&answer)?;
-            Ok(Payload { value })
+            let answer = voter.handle(decode(&message?.value)?);
+            let value = answer.as_ref().map(encode).transpose()?;
+            Ok::<_, Status>(value.map(|value| Payload { value }))
         });
+        let answers = answers.filter_map(|answer| ready(answer.transpose()));
         Ok(Response::new(answers.boxed()))
     }
 

@@ -1,7 +1,7 @@
 //! Handlers for non-Raft calls. They can be registered long after the server starts.
 
 use super::ForwardHandler;
-use crate::raft::machine::SnapshotManager;
+use crate::raft::{RenewalSource, machine::SnapshotManager};
 use bytes::Bytes;
 use evergate_sync::RwLock;
 use futures::{future::BoxFuture, stream::BoxStream};
@@ -82,6 +82,7 @@ impl<T> Clone for HandlerSlot<T> {
 #[derive(Clone, Default)]
 pub(crate) struct Services {
     pub(crate) leases: HandlerSlot<LeaseHandler>,
+    pub(crate) renewals: HandlerSlot<RenewalSource>,
     /// Handles operator requests forwarded by other members.
     pub(crate) forwarded: HandlerSlot<ForwardHandler>,
     pub(crate) deaths: HandlerSlot<DeathHandler>,

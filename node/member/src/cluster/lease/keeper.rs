@@ -2,7 +2,11 @@
 //!
 //! This runs on a dedicated thread, so that workers cannot delay a renewal.
 
-use super::{KeeperMessage, holdover::Holdovers};
+use super::{
+    KeeperMessage,
+    holdover::Holdovers,
+    request::{Asked, CarriedGrant, CarriedRequests, prepare},
+};
 use crate::cluster::{
     CoordinationError, Coordinator, MemberContext, leader,
     message::{LeaderRequest, decode, encode},
@@ -34,7 +38,7 @@ use std::{
 };
 use tokio::{
     runtime,
-    time::{Instant, MissedTickBehavior, interval, sleep_until},
+    time::{Instant, Interval, MissedTickBehavior, interval_at, sleep_until},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -83,6 +87,7 @@ pub(in crate::cluster) fn spawn(
         gateways: Arc::clone(&context.gateways),
         drift: Arc::clone(&context.drift),
         health: context.health.clone(),
+        carried: CarriedRequests::new(context),
         switch,
         guarded: BTreeSet::new(),
         live: BTreeMap::new(),
@@ -131,6 +136,12 @@ pub(in crate::cluster) async fn at(time: Option<Instant>) {
     }
 }
 
+fn every(first: Instant, period: Duration) -> Interval {
+    let mut interval = interval_at(first, period);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
+}
+
 /// Returns one change for each address: the longest time that is `permitted`, or zero for an
 /// address that is only among the `former` ones.
 fn switch_changes<'a>(
@@ -153,6 +164,7 @@ struct LeaseKeeper {
     gateways: Arc<Gateways>,
     drift: Arc<DriftTracker>,
     health: Health,
+    carried: CarriedRequests,
     /// The dead-man switch, absent if there is no address to block.
     switch: Option<Box<dyn Switch>>,
     holdovers: Holdovers,
@@ -173,15 +185,6 @@ struct LeaseKeeper {
     in_contact: BootTime,
 }
 
-/// A request for leases.
-#[derive(Clone, Copy)]
-struct Asked {
-    /// The number of gateways requested.
-    gateways: usize,
-    /// The end of the requested lease.
-    until: BootTime,
-}
-
 /// A pending reply, with its request.
 type PendingRenewal = BoxFuture<'static, (Asked, Result<Renewal, CoordinationError>)>;
 
@@ -191,8 +194,8 @@ type PendingPromise = BoxFuture<'static, (BootTime, Option<Promise>)>;
 impl LeaseKeeper {
     async fn run(mut self, stop: CancellationToken) {
         let coordinator = Arc::clone(&self.coordinator);
-        let mut period = interval(coordinator.timing.renew);
-        period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let renew = coordinator.timing.renew;
+        let mut period = every(Instant::now(), renew);
         let mut leader = coordinator.cluster.leader();
         let mut answers: FuturesUnordered<PendingRenewal> = FuturesUnordered::new();
         let mut promises: FuturesUnordered<PendingPromise> = FuturesUnordered::new();
@@ -200,8 +203,17 @@ impl LeaseKeeper {
             tokio::select! {
                 () = stop.cancelled() => break,
                 Some((asked, answer)) = answers.next(), if !answers.is_empty() => {
-                    self.answered(asked, answer);
-                    self.apply();
+                    self.enforce(asked, answer);
+                    continue;
+                }
+                Some(CarriedGrant { asked, sent, term, reply }) = self.carried.grant() => {
+                    if leader.borrow().as_ref().is_some_and(|l| l.term == term) {
+                        // This thread calls the leader again only if the next grant is late. A
+                        // timer that is reset would still wake the thread at its former time.
+                        period = every(sent + renew + renew / 4, renew);
+                        self.enforce(asked, decode(&reply));
+                        coordinator.quorum.look(&coordinator, &self.replica);
+                    }
                     continue;
                 }
                 () = self.holdovers.conflict() => {
@@ -262,20 +274,7 @@ impl LeaseKeeper {
         }
         let coordinator = &self.coordinator;
         let leader = coordinator.cluster.leader().borrow().clone()?;
-        let own = coordinator.owners.of(&coordinator.me);
-        let sent = now();
-        let mut request = coordinator.leases.holder().request(sent, own);
-        let asked_for = Asked {
-            gateways: request.gateways.len(),
-            until: sent.after(request.lease),
-        };
-        // An answer that is still in flight does not mean that this member cannot hear the leader.
-        let under_way = coordinator.cluster.round_trip(&leader.address);
-        request.unheard = request
-            .unheard
-            .saturating_sub(under_way.min(request.lease / 3));
-        let uplink_health = coordinator.uplinks.uplink_health();
-        let ask = encode(&LeaderRequest::Leases(request, uplink_health)).ok()?;
+        let (asked_for, ask) = prepare(coordinator, &leader.address)?;
         let (cluster, deadline) = (coordinator.cluster.clone(), coordinator.timing.grant);
         let leave = coordinator
             .is_leaving()
@@ -316,6 +315,17 @@ impl LeaseKeeper {
         let (cluster, asked) = (coordinator.cluster.clone(), now());
         let deadline = coordinator.timing.grant + cluster.measured().round_trip;
         Some(async move { (asked, cluster.gather_promises(deadline).await) }.boxed())
+    }
+
+    /// Acts on the leader's answer. After a grant, a lease heartbeat may carry the next request.
+    fn enforce(&mut self, asked: Asked, answer: Result<Renewal, CoordinationError>) {
+        let grant = answer.as_ref().ok().map(|renewal| &renewal.grant);
+        let grantor = grant.map(|grant| (grant.leader.member.clone(), grant.term));
+        self.answered(asked, answer);
+        self.apply();
+        if let Some((leader, term)) = grantor {
+            self.carried.permit(leader, term);
+        }
     }
 
     fn answered(&mut self, asked_for: Asked, answer: Result<Renewal, CoordinationError>) {

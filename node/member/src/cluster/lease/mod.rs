@@ -3,6 +3,7 @@
 mod duration;
 mod holdover;
 mod keeper;
+mod request;
 
 pub(super) use duration::follow_measurements;
 pub(super) use keeper::{at, spawn};
