@@ -91,6 +91,7 @@ pub(in crate::cluster) fn spawn(
         switch,
         guarded: BTreeSet::new(),
         live: BTreeMap::new(),
+        refreshed: None,
         silent: BTreeSet::new(),
         switchless: None,
         again: None,
@@ -172,6 +173,8 @@ struct LeaseKeeper {
     guarded: BTreeSet<IpAddr>,
     /// The addresses that the switch allows to send, by gateway.
     live: BTreeMap<GatewayId, Vec<IpAddr>>,
+    /// The deadlines that the switch has, and the time at which they were set.
+    refreshed: Option<(Vec<(IpAddr, BootTime)>, BootTime)>,
     /// The gateways whose lease expiry was logged.
     silent: BTreeSet<GatewayId>,
     /// The time since which setting the switch has failed.
@@ -403,8 +406,7 @@ impl LeaseKeeper {
             let shared = shared.flat_map(|g| &g.outer);
             permitted.extend(shared.map(|net| (net.addr(), self.in_contact)));
         }
-        let changes = switch_changes(&permitted, self.live.values().flatten(), now());
-        if self.switch(&policy, &changes) {
+        if self.refresh(&policy, permitted) {
             for message in waiting {
                 if let KeeperMessage::Silence(reply) = message {
                     let _ = reply.send(());
@@ -491,6 +493,27 @@ impl LeaseKeeper {
                 );
             }
         }
+    }
+
+    /// Gives the dead-man switch these deadlines, and returns whether it has them. The same
+    /// deadlines are set again only now and then: the kernel's timeouts pause during a suspend.
+    fn refresh(
+        &mut self,
+        policy: &evergate_ike::policy::Policy,
+        permitted: Vec<(IpAddr, BootTime)>,
+    ) -> bool {
+        let (at, lasts) = (now(), self.coordinator.timing.renew * 2);
+        let kept = self.refreshed.take();
+        let kept = kept.filter(|(set, since)| *set == permitted && at < since.after(lasts));
+        let changes = match kept {
+            Some(_) => Vec::new(),
+            None => switch_changes(&permitted, self.live.values().flatten(), at),
+        };
+        let is_set = self.switch(policy, &changes);
+        if is_set {
+            self.refreshed = kept.or(Some((permitted, at)));
+        }
+        is_set
     }
 
     /// Updates the dead-man switch. Returns whether it succeeded.
