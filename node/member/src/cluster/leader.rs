@@ -25,9 +25,9 @@ use std::{
     sync::{Arc, Weak},
 };
 use tokio::{
-    sync::Notify,
+    sync::{Notify, watch},
     task::spawn_blocking,
-    time::{Instant, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -154,14 +154,15 @@ fn grant(
     let leading = leading.as_mut().filter(|l| Some(l.term) == term);
     let leading = leading.ok_or(CoordinationError::NotGranting)?;
     let owner = &request.owner;
-    let was_live = leading.leadership.is_live(owner, now());
+    let is_known = leading.leadership.is_live(owner, now())
+        && leading.leadership.has_report(owner, &uplink_health);
     let owned = coordinator.owners.of(owner);
     let epoch_of = |gateway| owned.iter().find(|(g, _)| *g == gateway).map(|(_, e)| *e);
     let renewal = (leading.leadership).renew((request, uplink_health), now(), until, epoch_of)?;
     let renewed = renewal.grant.gateways.iter();
     let renewed = renewed.map(|(gateway, _)| (*gateway, Instant::now()));
     leading.renewed.extend(renewed);
-    if !was_live {
+    if !is_known {
         coordinator.leader.replan();
     }
     encode(&renewal)
@@ -218,6 +219,8 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
     let mut assigned: FuturesUnordered<Assigned> = FuturesUnordered::new();
     // Time of the next check.
     let mut next = None;
+    // Time of the next check if no entry is applied until then.
+    let (mut idle_until, mut applied) = (None, replica.applied());
     // The term that waits for its first commit, and since when.
     let mut waiting = None;
     loop {
@@ -227,7 +230,7 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
                 coordinator.leader.state().take();
                 return;
             }
-            () = at(next) => {}
+            () = due(next, idle_until.take(), &mut applied) => {}
             () = coordinator.leader.plan.notified() => {}
             changed = leader.changed() => if changed.is_err() { return },
             Some((gateways, decided)) = assigned.next(), if !assigned.is_empty() => {
@@ -258,14 +261,28 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
                 continue;
             }
         }
+        let planned = now();
         assigned.extend(plan_placement(&replica, &coordinator));
-        let pause = coordinator
-            .leader
-            .state()
-            .as_ref()
-            .map(|l| l.leadership.pause(now()));
-        next = Some(Instant::now() + pause.unwrap_or(PERIOD));
+        if let Some(LeaderState { leadership, .. }) = coordinator.leader.state().as_ref() {
+            next = Some(Instant::now() + leadership.pause(now()));
+            let idle_pause = leadership.idle_pause(planned, now());
+            idle_until = idle_pause.map(|pause| Instant::now() + pause);
+        }
     }
+}
+
+/// Waits until `next`, or until `idle_until` if no entry is applied before.
+async fn due(
+    next: Option<Instant>,
+    idle_until: Option<Instant>,
+    applied: &mut watch::Receiver<u64>,
+) {
+    if let Some(until) = idle_until
+        && timeout_at(until, applied.changed()).await.is_err()
+    {
+        return;
+    }
+    at(next).await;
 }
 
 /// Starts leading once all previously committed entries are applied. Returns false if that is not

@@ -25,9 +25,11 @@ use std::{
 /// Interval between decisions while changes are in progress.
 pub const PERIOD: Duration = Duration::from_millis(5);
 
-/// Maximum interval while placement is stable, unless a lease could expire sooner. Policy changes
-/// send no notification.
+/// Interval while placement is stable and the state changes, unless a lease could expire sooner.
 const CALM_PERIOD: Duration = Duration::from_millis(50);
+
+/// The same while the state does not change either. The end of a hold-down sends no notification.
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Timer granularity, added so that a deadline has passed when the timer fires.
 const GRAIN: Duration = Duration::from_millis(1);
@@ -113,6 +115,8 @@ pub struct Leadership {
     rebalancing: Rebalancing,
     /// Whether placement was stable at the last decision.
     calm: bool,
+    /// The time of the last decision.
+    decided: BootTime,
 }
 
 /// Decides when gateways are rebalanced: once after each change among the candidates, so that
@@ -181,12 +185,18 @@ impl Leadership {
                 ..Rebalancing::default()
             },
             calm: false,
+            decided: now,
         }
     }
 
     /// Whether a process holds a valid lease from this term.
     pub fn is_live(&self, owner: &Owner, now: BootTime) -> bool {
         self.grantor.is_live(owner, now)
+    }
+
+    /// Whether this is the last report of a process on its links. Another report needs a decision.
+    pub fn has_report(&self, owner: &Owner, uplink_health: &UplinkHealth) -> bool {
+        self.uplink_health.get(owner) == Some(uplink_health)
     }
 
     /// Answers a request for leases, as [`Grantor::grant`] does, and notes the state of the links
@@ -273,6 +283,7 @@ impl Leadership {
         fenced: BTreeSet<Owner>,
         now: BootTime,
     ) -> Vec<PlacementAction> {
+        self.decided = now;
         self.grantor.set_fenced(fenced);
         let live = self.candidates(state, now);
         let complete = live.len() >= members;
@@ -329,6 +340,13 @@ impl Leadership {
             Some(end) if self.calm => CALM_PERIOD.min(now.until(end)) + GRAIN,
             _ => PERIOD,
         }
+    }
+
+    /// Like [`Self::pause`], for as long as the state does not change. `None` unless a decision has
+    /// found placement stable at `since` or later.
+    pub fn idle_pause(&self, since: BootTime, now: BootTime) -> Option<Duration> {
+        let end = self.grantor.next_end(self.decided)?;
+        (self.calm && self.decided >= since).then(|| IDLE_PERIOD.min(now.until(end)) + GRAIN)
     }
 
     /// Computes the placement, given the candidates and whether all members are among them.

@@ -251,3 +251,19 @@ fn a_new_sibling_is_rebalanced_once_it_has_an_owner() {
         ([false, false, true], true)
     );
 }
+
+#[test]
+fn an_idle_leader_decides_again_when_the_first_lease_could_end() {
+    let mut scene = Scene::settled(true);
+    let since = scene.now;
+    assert_eq!(scene.leadership.idle_pause(since.after(STEP), since), None);
+    assert!(scene.decide().is_empty());
+    let end = since.after(scene.leadership.idle_pause(since, since).unwrap());
+    let early = BootTime(end.0 - GRAIN * 2);
+    assert!(scene.leadership.is_live(&owner("b"), early));
+    assert!(!scene.leadership.is_live(&owner("b"), end));
+    scene.now = end;
+    scene.renew("a");
+    scene.decide();
+    assert_eq!(scene.leadership.idle_pause(end, end), None);
+}
