@@ -7,7 +7,7 @@ use super::{
     log::LogStore,
     machine::Raft,
     meta::vote_parts,
-    reseal,
+    pacing, reseal,
     transport::{
         EnrolmentHandler, ForwardHandler, LeaseHandler, MemberClients, RelayHandler, Services,
         StepDownHandler,
@@ -287,7 +287,7 @@ impl Cluster {
                 return leads.then_some(Duration::ZERO);
             }
             let at = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
-            Some(at.elapsed())
+            Some(pacing::silence(self, *id, at.elapsed()))
         };
         let matched = |id: &NodeId| {
             let matching = metrics.replication.as_ref()?.get(id)?;

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 /// Raft's own timers. They are fixed when it starts, and are also its timeouts for answers, so they
 /// are longer than any network or disk needs. Lease heartbeats and [elections](super::election) use
 /// shorter timers of their own instead.
-const RAFT_HEARTBEAT: Duration = Duration::from_millis(250);
+pub(super) const RAFT_HEARTBEAT: Duration = Duration::from_millis(250);
 evergate_catalog::limits! {
     /// Timeout for entries to become durable on a member. Then the connection is considered dead.
     pub(super) const RAFT_PATIENCE: Duration = Duration::from_secs(10);

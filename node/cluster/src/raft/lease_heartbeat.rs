@@ -11,10 +11,13 @@
 //! delay, and no two at once.
 
 use super::{
-    Cluster, election,
+    Cluster,
+    config::RAFT_HEARTBEAT,
+    election,
     leader_view::LeaderView,
     measurements::Measurements,
     meta::vote_parts,
+    pacing::IDLE_HEARTBEAT,
     renewals::Attachment,
     transport::MemberClients,
     types::{NodeId, RaftNode, Vote},
@@ -22,7 +25,7 @@ use super::{
 use evergate_catalog::log;
 use evergate_model::wire::Added;
 use evergate_ownership::{
-    ElectionBackoff, PreVoteTieBreak, Promise, Promises, VOTE_HOLDS_PER_PROMISE, VoteHold,
+    Acks, ElectionBackoff, PreVoteTieBreak, Promise, Promises, VOTE_HOLDS_PER_PROMISE, VoteHold,
     election::ElectionTiming, paths::split,
 };
 use evergate_sync::{Mutex, MutexGuard};
@@ -89,6 +92,8 @@ struct LeaseHeartbeatState {
     tie_break: Mutex<PreVoteTieBreak>,
     /// The last lease heartbeat that was answered, and when its vote hold ends.
     last: watch::Sender<Option<(LeaseHeartbeat, Instant)>>,
+    /// The last of this member's lease heartbeats that each voter has answered.
+    answered: Acks<Vote>,
     /// Whether another member has granted a pre-vote in this turn.
     backed: AtomicBool,
     outdated_candidate: Notify,
@@ -114,6 +119,7 @@ impl LeaseHeartbeats {
             promises: Mutex::new(Promises::new(Instant::now())),
             tie_break: Mutex::new(PreVoteTieBreak::new(timing.election_min / 2)),
             last: watch::Sender::new(None),
+            answered: Acks::default(),
             backed: AtomicBool::new(false),
             outdated_candidate: Notify::new(),
             from_term: AtomicU64::new(0),
@@ -127,6 +133,10 @@ impl LeaseHeartbeats {
 
     pub(crate) fn vote_hold(&self) -> MutexGuard<'_, VoteHold> {
         self.0.vote_hold.lock()
+    }
+
+    pub(super) fn answered(&self) -> &Acks<Vote> {
+        &self.0.answered
     }
 
     pub(super) fn promises(&self) -> MutexGuard<'_, Promises> {
@@ -371,11 +381,10 @@ impl<'a> Term<'a> {
             };
             self.learn(&promises);
             self.peers.vote_held(id, &self.vote, sent, lasts);
+            let lease_heartbeats = self.peers.lease_heartbeats();
+            lease_heartbeats.answered().answered(id, &self.vote, sent);
             if self.cluster.quorum_vote_hold().is_some() {
-                self.peers
-                    .lease_heartbeats()
-                    .backoff()
-                    .led(vote_parts(&self.vote).0);
+                lease_heartbeats.backoff().led(vote_parts(&self.vote).0);
             }
             let grant = request.and_then(|request| self.cluster.grant_carried(id, to.0, request));
             if grant.is_some() {
@@ -415,6 +424,8 @@ impl<'a> Term<'a> {
             let leader = self.cluster.0.raft.as_leader().ok();
             let acked = leader.and_then(|leader| leader.last_quorum_acked());
             let silence = acked.map_or_else(|| self.began.elapsed(), |at| at.elapsed());
+            // An idle leader leaves heartbeats out.
+            let silence = silence.saturating_sub(IDLE_HEARTBEAT - RAFT_HEARTBEAT);
             // Heartbeats may pass where entries do not, as on a path that drops large packets.
             let next = self.awaited_entry();
             if next.is_none() || next != awaited {

@@ -7,6 +7,7 @@ use super::{
     generation_guard::GenerationGuard,
     lease_heartbeat,
     member_list::{KnownMembers, MemberList},
+    pacing,
     transport::{MemberClients, decode},
     types::RaftNode,
 };
@@ -38,6 +39,7 @@ pub(super) fn spawn(
     shared: Arc<ReplicaContext>,
     (generation_guard, copy_guard): (GenerationGuard, Arc<CopyGuard>),
 ) {
+    tasks.spawn(pacing::run(cluster.clone()));
     // A member that is alone has no other member to connect to.
     let Some(peers) = cluster.0.peers.clone() else {
         return;

@@ -8,6 +8,7 @@
 //!   `state_stream`: carries state that is replicated outside the log.
 //! - `lease_heartbeat`: keeps the leader's quorum lease while Raft is busy, and ranks its
 //!   successors. `renewals`: the lease requests that its answers carry.
+//! - `pacing`: when Raft's own heartbeats are sent.
 //! - `promises`: keep an owner's gateways from being reassigned while no leader grants leases.
 //! - `election`: when this member starts an election. `measurements`: the round trips and disk
 //!   writes that timers follow.
@@ -51,6 +52,7 @@ mod machine;
 mod member;
 mod member_list;
 mod meta;
+mod pacing;
 mod pair;
 mod promises;
 mod proposer;
