@@ -24,8 +24,11 @@ use tokio::{
     time::{self, MissedTickBehavior},
 };
 
-/// Interval between reconnection attempts.
+/// Interval between greetings, and so between reconnection attempts.
 const WARM: Duration = Duration::from_secs(1);
+
+/// Rounds of greetings that use only one connection on each path, while no connection fails.
+const LIGHT_ROUNDS: u32 = 30;
 
 /// The failure message of a removed member.
 const REMOVED_TEXT: &str = "this member was removed from the cluster: to rejoin, it needs a new token and an empty state_dir";
@@ -73,6 +76,7 @@ impl LinkWarmer {
     async fn run(self) {
         let mut again = time::interval(WARM);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut light_rounds: u32 = 0;
         loop {
             again.tick().await;
             let own = self.cluster.id();
@@ -99,9 +103,19 @@ impl LinkWarmer {
                 node: own,
                 generation: self.generation_guard.own.to_proto(),
             };
-            let calls = others.iter().map(|node| self.peers.warm(node, &request));
+            let opens_all = light_rounds == 0;
+            let calls = others
+                .iter()
+                .map(|node| self.peers.warm(node, &request, opens_all));
             let confirming = self.copy_guard.confirm(&others, &self.peers);
             let (answers, ()) = join(join_all(calls), confirming).await;
+            light_rounds = light_rounds.checked_sub(1).unwrap_or(LIGHT_ROUNDS);
+            if self.peers.take_dialled() || answers.iter().any(Result::is_err) {
+                light_rounds = 0;
+                if !opens_all {
+                    again.reset_immediately();
+                }
+            }
             for answer in answers {
                 match answer {
                     Ok(reply) => {

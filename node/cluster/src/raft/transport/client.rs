@@ -32,7 +32,10 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use std::{
     collections::HashMap,
     io,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 use tokio::runtime::Handle;
@@ -117,6 +120,8 @@ pub(crate) struct MemberClients {
     tls: Tls,
     interconnect: Arc<dyn Interconnect>,
     channels: Arc<Mutex<Channels>>,
+    /// Whether a connection was attempted since [`Self::take_dialled`].
+    dialled: Arc<AtomicBool>,
     acks: Acks<Vote>,
     refusals: Refusals,
     generation: OwnGeneration,
@@ -140,6 +145,7 @@ impl MemberClients {
             tls,
             interconnect,
             channels: Arc::default(),
+            dialled: Arc::default(),
             unconfirmed: Unconfirmed::default(),
             acks: Acks::default(),
             refusals: Refusals::default(),
@@ -342,20 +348,27 @@ impl MemberClients {
         Ok(decode(&answer.into_inner().value)?)
     }
 
-    /// Opens any missing connections to a member, on all its paths, by sending a hello on each.
-    /// Returns one of the responses.
+    /// Whether a connection was attempted since the last call. Others may then be missing too.
+    pub(crate) fn take_dialled(&self) -> bool {
+        self.dialled.swap(false, Ordering::Relaxed)
+    }
+
+    /// Greets a member on all its paths, and returns one of the responses. With `opens_all`, a hello
+    /// on each connection first opens those that are missing.
     pub(crate) async fn warm(
         &self,
         node: &RaftNode,
         request: &HelloRequest,
+        opens_all: bool,
     ) -> Result<HelloReply, MemberCallError> {
+        let purposes: &[Purpose] = if opens_all { &WARM } else { &[] };
         let hello = |address, purpose| {
             let mut peer = self.remote((&node.name, address), &node.address, purpose);
             async move { (address, purpose, peer.hello(request.clone()).await) }
         };
         let mut calls = Vec::new();
         for address in split(&node.address) {
-            let opening = join_all(WARM.map(|purpose| hello(address, purpose)));
+            let opening = join_all(purposes.iter().map(|purpose| hello(address, *purpose)));
             let measuring = hello(address, Purpose::Heartbeat);
             calls.push(async move {
                 let mut answers = opening.await;
@@ -389,6 +402,7 @@ fn connect(
         tls,
         interconnect,
         refusals,
+        dialled,
         ..
     }: &MemberClients,
     as_whom: fn(&TlsConfigs) -> &Arc<ClientConfig>,
@@ -398,8 +412,9 @@ fn connect(
         name.to_owned(),
         Arc::clone(interconnect),
     );
-    let (tls, refusals) = (tls.clone(), refusals.clone());
+    let (tls, refusals, has_dialled) = (tls.clone(), refusals.clone(), Arc::clone(dialled));
     let dial = service_fn(move |_| {
+        has_dialled.store(true, Ordering::Relaxed);
         let (dialled, name) = (interconnect.dial(address.clone()), name.clone());
         let connector = TlsConnector::from(Arc::clone(as_whom(&tls.configs())));
         let tls = tls.clone();
@@ -427,7 +442,8 @@ fn connect(
         .initial_connection_window_size(8 << 20)
         .http2_keep_alive_interval(Duration::from_secs(2))
         .keep_alive_timeout(Duration::from_secs(2))
-        .keep_alive_while_idle(true)
+        // A failed greeting leads to a call on every connection, and so to a ping.
+        .keep_alive_while_idle(false)
         .connect_with_connector_lazy(dial)
 }
 
