@@ -353,8 +353,8 @@ impl MemberClients {
         self.dialled.swap(false, Ordering::Relaxed)
     }
 
-    /// Greets a member on all its paths, and returns one of the responses. With `opens_all`, a hello
-    /// on each connection first opens those that are missing.
+    /// Greets a member on all its paths, and returns one of the responses. With `opens_all`, a
+    /// hello on each connection first opens those that are missing.
     pub(crate) async fn warm(
         &self,
         node: &RaftNode,

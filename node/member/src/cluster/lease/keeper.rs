@@ -215,6 +215,7 @@ impl LeaseKeeper {
                         // timer that is reset would still wake the thread at its former time.
                         period = every(sent + renew + renew / 4, renew);
                         self.enforce(asked, decode(&reply));
+                        self.bound();
                         coordinator.quorum.look(&coordinator, &self.replica);
                     }
                     continue;
