@@ -1,11 +1,12 @@
 //! CPU time and memory usage of processes.
 
 use anyhow::{Context, ensure};
-use nix::sys::resource::{UsageWho, getrusage};
+use nix::{
+    sys::resource::{UsageWho, getrusage},
+    time::{clock_getcpuclockid, clock_gettime},
+    unistd::Pid,
+};
 use std::{fs, time::Duration};
-
-/// Ticks per second in `/proc/PID/stat` (USER_HZ), the same on all current architectures.
-const TICKS_PER_SECOND: u64 = 100;
 
 /// Resource usage of a set of processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,12 +25,10 @@ impl Usage {
     pub fn of(pids: &[u32]) -> anyhow::Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
-            let read = |file: &str| {
-                fs::read_to_string(format!("/proc/{pid}/{file}"))
-                    .with_context(|| format!("cannot tell what process {pid} uses"))
-            };
-            sum.cpu += cpu(&read("stat")?).context("/proc/PID/stat is not as expected")?;
-            let rss = rss_kib(&read("status")?);
+            let unknown = || format!("cannot tell what process {pid} uses");
+            let status = fs::read_to_string(format!("/proc/{pid}/status")).with_context(unknown)?;
+            sum.cpu += cpu(*pid).with_context(unknown)?;
+            let rss = rss_kib(&status);
             ensure!(rss.is_some(), "process {pid} has ended");
             sum.rss_kib += rss.unwrap_or_default();
         }
@@ -48,14 +47,10 @@ pub fn own_cpu() -> Duration {
         .unwrap_or_default()
 }
 
-/// utime + stime. The second field is the program's name in parentheses and may hold anything,
-/// parentheses too.
-fn cpu(stat: &str) -> Option<Duration> {
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_ascii_whitespace().skip(11);
-    let mut ticks = || fields.next()?.parse::<u64>().ok();
-    let total = ticks()?.checked_add(ticks()?)?;
-    Some(Duration::from_millis(total * 1000 / TICKS_PER_SECOND))
+/// The process's CPU clock, which unlike `/proc/PID/stat` does not count in steps of 10 ms.
+fn cpu(pid: u32) -> nix::Result<Duration> {
+    let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed()))?;
+    clock_gettime(clock).map(Duration::from)
 }
 
 fn rss_kib(status: &str) -> Option<u64> {
@@ -68,13 +63,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn processor_time_is_read_whatever_the_program_is_called() {
-        let stat = "7 (a) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 9 9 20 0 1 0 100 0 0";
-        assert_eq!(cpu(stat), Some(Duration::from_secs(3)));
-        assert_eq!(cpu("7 (a) S 1"), None);
-    }
-
-    #[test]
     fn this_process_has_memory_and_uses_time() {
         let before = own_cpu();
         let mut x = 1_u64;
@@ -82,7 +70,7 @@ mod tests {
             x = std::hint::black_box(x.wrapping_mul(3));
         }
         let usage = Usage::of(&[std::process::id()]).unwrap();
-        assert!(usage.rss_kib > 100, "{usage:?}");
+        assert!(usage.rss_kib > 100 && usage.cpu > before, "{usage:?}");
     }
 
     #[test]
