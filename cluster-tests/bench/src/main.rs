@@ -9,6 +9,7 @@ mod handshake;
 mod ivs;
 mod links;
 mod load;
+mod packets;
 mod report;
 mod scale;
 mod takeover;
@@ -50,6 +51,12 @@ enum BenchCommand {
     /// Report the cycles per byte of ciphers beside those of `openssl speed`, and which of the
     /// processor's extensions they use
     Cipher(cipher::Options),
+    /// The IMIX load of `cargo xtask bench table`
+    #[command(hide = true)]
+    Imix(packets::ImixOptions),
+    /// A minimal forwarder of `cargo xtask bench table`
+    #[command(hide = true)]
+    Floor(packets::FloorOptions),
     /// The process whose instructions the cipher benchmark counts
     #[command(hide = true)]
     CipherProbe(cipher::ProbeOptions),
@@ -77,6 +84,8 @@ fn run(what: BenchCommand) -> anyhow::Result<()> {
         BenchCommand::Scale(options) => scale::run(&options),
         BenchCommand::Esp(options) => esp::run(&options),
         BenchCommand::Cipher(options) => cipher::run(&options),
+        BenchCommand::Imix(options) => packets::run_imix(&options),
+        BenchCommand::Floor(options) => packets::run_floor(&options),
         BenchCommand::CipherProbe(options) => cipher::run_probe(&options),
         BenchCommand::EspEnd(options) => esp::run_end(&options),
     }
