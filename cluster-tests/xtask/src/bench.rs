@@ -1,8 +1,8 @@
 //! The arguments of the scripts that compare Evergate with other implementations.
 
 use crate::{
-    binaries::{Both, Gateway},
-    project::{absolute, exec, names, need_root, script, words},
+    binaries::Both,
+    project::{absolute, exec, kept, names, need_root, script, words},
 };
 use anyhow::Result;
 use clap::ValueEnum;
@@ -10,13 +10,13 @@ use std::path::PathBuf;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Task {
-    /// Throughput of a tunnel and its CPU time, for each system in turn on the same link
+    /// Packets, handshakes, memory and idle cost beside peers and floors, with the targets
     ///
-    /// CPU seconds are those of both gateways for 10^9 bytes of payload; "all" is the whole
-    /// machine. Needs iperf3 and jq, and for the other systems Debian's charon-systemd,
-    /// strongswan-swanctl, libcharon-extra-plugins, wireguard-tools, wireguard-go and ethtool. A
-    /// system that is not installed is left out.
-    Esp(Esp),
+    /// A round takes about four minutes, on a machine that should be otherwise idle. A measurement
+    /// that fails is reported, and the others still run; a missed target does not affect the
+    /// status. Needs python3, iperf3, ethtool, nftables, ping and what `bench handshake` needs.
+    /// docs/reference/performance.md describes the method.
+    Table(Table),
     /// Handshakes per CPU second and memory per SA, for each responder with the same client
     ///
     /// charon does ESP in user space here and searches its SAs linearly, so keep --count small to
@@ -29,84 +29,94 @@ impl Task {
     pub(crate) fn run(self) -> Result<()> {
         need_root()?;
         match self {
-            Self::Esp(args) => args.run(),
+            Self::Table(args) => args.run(),
             Self::Handshake(args) => args.run(),
         }
     }
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Esp {
-    /// The systems to measure
-    #[arg(default_values = ["evergate", "evergate-raw", "evergate-link", "libipsec", "boringtun", "wireguard-go", "veth"])]
-    systems: Vec<System>,
-    /// Number of runs of each system; medians are printed
-    #[arg(long, default_value_t = 5)]
-    runs: u32,
-    /// Duration of a run
-    #[arg(long, default_value_t = 4)]
+pub(crate) struct Table {
+    /// The rows to measure [default: all]
+    #[arg(long, value_delimiter = ',')]
+    rows: Vec<Row>,
+    /// Number of rounds, in alternating order; medians are printed
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Duration of a load of packets. Idle members are watched twice as long, and disks five times
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Numbers of TCP streams
-    #[arg(long, value_delimiter = ',', default_value = "1,8")]
-    streams: Vec<u32>,
-    /// Offered UDP load; 0 for no run with UDP
-    #[arg(long, value_name = "MBIT/S", default_value_t = 800)]
-    udp: u32,
-    /// ESP ciphers; WireGuard is measured with chacha20poly1305 only
-    #[arg(
-        long,
-        value_delimiter = ',',
-        default_value = "aes256gcm16,chacha20poly1305"
-    )]
-    ciphers: Vec<String>,
-    /// The program of boringtun (cargo install boringtun-cli)
-    #[arg(long, value_name = "PROGRAM", default_value = "boringtun-cli")]
-    boringtun: PathBuf,
-    /// Write the result of each run to this file, as a line of JSON
+    /// An earlier evergate binary, with which the rows latency, idle and disk are compared
+    #[arg(long, value_name = "FILE", value_parser = absolute)]
+    before: Option<PathBuf>,
+    /// Leave out wireguard-go, charon and the minimal forwarders
+    #[arg(long, conflicts_with = "before")]
+    alone: bool,
+    /// A wireguard-go to use instead of the pinned one, which comes from Debian's mirror
+    #[arg(long, value_name = "FILE", value_parser = absolute)]
+    wireguard_go: Option<PathBuf>,
+    /// Run `perf record` on all CPUs during each load, and write DIR/MEASUREMENT.data. This
+    /// distorts the figures
+    #[arg(long, value_name = "DIR", value_parser = absolute)]
+    perf: Option<PathBuf>,
+    /// Append the figures of each measurement to this file, as a line of JSON
     #[arg(long, value_name = "FILE", value_parser = absolute)]
     results: Option<PathBuf>,
     #[command(flatten)]
-    gateway: Gateway,
+    binaries: Both,
 }
 
+/// The rows in `cluster-tests/scripts/table/lines.py`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum System {
-    /// ESP in UDP
-    Evergate,
-    /// Plain ESP
-    EvergateRaw,
-    /// Plain ESP by packet sockets (link_devices)
-    EvergateLink,
-    /// ESP in UDP, while `ctl capture` runs at the sender
-    EvergateCapture,
-    /// strongSwan's ESP in user space, in UDP
-    Libipsec,
-    /// WireGuard in Rust
-    Boringtun,
-    /// WireGuard in Go
-    WireguardGo,
-    /// No tunnel
-    Veth,
-    /// No tunnel, an MTU of 1400 and no offloads
-    #[value(name = "veth-1400")]
-    Veth1400,
+enum Row {
+    /// IMIX for 1,000 peers on the default path, beside kernel forwarding and the floor by TUN
+    Imix,
+    /// The same on the fast path, beside the floor by AF_XDP
+    FastPath,
+    /// One TCP stream, beside wireguard-go
+    Tcp,
+    /// One TCP stream from a peer that sends UDP checksums of zero
+    Checksums,
+    /// The delay of IMIX at half load and at low load
+    Latency,
+    /// Handshakes per CPU second of one and of three members, beside charon
+    Handshakes,
+    /// Memory per SA at 10,000, beside charon
+    Memory,
+    /// CPU time and wake-ups of an idle member
+    Idle,
+    /// Writes to disk while one tunnel carries 20 packets per second
+    Disk,
 }
 
-impl Esp {
+impl Table {
     fn run(self) -> Result<()> {
-        let udp = Some(self.udp).filter(|rate| *rate > 0);
-        exec(
-            script("bench-esp")
-                .args(names(&self.systems))
-                .env("EVERGATE_BIN", self.gateway.release()?)
-                .env("RUNS", self.runs.to_string())
-                .env("SECS", self.seconds.to_string())
-                .env("STREAMS", words(&self.streams))
-                .env("UDP", words(udp.as_slice()))
-                .env("CIPHERS", words(&self.ciphers))
-                .env("BORINGTUN", self.boringtun)
-                .env("RESULTS", self.results.unwrap_or_default()),
-        )
+        let (gateway, bench) = self.binaries.release()?;
+        let rows = match self.rows.is_empty() {
+            true => names(Row::value_variants()),
+            false => names(&self.rows),
+        };
+        let mut table = script("bench-table");
+        table
+            .args(rows)
+            .arg(format!("--rounds={}", self.rounds))
+            .arg(format!("--seconds={}", self.seconds))
+            .args(self.alone.then_some("--alone"));
+        let paths = [
+            ("--binary", Some(gateway)),
+            ("--bench", Some(bench)),
+            ("--tools", Some(kept("bench"))),
+            ("--before", self.before),
+            ("--wireguard-go", self.wireguard_go),
+            ("--perf", self.perf),
+            ("--results", self.results),
+        ];
+        for (option, path) in paths {
+            if let Some(path) = path {
+                table.arg(option).arg(path);
+            }
+        }
+        exec(&mut table)
     }
 }
 
@@ -152,7 +162,7 @@ pub(crate) struct Handshake {
 enum Responder {
     /// One member
     Evergate,
-    /// Three members; CPU time and memory are those of the active one, which leads
+    /// Three members, with the CPU time and memory of all
     Cluster,
     /// The installed strongSwan
     Charon,

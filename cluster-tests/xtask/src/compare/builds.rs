@@ -53,7 +53,7 @@ pub(crate) struct Args {
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Part {
-    /// `bench esp` with one TCP stream
+    /// The rows imix and tcp of `bench table`
     Esp,
     /// `bench handshake` with X25519
     Handshake,
@@ -132,8 +132,7 @@ impl Args {
     fn task(&self, part: Part) -> String {
         match part {
             Part::Esp => format!(
-                "bench esp evergate evergate-raw --runs 1 --seconds {} --streams 1 --udp 0 \
-                 --ciphers aes256gcm16",
+                "bench table --rows imix,tcp --alone --rounds 1 --seconds {}",
                 self.seconds
             ),
             Part::Handshake => format!(
@@ -155,14 +154,17 @@ fn figures(part: Part, lines: &[Value]) -> Result<Figures> {
             value.with_context(|| format!("no {path} in {line}"))
         };
         match part {
+            Part::Esp if line["measurement"] == "imix" => {
+                figures.insert("IMIX, CPU µs/packet".to_owned(), number("/us")?);
+            }
             Part::Esp => {
-                let name = if line["system"] == "evergate" {
+                let name = if line["measurement"] == "tcp" {
                     "ESP in UDP"
                 } else {
                     "plain ESP"
                 };
                 figures.insert(format!("{name}, Mbit/s"), number("/mbit")?);
-                figures.insert(format!("{name}, CPU s/GB"), number("/cpu_per_gb")?);
+                figures.insert(format!("{name}, CPU s/GB"), number("/gateways_s_per_gb")?);
             }
             Part::Handshake if line["case"] != "warm-up" => {
                 let case = line["case"].as_str().unwrap_or_default();
