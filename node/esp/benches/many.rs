@@ -62,8 +62,9 @@ impl Plane {
             local: vec![TrafficSelector::addresses(
                 [0, 0, 0, 0].into(),
                 [255, 255, 255, 255].into(),
-            )],
-            remote: vec![TrafficSelector::addresses(peer(n), peer(n))],
+            )]
+            .into(),
+            remote: vec![TrafficSelector::addresses(peer(n), peer(n))].into(),
         });
         let window = ReplayWindow::new(1024);
         let pair = Arc::new(Pair {

@@ -1,15 +1,15 @@
 //! Traffic selectors, as the data plane uses them (RFC 4301 §4.4.1).
 
 use crate::packet::PacketSelectors;
-use evergate_model::selector::TrafficSelector;
+use evergate_model::{ShortList, selector::TrafficSelector};
 
 /// The selectors of an SA or a policy. Any local selector combines with any remote one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Selectors {
     /// Our side: the outbound source and the inbound destination.
-    pub local: Vec<TrafficSelector>,
+    pub local: ShortList<TrafficSelector>,
     /// The peer's side.
-    pub remote: Vec<TrafficSelector>,
+    pub remote: ShortList<TrafficSelector>,
 }
 
 impl Selectors {

@@ -1,8 +1,8 @@
 //! Outbound sequence numbers out of reserved ranges.
 
+use evergate_model::ShortList;
 use evergate_sync::Mutex;
 use std::{
-    collections::VecDeque,
     mem::offset_of,
     ops::Range,
     sync::atomic::{AtomicU64, Ordering},
@@ -105,7 +105,7 @@ pub(crate) struct Allocator {
 
 #[derive(Debug)]
 struct QueuedRanges {
-    ranges: VecDeque<Range<u64>>,
+    ranges: ShortList<Range<u64>>,
     /// The lowest allowed start of a new range.
     floor: u64,
 }
@@ -120,7 +120,7 @@ impl Allocator {
             end: AtomicU64::new(0),
             space: if esn { u64::MAX } else { END_32 },
             waiting: Mutex::new(QueuedRanges {
-                ranges: VecDeque::new(),
+                ranges: ShortList::default(),
                 floor: 1,
             }),
         }
@@ -190,17 +190,11 @@ impl Allocator {
             return Err(RangeError::BeyondSpace);
         }
         let count = waiting.ranges.len();
-        match waiting.ranges.back_mut() {
+        match waiting.ranges.last_mut() {
             _ if start == end => {}
             Some(last) if last.end == start => last.end = end,
             _ if count >= MAX_WAITING => return Err(RangeError::TooMany),
-            _ => {
-                // Save memory: there are many SAs, and most have one range.
-                if count == 0 {
-                    waiting.ranges.reserve_exact(1);
-                }
-                waiting.ranges.push_back(start..end);
-            }
+            _ => waiting.ranges.push(start..end),
         }
         waiting.floor = end;
         Ok(())
@@ -212,7 +206,7 @@ impl Allocator {
         let mut waiting = self.waiting.lock();
         let within = target.min(self.end.load(Ordering::Acquire));
         let mut discarded = within.saturating_sub(self.next.fetch_max(within, Ordering::AcqRel));
-        waiting.ranges.retain_mut(|range| {
+        waiting.ranges.retain(|range| {
             let start = target.clamp(range.start, range.end);
             discarded += start - range.start;
             range.start = start;
@@ -244,7 +238,7 @@ impl Allocator {
         }
         waiting
             .ranges
-            .front()
+            .first()
             .map_or(waiting.floor, |range| range.start)
     }
 }

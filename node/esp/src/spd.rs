@@ -4,7 +4,7 @@ mod lengths;
 
 use crate::{AHEAD, OutboundSa, Selectors, packet::PacketSelectors, table::RcuTable};
 use arc_swap::ArcSwap;
-use evergate_model::selector::TrafficSelector;
+use evergate_model::{ShortList, selector::TrafficSelector};
 use lengths::{FEW, LengthIndex, LengthIndexes, Lengths, Prefix, PrefixPair, Trees};
 use std::{
     collections::{HashMap, btree_map},
@@ -39,7 +39,7 @@ pub struct SpdEntry<S = OutboundSa> {
     pub priority: u32,
     /// The packets that the policy matches.
     pub selectors: Arc<Selectors>,
-    sas: Vec<Installed<S>>,
+    sas: ShortList<Installed<S>>,
 }
 
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl<S> SpdEntry<S> {
             action,
             priority,
             selectors: selectors.into(),
-            sas: Vec::new(),
+            sas: ShortList::default(),
         }
     }
 
@@ -87,10 +87,6 @@ impl<S> SpdEntry<S> {
     /// Adds an SA as the newest. During a rekey the responder adds it inactive until the initiator
     /// is known to have it (RFC 7296 §2.8).
     pub fn add(&mut self, sa: Arc<S>, active: bool) {
-        // Most policies have a single SA most of the time.
-        if self.sas.is_empty() {
-            self.sas.reserve_exact(1);
-        }
         self.sas.push(Installed { sa, active });
     }
 

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 use evergate_model::{
-    GatewayId, HeaderPolicy, HwOffload, Marks, Mode, SaId, Secret, Transport, UnixMillis,
+    GatewayId, HeaderPolicy, HwOffload, Marks, Mode, SaId, Secret, ShortList, Transport, UnixMillis,
 };
 use std::time::Duration;
 
@@ -112,8 +112,8 @@ pub fn child(spi_in: u32) -> ChildRecord {
         key_out: Secret::new(vec![2; 36]),
         mode: Mode::Tunnel,
         interface: None,
-        local_ts: vec![],
-        remote_ts: vec![],
+        local_ts: ShortList::default(),
+        remote_ts: ShortList::default(),
         created: UnixMillis(0),
         rekey_at: None,
         expires_at: None,
@@ -204,7 +204,8 @@ pub fn record(id: u64, phase: Phase) -> Record {
             answered: vec![CachedResponse {
                 id: 1,
                 response: vec![vec![9; 80]],
-            }],
+            }]
+            .into(),
         },
         outbound: OutboundWindow::default(),
         succeeds: None,

@@ -11,6 +11,7 @@ mod packets;
 pub mod prefix;
 mod secret;
 pub mod selector;
+mod short_list;
 mod time;
 mod transport;
 pub mod wire;
@@ -20,6 +21,7 @@ pub use lane::{InterfaceId, Lane};
 pub use names::{GatewayId, SaId};
 pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, OriginalAddresses, PerCpu};
 pub use secret::{Secret, is_private_file};
+pub use short_list::ShortList;
 pub use time::UnixMillis;
 pub use transport::{Endpoints, TcpEnd, Transport};
 

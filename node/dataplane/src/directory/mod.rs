@@ -20,7 +20,7 @@ use backlog::Backlog;
 use evergate_esp::{
     Policies, PolicyId, Sad, Selectors, Spd, SpdAction, SpdEntry, packet::PacketSelectors,
 };
-use evergate_model::{Lane, selector::TrafficSelector};
+use evergate_model::{Lane, ShortList, selector::TrafficSelector};
 use evergate_sync::Mutex;
 use std::{
     collections::HashMap,
@@ -77,9 +77,9 @@ pub struct ListedTraffic {
     /// The SA's tunnel interface and `mark_out`.
     pub lane: Lane,
     /// Local traffic selectors.
-    pub local_ts: Vec<TrafficSelector>,
+    pub local_ts: ShortList<TrafficSelector>,
     /// Remote traffic selectors.
-    pub remote_ts: Vec<TrafficSelector>,
+    pub remote_ts: ShortList<TrafficSelector>,
     /// Among SAs with the same selectors, the one with the lowest value sends.
     pub priority: u32,
     /// Creation time in milliseconds. Among SAs of equal priority, the newest sends.

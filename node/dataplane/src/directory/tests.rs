@@ -22,8 +22,8 @@ fn child(spi_in: u32, gateway: &Arc<GatewayQueue>, local: &str, remote: &str) ->
         gateway: Arc::clone(gateway),
         traffic: Some(ListedTraffic {
             lane: Lane::default(),
-            local_ts: selectors("10.1.0.0/16"),
-            remote_ts: selectors(remote),
+            local_ts: selectors("10.1.0.0/16").into(),
+            remote_ts: selectors(remote).into(),
             priority: 0,
             created_at: u64::from(spi_in),
             defers_until: Duration::from_secs(5),

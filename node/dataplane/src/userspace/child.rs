@@ -116,8 +116,8 @@ impl UserspaceChild {
             window.resume_from(edge);
         }
         let selectors = Selectors {
-            local: sa.local_ts.clone(),
-            remote: sa.remote_ts.clone(),
+            local: sa.local_ts.iter().copied().collect(),
+            remote: sa.remote_ts.iter().copied().collect(),
         };
         let steering = Some(Steering::of(sa)).filter(|s| *s != Steering::default());
         let child = Self {

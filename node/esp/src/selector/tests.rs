@@ -11,13 +11,15 @@ fn directions_swap_the_sides() {
         local: vec![TrafficSelector::addresses(
             address("10.0.0.0"),
             address("10.0.0.255"),
-        )],
+        )]
+        .into(),
         remote: vec![TrafficSelector {
             protocol: 6,
             start_port: 22,
             end_port: 22,
             ..TrafficSelector::addresses(address("192.0.2.1"), address("192.0.2.1"))
-        }],
+        }]
+        .into(),
     };
     let out = PacketSelectors {
         source: address("10.0.0.3"),

@@ -92,8 +92,8 @@ fn ports_and_protocols_count_as_narrowness() {
     };
     for (id, remote) in [(1, range(ALL)), (2, udp), (3, dns)] {
         let selectors = Selectors {
-            local: vec![range(ALL)],
-            remote: vec![remote],
+            local: vec![range(ALL)].into(),
+            remote: vec![remote].into(),
         };
         spd.insert(SpdEntry::<u32>::new(id, SpdAction::Protect, 0, selectors));
     }
@@ -206,7 +206,8 @@ proptest! {
         packets in prop::collection::vec((any_range(), any_range()), 1..40),
     ) {
         let entries = policies.iter().zip(1..).map(|((priority, local, remote), id)| {
-            let selectors = Selectors { local: vec![*local, range("10.0.0.0-10.0.3.7")], remote: vec![*remote] };
+            let local = vec![*local, range("10.0.0.0-10.0.3.7")].into();
+            let selectors = Selectors { local, remote: vec![*remote].into() };
             SpdEntry::new(id, SpdAction::Protect, *priority, selectors)
         });
         let mut entries: Vec<SpdEntry<u32>> = entries.collect();
@@ -253,7 +254,7 @@ fn selectors_of_another_site_cost_a_look_up_nothing() {
     };
     assert_eq!((found(&spd, &packet), tried(&spd)), (Some(1), 1));
     // A range of each length, on both sides.
-    let of_each = |network: &str| -> Vec<TrafficSelector> {
+    let of_each = |network: &str| -> ShortList<TrafficSelector> {
         let IpAddr::V6(first) = address(network) else {
             unreachable!()
         };

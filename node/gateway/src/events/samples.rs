@@ -11,8 +11,8 @@ pub(crate) fn child(name: &str, spi_in: u32) -> ChildRecord {
     let host = |text: &str| vec![TrafficSelector::network(text.parse().unwrap())];
     ChildRecord {
         name: name.to_owned(),
-        local_ts: host("10.1.0.1/32"),
-        remote_ts: host("10.2.0.1/32"),
+        local_ts: host("10.1.0.1/32").into(),
+        remote_ts: host("10.2.0.1/32").into(),
         ..samples::child(spi_in)
     }
 }

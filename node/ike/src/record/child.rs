@@ -2,7 +2,9 @@
 
 use super::Deadline;
 use crate::crypto::EspSuite;
-use evergate_model::{InterfaceId, Mode, PerCpu, Secret, UnixMillis, selector::TrafficSelector};
+use evergate_model::{
+    InterfaceId, Mode, PerCpu, Secret, ShortList, UnixMillis, selector::TrafficSelector,
+};
 use serde::{Deserialize, Serialize};
 
 /// A Child SA: a pair of ESP SAs.
@@ -26,9 +28,9 @@ pub struct ChildRecord {
     /// and must not be routed into the tunnel after the child is removed from the policy.
     pub interface: Option<InterfaceId>,
     /// Local traffic selectors.
-    pub local_ts: Vec<TrafficSelector>,
+    pub local_ts: ShortList<TrafficSelector>,
     /// Remote traffic selectors.
-    pub remote_ts: Vec<TrafficSelector>,
+    pub remote_ts: ShortList<TrafficSelector>,
     /// Creation time.
     pub created: UnixMillis,
     /// Rekey time, if any.

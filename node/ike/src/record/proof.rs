@@ -8,7 +8,7 @@ use crate::{
     identity::Identity,
     policy::{EapType, Policy},
 };
-use evergate_model::Secret;
+use evergate_model::{Secret, ShortList};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
@@ -25,7 +25,7 @@ pub struct Proof {
     /// The post-quantum pre-shared key, if one was mixed in.
     pub(crate) ppk: Option<UsedPpk>,
     /// The peer's credentials, in the order of their rounds (RFC 4739).
-    pub(crate) credentials: Vec<ProvenCredential>,
+    pub(crate) credentials: ShortList<ProvenCredential>,
 }
 
 /// A post-quantum pre-shared key from which the keys of an IKE SA derive.
@@ -113,12 +113,11 @@ impl Proof {
 
     /// Drops data that an IKE SA with these identities already stores.
     pub(crate) fn compact(&mut self, of_sa: (&Identity, &Identity)) {
-        for credential in &mut self.credentials {
+        for credential in &mut *self.credentials {
             credential
                 .identities
                 .take_if(|ids| (&ids.0, &ids.1) == of_sa);
         }
-        self.credentials.shrink_to_fit();
     }
 
     /// The peer's certificates, with their rounds.

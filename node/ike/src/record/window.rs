@@ -1,6 +1,7 @@
 //! The window of the peer's requests (RFC 7296 §2.2, §2.3).
 
 use super::Datagrams;
+use evergate_model::ShortList;
 use serde::{Deserialize, Serialize};
 
 /// A response cached for retransmission.
@@ -27,7 +28,7 @@ pub struct InboundWindow {
     pub size: u8,
     /// Responses to requests that may be retransmitted, in order: the last `size` Message IDs, up
     /// to the highest answered.
-    pub answered: Vec<CachedResponse>,
+    pub answered: ShortList<CachedResponse>,
 }
 
 impl Default for InboundWindow {
@@ -35,7 +36,7 @@ impl Default for InboundWindow {
         Self {
             next: 0,
             size: 1,
-            answered: Vec::new(),
+            answered: ShortList::default(),
         }
     }
 }
@@ -195,7 +196,7 @@ mod tests {
         let mut w = InboundWindow {
             next: u32::MAX - 1,
             size: 16,
-            answered: vec![],
+            answered: ShortList::default(),
         };
         answer(&mut w, u32::MAX - 1);
         assert_eq!(w.ahead(u32::MAX), Some(0));

@@ -164,7 +164,8 @@ impl EstablishedContext<'_, '_> {
         // The policy may have changed since the group began.
         if allowed.is_some_and(|(l, r)| covers(&l, &child.local_ts) && covers(&r, &child.remote_ts))
         {
-            self.offer_child(&child.name, None, Some((child.local_ts, child.remote_ts)));
+            let sides = (child.local_ts.to_vec(), child.remote_ts.to_vec());
+            self.offer_child(&child.name, None, Some(sides));
         } else {
             self.decline(place.group);
         }

@@ -83,7 +83,7 @@ impl EstablishedContext<'_, '_> {
             };
         }
         if between_hosts(&path, &old.local_ts, &old.remote_ts) {
-            return (old.local_ts.clone(), old.remote_ts.clone());
+            return (old.local_ts.to_vec(), old.remote_ts.to_vec());
         }
         self.allowed_selectors(config)
     }
