@@ -41,7 +41,7 @@ pub(super) struct PerCpuState {
     /// The number of CPUs that can send on an SA of their own.
     pub(super) cpus: u16,
     /// Groups for which we ask no more, because an SA was refused or deleted.
-    declined: Vec<u64>,
+    declined: super::sparse::Sparse<Vec<u64>>,
 }
 
 /// The notify that offers or accepts per-CPU SAs. Its optional data would only be for debugging.

@@ -31,13 +31,13 @@ impl EstablishedContext<'_, '_> {
     /// Puts a synchronisation on the agenda, if the peer supports it.
     pub(super) fn want_replay_sync(&mut self, edges: Vec<ReplayEdge>) {
         if self.record.phase.replay_counter_sync {
-            self.runtime.stale_edges = edges;
+            *self.runtime.stale_edges = edges;
         }
     }
 
     /// Asks the peer to skip sequence numbers.
     pub(super) fn start_replay_sync(&mut self) {
-        let edges = std::mem::take(&mut self.runtime.stale_edges);
+        let edges = std::mem::take(&mut *self.runtime.stale_edges);
         let has = |esn| self.record.children().iter().any(|c| c.suite.esn == esn);
         let delta = match (has(false), has(true)) {
             (true, false) => DELTA.to_be_bytes().to_vec(),
@@ -73,7 +73,7 @@ impl EstablishedContext<'_, '_> {
     /// Takes the synchronisation that is due or unanswered, for the IKE SA that replaces this one.
     pub(super) fn take_replay_sync(&mut self) -> Option<Vec<ReplayEdge>> {
         if !self.runtime.stale_edges.is_empty() {
-            return Some(std::mem::take(&mut self.runtime.stale_edges));
+            return Some(std::mem::take(&mut *self.runtime.stale_edges));
         }
         self.record.outbound.tasks().find_map(|task| match task {
             RequestKind::SyncReplayCounters(edges) => Some(edges.clone()),

@@ -109,7 +109,7 @@ pub(super) struct SaRuntime {
     pub(super) requests: InFlightRequests,
     pub(super) message_ids: MessageIds,
     /// The edges for a replay counter synchronisation that is due.
-    pub(super) stale_edges: Vec<ReplayEdge>,
+    pub(super) stale_edges: Sparse<Vec<ReplayEdge>>,
     pub(super) commands: Sparse<CommandQueue>,
     pub(super) pacing: Pacing,
     pub(super) rekey: Sparse<RekeyState>,
@@ -128,7 +128,13 @@ pub(super) struct SaRuntime {
     pub(super) roaming: Option<Box<super::mobike::Roaming>>,
 }
 
-shared_default!(CommandQueue, RekeyState, Retirement);
+shared_default!(
+    CommandQueue,
+    RekeyState,
+    Retirement,
+    Vec<ReplayEdge>,
+    Vec<u64>
+);
 
 /// Unreplicated state of our pending requests.
 #[derive(Debug)]
@@ -298,7 +304,7 @@ impl IkeSa {
                 sync_retransmit: None,
                 ahead: if established { u32::MAX } else { 0 },
             },
-            stale_edges: Vec::new(),
+            stale_edges: Sparse::default(),
             commands: Sparse::default(),
             pacing: Pacing {
                 not_before: None,
@@ -551,6 +557,7 @@ impl IkeSa {
 impl SaRuntime {
     /// Frees the memory that only an exchange in progress needs.
     pub(super) fn shrink(&mut self) {
+        self.stale_edges.shrink();
         self.commands.shrink();
         self.rekey.shrink();
         self.retirement.shrink();
