@@ -305,7 +305,7 @@ mod tests {
         let template: IdTemplate = "client-%d.test".parse().unwrap();
         assert_eq!(
             template.identity(17).unwrap(),
-            Identity::Fqdn("client-17.test".to_owned())
+            Identity::Fqdn("client-17.test".into())
         );
         assert!(template.is_numbered());
         let same: IdTemplate = "client.test".parse().unwrap();

@@ -179,7 +179,7 @@ fn lease_to_anybody(log: &ReplicatedLog, mut command: Command) -> PendingOutcome
         ..
     } = &mut command
     {
-        *identity = Identity::Fqdn("anybody".to_owned());
+        *identity = Identity::Fqdn("anybody".into());
         *takes_over = true;
     }
     log.propose(command)

@@ -23,7 +23,7 @@ pub(crate) fn new_key() -> anyhow::Result<Secret> {
 /// The text of a host name or an address.
 pub(crate) fn text(name: &Identity) -> String {
     match name {
-        Identity::Fqdn(name) => name.clone(),
+        Identity::Fqdn(name) => name.to_string(),
         address => address.to_string(),
     }
 }

@@ -8,7 +8,8 @@ mod text;
 pub use dn::DnPattern;
 
 use crate::wire::{IdType, Identification};
-use serde::{Deserialize, Serialize};
+use compact_str::CompactString;
+use serde::{Deserialize, Deserializer, Serialize};
 use std::net::IpAddr;
 
 /// An IKE identity. Case-insensitive names are stored in lower case so that equal identities
@@ -18,9 +19,9 @@ pub enum Identity {
     /// An address.
     Address(IpAddr),
     /// A domain name, compared case-insensitively.
-    Fqdn(String),
+    Fqdn(#[serde(deserialize_with = "name_of_any_length")] CompactString),
     /// An e-mail address; the domain is case-insensitive.
-    Email(String),
+    Email(#[serde(deserialize_with = "name_of_any_length")] CompactString),
     /// DER of a distinguished name.
     Dn(Vec<u8>),
     /// Opaque bytes, written as `keyid:` followed by text or `0x` and hex.
@@ -32,6 +33,12 @@ pub enum Identity {
         /// The data.
         data: Vec<u8>,
     },
+}
+
+/// Reads a name as a `String`. `CompactString` asks for a `str`, which the policy's CBOR decoder
+/// limits to the size of its buffer.
+fn name_of_any_length<'de, D: Deserializer<'de>>(from: D) -> Result<CompactString, D::Error> {
+    String::deserialize(from).map(CompactString::from)
 }
 
 /// A pattern of accepted peer identities.
@@ -87,8 +94,8 @@ impl Identity {
         let (kind, data) = match self {
             Self::Address(IpAddr::V4(ip)) => (IdType::IPV4_ADDR, ip.octets().to_vec()),
             Self::Address(IpAddr::V6(ip)) => (IdType::IPV6_ADDR, ip.octets().to_vec()),
-            Self::Fqdn(name) => (IdType::FQDN, name.clone().into_bytes()),
-            Self::Email(name) => (IdType::RFC822_ADDR, name.clone().into_bytes()),
+            Self::Fqdn(name) => (IdType::FQDN, name.as_bytes().to_vec()),
+            Self::Email(name) => (IdType::RFC822_ADDR, name.as_bytes().to_vec()),
             Self::Dn(der) => (IdType::DER_ASN1_DN, der.clone()),
             Self::KeyId(data) => (IdType::KEY_ID, data.clone()),
             Self::Other { kind, data } => (IdType(*kind), data.clone()),
@@ -102,15 +109,15 @@ impl Identity {
 
     /// A domain name, in lower case.
     fn fqdn(name: &str) -> Self {
-        Self::Fqdn(name.to_ascii_lowercase())
+        Self::Fqdn(CompactString::new(name).to_ascii_lowercase())
     }
 
     /// An e-mail address with its domain in lower case. Only the host may interpret the local part.
     fn email(name: &str) -> Self {
         let Some((mailbox, domain)) = name.rsplit_once('@') else {
-            return Self::Email(name.to_owned());
+            return Self::Email(name.into());
         };
-        Self::Email(format!("{mailbox}@{}", domain.to_ascii_lowercase()))
+        Self::Email(format!("{mailbox}@{}", domain.to_ascii_lowercase()).into())
     }
 
     /// Whether both are the same identity.

@@ -28,6 +28,6 @@ fn is_host(text: &str) -> bool {
 fn host_identity(host: &str) -> Identity {
     match host.parse() {
         Ok(address) => Identity::Address(address),
-        Err(_) => Identity::Fqdn(host.to_owned()),
+        Err(_) => Identity::Fqdn(host.into()),
     }
 }

@@ -86,7 +86,7 @@ impl Crowd {
             epoch: 1,
             sa: SaId(self.came),
             gateway: GATEWAY,
-            identity: Identity::Email(format!("user{}@example.org", self.came)),
+            identity: Identity::Email(format!("user{}@example.org", self.came).into()),
             pools: vec!["p".into()],
             v4: Some(self.any).filter(IpAddr::is_ipv4),
             v6: Some(self.any).filter(IpAddr::is_ipv6),

@@ -63,7 +63,7 @@ impl Textual for CertifiedName {
         match text.parse::<IpAddr>() {
             Ok(address) => Ok(Self(Identity::Address(address))),
             Err(_) if is_host_name(text) && !text.ends_with('.') => {
-                Ok(Self(Identity::Fqdn(text.to_ascii_lowercase())))
+                Ok(Self(Identity::Fqdn(text.to_ascii_lowercase().into())))
             }
             Err(_) => Err(format!("{text:?} cannot be certified")),
         }
@@ -72,7 +72,7 @@ impl Textual for CertifiedName {
     fn text(&self) -> String {
         match &self.0 {
             // The text of an identity may have a prefix for its type.
-            Identity::Fqdn(name) => name.clone(),
+            Identity::Fqdn(name) => name.to_string(),
             address => address.to_string(),
         }
     }

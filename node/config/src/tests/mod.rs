@@ -255,8 +255,8 @@ fn every_key_arrives() {
     assert_eq!(c.over_time, Duration::from_secs(30 * 60));
     assert_eq!(c.rand_time, Duration::from_secs(10 * 60));
     assert_eq!(c.dpd_delay, Duration::from_secs(30));
-    assert_eq!(c.local_id, Some(Identity::Fqdn("a.test".to_owned())));
-    assert!(c.remote_id.matches(&Identity::Fqdn("b.test".to_owned())));
+    assert_eq!(c.local_id, Some(Identity::Fqdn("a.test".into())));
+    assert!(c.remote_id.matches(&Identity::Fqdn("b.test".into())));
     let child = &c.children[0];
     assert_eq!(child.local_ts, ["10.1.0.0/16".parse().unwrap()]);
     assert_eq!(child.remote_ts, ["dynamic".parse().unwrap()]);

@@ -273,7 +273,7 @@ impl Certificate {
         let subject = self.subject_id();
         let all = self.names.iter().chain(&self.principals).chain(&subject);
         let names = all.filter_map(|id| match id {
-            Identity::Fqdn(name) | Identity::Email(name) => Some(name.to_lowercase()),
+            Identity::Fqdn(name) | Identity::Email(name) => Some(name.as_str().to_lowercase()),
             Identity::Dn(der) => dn::folded_text(der),
             _ => None,
         });

@@ -29,7 +29,7 @@ pub(super) fn principals(tbs: &TbsCertificate) -> Result<Vec<Identity>, Certific
         GeneralName::OtherName(other) if other.type_id == UPN => {
             let text = other.value.decode_as::<Utf8StringRef<'_>>().ok()?.as_str();
             let is_plain = text.matches('@').count() == 1 && !text.contains(char::is_control);
-            is_plain.then(|| Identity::Email(text.to_owned()))
+            is_plain.then(|| Identity::Email(text.into()))
         }
         _ => None,
     };
@@ -99,8 +99,10 @@ pub(super) fn of(tbs: &TbsCertificate) -> Result<Vec<Identity>, CertificateError
 
 fn identity(name: &GeneralName) -> Option<Identity> {
     match name {
-        GeneralName::DnsName(name) => Some(Identity::Fqdn(name.as_str().to_ascii_lowercase())),
-        GeneralName::Rfc822Name(name) => Some(Identity::Email(name.as_str().to_owned())),
+        GeneralName::DnsName(name) => {
+            Some(Identity::Fqdn(name.as_str().to_ascii_lowercase().into()))
+        }
+        GeneralName::Rfc822Name(name) => Some(Identity::Email(name.as_str().into())),
         GeneralName::DirectoryName(name) => name.to_der().ok().map(Identity::Dn),
         GeneralName::IpAddress(octets) => {
             let octets = octets.as_bytes();

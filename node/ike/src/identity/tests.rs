@@ -17,8 +17,8 @@ fn wire(kind: IdType, data: &[u8]) -> Identity {
 
 #[test]
 fn forms_are_strongswans() {
-    let fqdn = |name: &str| Identity::Fqdn(name.to_owned());
-    let email = |name: &str| Identity::Email(name.to_owned());
+    let fqdn = |name: &str| Identity::Fqdn(name.into());
+    let email = |name: &str| Identity::Email(name.into());
     let ip = |text: &str| Identity::Address(text.parse().unwrap());
     let key = |data: &[u8]| Identity::KeyId(data.to_vec());
     for (text, want) in [
@@ -162,9 +162,9 @@ fn names_are_equal_without_case_where_case_does_not_matter() {
     assert_ne!(id("Carol@example.org"), id("carol@example.org"));
     assert_ne!(id("keyid:A"), id("keyid:a"));
     // Also when they were not made by parsing.
-    let odd = IdPattern::Exact(Identity::Fqdn("GW".to_owned()));
+    let odd = IdPattern::Exact(Identity::Fqdn("GW".into()));
     assert!(odd.matches(&id("gw")));
-    assert_eq!(Identity::Fqdn("GW".to_owned()).to_string(), "GW");
+    assert_eq!(Identity::Fqdn("GW".into()).to_string(), "GW");
 }
 
 #[test]

@@ -89,15 +89,15 @@ pub fn user_identity(name: &str) -> Identity {
     let is_structured = |id: &Identity| matches!(id, Identity::Dn(_) | Identity::Address(_));
     match name.parse().ok().filter(is_structured) {
         Some(id) => id,
-        None if name.contains('@') => Identity::Email(name.to_lowercase()),
-        None => Identity::Fqdn(name.to_lowercase()),
+        None if name.contains('@') => Identity::Email(name.to_lowercase().into()),
+        None => Identity::Fqdn(name.to_lowercase().into()),
     }
 }
 
 /// The name of the user that an identity denotes. Equivalent identities have the same.
 pub fn name_of(id: &Identity) -> String {
     let name = match id {
-        Identity::Fqdn(name) | Identity::Email(name) => Some(name.to_lowercase()),
+        Identity::Fqdn(name) | Identity::Email(name) => Some(name.as_str().to_lowercase()),
         Identity::Dn(der) => dn::folded_text(der),
         _ => None,
     };

@@ -248,7 +248,7 @@ impl Authority {
     fn describe(&self, certificate: &Certificate) -> Result<Issued, FileError> {
         let serial = hex(&certificate.serial);
         let names = certificate.names.iter().filter_map(|name| match name {
-            Identity::Fqdn(name) | Identity::Email(name) => Some(name.clone()),
+            Identity::Fqdn(name) | Identity::Email(name) => Some(name.to_string()),
             // An address is a DNS name as well.
             _ => None,
         });

@@ -35,7 +35,7 @@ pub(super) struct Plan<'a> {
 pub(super) fn bare(id: &Identity) -> Option<String> {
     match id {
         Identity::Address(address) => Some(address.to_string()),
-        Identity::Fqdn(name) | Identity::Email(name) => Some(name.clone()),
+        Identity::Fqdn(name) | Identity::Email(name) => Some(name.to_string()),
         _ => None,
     }
 }
@@ -153,7 +153,7 @@ impl<'a> Plan<'a> {
         };
         // Windows sends no IDr, and looks for what was typed among the DNS names.
         let checked = match windows {
-            true => Identity::Fqdn(self.address.clone()),
+            true => Identity::Fqdn(self.address.as_str().into()),
             false => self.remote_id.clone(),
         };
         let unnamed = format!("does not name {checked}");

@@ -193,7 +193,7 @@ fn another_raw_public_key_is_refused_by_either_end() {
         let (a, b) = refused(pair);
         let judge = if at_b { &a } else { &b };
         let error = Box::new(CertificateError::NotNamedKey);
-        let id = Identity::Fqdn(name.to_owned());
+        let id = Identity::Fqdn(name.into());
         assert_eq!(verdict(judge), Some((id, error)), "{a:?} {b:?}");
     }
 }
@@ -225,7 +225,7 @@ fn certificates_are_sent_when_they_are_asked_for() {
         }
         let (a, b) = refused(pair);
         assert_eq!(a, [Failure::PeerRefused(NotifyType::AUTHENTICATION_FAILED)]);
-        let id = Identity::Fqdn("a.test".to_owned());
+        let id = Identity::Fqdn("a.test".into());
         let error = Box::new(CertificateError::Missing);
         assert_eq!(verdict(&b), Some((id, error)));
     }
@@ -246,7 +246,7 @@ fn a_certificate_of_another_authority_is_refused_by_either_end() {
         let (a, b) = refused(pair);
         let judge = if at_b { &a } else { &b };
         let error = Box::new(CertificateError::UnknownIssuer);
-        let id = Identity::Fqdn(name.to_owned());
+        let id = Identity::Fqdn(name.into());
         assert_eq!(verdict(judge), Some((id, error)), "{a:?} {b:?}");
         if !at_b {
             assert_eq!(a, [Failure::PeerRefused(NotifyType::AUTHENTICATION_FAILED)]);
@@ -265,7 +265,7 @@ fn who_names_somebody_else_is_refused() {
         &[],
     );
     pair.b.policy.authorities = vec![root.authority()];
-    let id = Identity::Fqdn("a.test".to_owned());
+    let id = Identity::Fqdn("a.test".into());
     let error = Box::new(CertificateError::Identity(id.clone()));
     let (_, failures) = refused(pair);
     assert_eq!(verdict(&failures), Some((id, error)));
@@ -308,7 +308,7 @@ fn a_connection_whose_authority_it_is_takes_the_peer() {
 fn what_the_connection_does_not_accept_is_refused() {
     let mut pair = pair(KeyKind::P256, KeyKind::P256);
     pair.b.policy.connections[0].auth.remote = RemoteAuth::Psk;
-    let id = Identity::Fqdn("a.test".to_owned());
+    let id = Identity::Fqdn("a.test".into());
     assert_eq!(refused(pair).1, [Failure::BadAuthMethod(id)]);
 }
 

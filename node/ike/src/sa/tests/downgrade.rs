@@ -51,7 +51,7 @@ pub(super) fn half_open(end: &End) -> Negotiated {
 }
 
 fn id(name: &str) -> Identity {
-    Identity::Fqdn(name.to_owned())
+    Identity::Fqdn(name.into())
 }
 
 /// Delivers the next IKE_SA_INIT message with the hybrid proposal made unusable, and perhaps

@@ -27,8 +27,8 @@ use AuthKind::{Key, Psk};
 fn name(at_b: bool, round: usize) -> Identity {
     let end = if at_b { "b" } else { "a" };
     match round {
-        0 => Identity::Fqdn(format!("{end}.test")),
-        round => Identity::Fqdn(format!("{end}{round}.test")),
+        0 => Identity::Fqdn(format!("{end}.test").into()),
+        round => Identity::Fqdn(format!("{end}{round}.test").into()),
     }
 }
 
