@@ -84,11 +84,14 @@ impl InboundWindow {
     /// Caches a response. Drops responses that the peer must have received, and gaps that it can no
     /// longer fill.
     pub fn answer(&mut self, id: u32, response: Datagrams) {
-        self.answered.retain(|a| a.id != id);
-        let at = self.answered.partition_point(|a| a.id < id);
-        self.answered.insert(at, CachedResponse { id, response });
-        let oldest = self.end().saturating_sub(u32::from(self.size));
-        self.answered.retain(|a| a.id >= oldest);
+        let end = self.end().max(id.saturating_add(1));
+        let oldest = end.saturating_sub(u32::from(self.size));
+        // Older responses go first, so that a window of one needs no allocation.
+        self.answered.retain(|a| a.id != id && a.id >= oldest);
+        if id >= oldest {
+            let at = self.answered.partition_point(|a| a.id < id);
+            self.answered.insert(at, CachedResponse { id, response });
+        }
         self.next = self.next.max(oldest);
         self.pass_answered();
     }
