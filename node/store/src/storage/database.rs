@@ -16,9 +16,17 @@ use std::{
 };
 
 /// sled puts values of a quarter of its segments (512 KiB) and more into files of their own; these
-/// stay far below. A page of many such values still gets a file, but chunks small enough to avoid
-/// that make sled write a third more.
-const CHUNK: usize = 32 * 1024;
+/// stay below. A leaf of several values may still get a file.
+const CHUNK: usize = 112 * 1024;
+
+/// The most keys in a leaf of sled's tree. With one more, sled splits the leaf.
+const LEAF: usize = 16;
+
+/// The keys that stay in the left half of a split leaf.
+const HALF_LEAF: usize = 9;
+
+/// The size from which a batch is cheaper to write with [padding](padded_chunks).
+const PADDED_FROM: usize = 32 * 1024;
 
 /// sled's cache size. The log is read only at startup and for lagging members.
 const CACHE: u64 = 1 << 20;
@@ -109,7 +117,8 @@ impl Database {
     }
 
     /// Reads all batches, in order. An incomplete batch never became durable, unless `meta` says
-    /// otherwise, and must be the last.
+    /// otherwise, and must be the last. Only the first batch may lack its beginning, after an
+    /// interrupted removal. The remains of both are removed.
     fn read(&mut self) -> Result<Vec<StoredBatch>, StoreError> {
         let damaged = |what: String| StoreError::Damaged {
             path: self.dir.clone(),
@@ -117,12 +126,17 @@ impl Database {
         };
         let mut batches = Vec::new();
         let mut unfinished: Option<(u64, u32, Vec<u8>)> = None;
+        let mut remains = Vec::new();
         for item in self.db.iter() {
             let (key, value) = item.map_err(|e| failed(&self.dir, &e))?;
             let (first, number) =
                 unkey(&key).ok_or_else(|| damaged("a key has the wrong length".into()))?;
             let (follow, bytes) = unframe(&key, &value)
                 .ok_or_else(|| damaged(format!("the checksum of entry {first} is wrong")))?;
+            if number > 0 && batches.is_empty() && unfinished.is_none() {
+                remains.push((first, number));
+                continue;
+            }
             let (_, _, collected) = match &mut unfinished {
                 Some(u) if u.0 == first && u.1 == number => u,
                 None if number == 0 => unfinished.insert((first, 0, Vec::new())),
@@ -138,10 +152,14 @@ impl Database {
             }
         }
         if let Some((first, number, _)) = unfinished {
-            let half: Vec<_> = (0..number).map(|n| key(first, n)).collect();
-            for key in half {
-                self.db.remove(key).map_err(|e| failed(&self.dir, &e))?;
-            }
+            // From the end, so that an interruption leaves an incomplete batch again.
+            remains.extend((0..number).rev().map(|n| (first, n)));
+        }
+        for &(first, number) in &remains {
+            let removed = self.db.remove(key(first, number));
+            removed.map_err(|e| failed(&self.dir, &e))?;
+        }
+        if !remains.is_empty() {
             self.sync()?;
         }
         Ok(batches)
@@ -170,10 +188,11 @@ impl Database {
     pub(super) fn insert(&mut self, first: u64, entries: &[Vec<u8>]) -> Result<(), StoreError> {
         let packed = pack(entries).ok_or_else(|| self.too_big())?;
         self.guarded(|db| {
-            for (key, value) in chunks(first, &packed) {
-                db.insert(key, value)?;
+            let insert = |(key, value): (ChunkKey, Vec<u8>)| db.insert(key, value).map(drop);
+            match packed.len() < PADDED_FROM {
+                true => chunks(first, &packed).try_for_each(insert),
+                false => padded_chunks(first, &packed).try_for_each(insert),
             }
-            Ok(())
         })?;
         self.sync()
     }
@@ -320,14 +339,29 @@ fn unkey(key: &[u8]) -> Option<(u64, u32)> {
 /// The records of a batch.
 fn chunks(first: u64, packed: &[u8]) -> impl Iterator<Item = (ChunkKey, Vec<u8>)> + '_ {
     let count = packed.len().div_ceil(CHUNK);
-    packed
-        .chunks(CHUNK)
-        .enumerate()
-        .map(move |(number, chunk)| {
-            let follow = u32::try_from(count - 1 - number).unwrap_or(u32::MAX);
-            let key = key(first, u32::try_from(number).unwrap_or(u32::MAX));
-            (key, frame(&key, follow, chunk))
-        })
+    let numbered = packed.chunks(CHUNK).enumerate();
+    numbered.map(move |(number, chunk)| record(first, number, count - 1, chunk))
+}
+
+/// The records of a large batch, in the order in which they must be inserted.
+///
+/// Keys in ascending order go to the last leaf, and sled rewrites all values of a leaf when it
+/// splits the leaf: each value is written three times. So empty chunks come first and cause the
+/// splits. Then the data replaces one empty chunk in each leaf, and no such leaf is split again.
+/// The final chunk comes last, so the batch is incomplete until all its data is there.
+fn padded_chunks(first: u64, packed: &[u8]) -> impl Iterator<Item = (ChunkKey, Vec<u8>)> + '_ {
+    let last = packed.len().saturating_sub(1) / CHUNK * HALF_LEAF + LEAF + 1;
+    let empty = move |number: usize| record(first, number, last, &[]);
+    let numbered = (0..).step_by(HALF_LEAF).zip(packed.chunks(CHUNK));
+    let data = numbered.map(move |(number, chunk)| record(first, number, last, chunk));
+    (0..last).map(empty).chain(data).chain([empty(last)])
+}
+
+/// The key and value of the chunk with this number, in a batch whose final chunk is `last`.
+fn record(first: u64, number: usize, last: usize, chunk: &[u8]) -> (ChunkKey, Vec<u8>) {
+    let follow = u32::try_from(last - number).unwrap_or(u32::MAX);
+    let key = key(first, u32::try_from(number).unwrap_or(u32::MAX));
+    (key, frame(&key, follow, chunk))
 }
 
 /// A chunk with its checksum (over its key too) and the number of chunks that follow.
@@ -377,4 +411,62 @@ fn unpack(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
         bytes = rest;
     }
     (!entries.is_empty()).then_some(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An entry of two chunks, which differ.
+    fn large() -> Vec<Vec<u8>> {
+        vec![(0..=250).cycle().take(CHUNK + 1000).collect()]
+    }
+
+    fn open() -> (tempfile::TempDir, Database) {
+        let dir = tempfile::tempdir().unwrap();
+        let (database, _) = Database::open(dir.path()).unwrap();
+        (dir, database)
+    }
+
+    #[test]
+    fn a_padded_batch_is_read_whole_or_not_at_all() {
+        let (_dir, mut database) = open();
+        database.insert(0, &[vec![1]]).unwrap();
+        let records: Vec<_> = padded_chunks(1, &pack(&large()).unwrap()).collect();
+        for written in [1, LEAF]
+            .into_iter()
+            .chain(records.len() - 3..records.len())
+        {
+            for (key, value) in &records[..written] {
+                database.db.insert(key, value.as_slice()).unwrap();
+            }
+            assert_eq!(database.read().unwrap().len(), 1, "{written}");
+            assert_eq!(database.db.len(), 1, "{written}");
+        }
+        database.insert(1, &large()).unwrap();
+        assert_eq!(database.read().unwrap()[1].entries, large());
+        assert_eq!(database.read_batch(1).unwrap(), large());
+    }
+
+    #[test]
+    fn large_batches_get_no_files_of_their_own() {
+        let (_dir, mut database) = open();
+        for first in 0..10 {
+            database.insert(first, &large()).unwrap();
+            assert!(database.synced.is_empty(), "{first}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_batch_may_lack_its_beginning() {
+        let (_dir, mut database) = open();
+        for first in 0..3 {
+            database.insert(first, &large()).unwrap();
+        }
+        database.db.remove(key(0, 0)).unwrap();
+        assert_eq!(database.read().unwrap()[0].first, 1);
+        assert_eq!(database.db.first().unwrap().unwrap().0, key(1, 0));
+        database.db.remove(key(2, 0)).unwrap();
+        assert!(matches!(database.read(), Err(StoreError::Damaged { .. })));
+    }
 }
