@@ -137,7 +137,7 @@ impl WarmStandby {
                 if self.owners.contains_key(&id) {
                     self.suspect.insert(id);
                 }
-                match state.sa(id) {
+                match state.sa(id).filter(|sa| !sa.children().is_empty()) {
                     Some(sa) if self.gateways.contains_key(&sa.gateway) => self.waiting.insert(id),
                     _ => self.waiting.remove(&id),
                 };
