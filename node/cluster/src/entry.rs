@@ -18,9 +18,9 @@ pub(crate) fn seal(
     let count = proposals.iter().map(|p| p.commands.len()).sum::<usize>();
     let head = postcard::to_stdvec(&(FORMAT, at, count)).expect("plain numbers into memory");
     sealer.seal(BlobKind::Entry, position, |out| {
-        out.reserve(head.len() + proposals.iter().map(|p| p.encoded.len()).sum::<usize>() + 64);
+        out.reserve(head.len() + proposals.iter().map(|p| p.encoded.0.len()).sum::<usize>() + 64);
         out.extend(&head);
-        proposals.iter().for_each(|p| out.extend(p.encoded.iter()));
+        proposals.iter().for_each(|p| out.extend(&p.encoded.0));
     })
 }
 

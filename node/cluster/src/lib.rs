@@ -11,6 +11,7 @@ mod failure;
 mod group_commit;
 mod log_events;
 mod owners;
+mod plaintext;
 mod queue;
 pub mod raft;
 mod replica;

@@ -1,6 +1,9 @@
 //! Bounded FIFO queue of proposals waiting to be committed.
 
-use crate::group_commit::{CommitPacer, may_wait};
+use crate::{
+    group_commit::{CommitPacer, may_wait},
+    plaintext::Plaintext,
+};
 use evergate_state::{Command, FormatVersion, Outcome};
 use evergate_sync::{Condvar, Mutex, MutexGuard};
 use std::{
@@ -9,7 +12,6 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use zeroize::Zeroizing;
 
 evergate_catalog::limits! {
     /// Bytes of commands in a log entry. An entry must not delay the entries behind it, and a
@@ -54,7 +56,7 @@ pub(crate) struct QueuedProposal {
     pub(crate) commands: Vec<Command>,
     /// The commands, concatenated in log format. The proposer encodes them to spare the single
     /// writer thread.
-    pub(crate) encoded: Zeroizing<Vec<u8>>,
+    pub(crate) encoded: Plaintext,
     /// `None` for a lazy proposal.
     pub(crate) answer: Option<OutcomeSender>,
     /// The proposal's place in the queue.
@@ -72,9 +74,9 @@ impl QueuedProposal {
             .try_fold(Vec::with_capacity(1024), |out, command| {
                 postcard::to_extend(command, out)
             });
-        let encoded = Zeroizing::new(encoded.map_err(|_| ProposeError::Unencodable)?);
-        if encoded.len() > MAX_ENTRY {
-            return Err(ProposeError::TooBig(encoded.len()));
+        let encoded = Plaintext(encoded.map_err(|_| ProposeError::Unencodable)?);
+        if encoded.0.len() > MAX_ENTRY {
+            return Err(ProposeError::TooBig(encoded.0.len()));
         }
         Ok(Self {
             commands,
@@ -226,7 +228,7 @@ impl ProposalQueueState {
             .waiting
             .iter()
             .take_while(|p| {
-                bytes += p.encoded.len();
+                bytes += p.encoded.0.len();
                 bytes <= MAX_ENTRY
             })
             .count();

@@ -3,13 +3,14 @@
 
 use super::{
     JoinError,
+    long_work::{self, LARGE_ENTRY, is_brief},
     types::{
         Incarnation, LogId, Membership, NodeId, ProposalBatch, Snapshot, SnapshotMeta, TypeConfig,
         is_arbiter,
     },
     window::ProposalWindow,
 };
-use crate::{context::ReplicaContext, entry};
+use crate::{context::ReplicaContext, entry, plaintext::Plaintext};
 use bytes::Bytes;
 use evergate_catalog::log;
 use evergate_state::{Entry, FormatVersion, KeyId, SnapshotError, State};
@@ -32,8 +33,8 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
 };
-use tokio::sync::Notify;
-use zeroize::{Zeroize, Zeroizing};
+use tokio::{sync::Notify, task::yield_now};
+use zeroize::Zeroize;
 
 /// The first byte of an unsealed snapshot.
 const FORMAT: u8 = 1;
@@ -152,14 +153,14 @@ impl SnapshotManager {
             last_membership: head.membership.clone(),
         };
         let first = postcard::to_stdvec(&(FORMAT, head)).map_err(io::Error::other)?;
-        let plain = Zeroizing::new(state.to_snapshot());
+        let plain = Plaintext(state.to_snapshot());
         let blob = self
             .lock()
             .sealer
             .seal(BlobKind::Snapshot, snapshot_number(&meta), |out| {
-                out.reserve(first.len() + plain.len() + 64);
+                out.reserve(first.len() + plain.0.len() + 64);
                 out.extend(&first);
-                out.extend(plain.iter());
+                out.extend(&plain.0);
             })
             .map_err(io::Error::other)?;
         Ok((meta, blob.into()))
@@ -378,21 +379,24 @@ impl StateMachine {
         let own = batch.member == self.own.member && batch.incarnation == self.own.incarnation;
         // Our own proposals are still in memory and need no unsealing.
         let entry = own.then(|| self.own.window.entry(batch.number)).flatten();
+        let is_large = batch.sealed.len() >= LARGE_ENTRY;
         let entry = match entry {
             Some(entry) => entry,
-            None => self.open_batch(batch)?,
+            None => long_work::run(is_large, || self.open_batch(batch))?,
         };
         self.shared
             .keys_in_use
             .entry(at.index, &batch.sealed, &self.shared.ring);
-        let (outcomes, before) = {
-            let mut state = self.shared.state.write();
+        let free = self.shared.state.try_write();
+        let is_long = is_large || free.is_none() || !entry.commands.iter().all(is_brief);
+        let (outcomes, before) = long_work::run(is_long, || {
+            let mut state = free.unwrap_or_else(|| self.shared.state.write());
             let before = (state.format_version(), state.sealing_key());
             let term = at.leader_id.term;
             let outcomes = (self.shared.apply)(&mut state, &entry, Some(term));
             self.shared.owners.follow(&state);
             (outcomes, before)
-        };
+        });
         self.follow_format(before)?;
         self.shared.commits.fetch_add(1, Ordering::Relaxed);
         if own {
@@ -423,16 +427,14 @@ impl StateMachine {
     }
 
     fn open_batch(&mut self, batch: &ProposalBatch) -> io::Result<Entry> {
-        let mut blob = batch.sealed.to_vec();
+        let mut blob = Plaintext(batch.sealed.to_vec());
         let plain = self
             .opener
-            .open(BlobKind::Entry, batch.position(), &mut blob)
+            .open(BlobKind::Entry, batch.position(), &mut blob.0)
             .map_err(|e| io::Error::other(format!("{batch}: {e}")))?;
-        let entry = entry::decode(plain, self.shared.format_version);
-        blob.zeroize();
         // The leader validated the batch before logging it, so another program version is leader or
         // wrote this log.
-        entry.ok_or_else(|| {
+        entry::decode(plain, self.shared.format_version).ok_or_else(|| {
             io::Error::other(format!(
                 "{batch} cannot be decoded; another version of the program wrote it"
             ))
@@ -452,7 +454,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut is_first = true;
         while let Some((entry, responder)) = entries.try_next().await? {
+            if !std::mem::take(&mut is_first) {
+                yield_now().await;
+            }
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(_) if self.snapshots.is_keyless => {}
@@ -492,7 +498,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         self.bytes = 0;
         // Shallow: records are shared.
-        let state = self.shared.state.read().clone();
+        let state = long_work::run(true, || self.shared.state.read().clone());
         let kept = || self.snapshots.lock().meta.clone().unwrap_or_default();
         StateSnapshotBuilder {
             kept: self.snapshots.is_keyless.then(kept),
@@ -535,7 +541,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .get(&self.own.member)
             .filter(|p| p.incarnation == self.own.incarnation);
         let skipped = own.map_or(0, |p| p.last);
-        self.take(head, state);
+        long_work::run(true, || self.take(head, state));
         self.own.window.skipped(skipped);
         Ok(())
     }

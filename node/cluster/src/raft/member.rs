@@ -41,8 +41,8 @@ use tokio::{
     time,
 };
 
-/// Dedicated Raft threads, so that gateway work never delays a heartbeat.
-const THREADS: usize = 2;
+/// A dedicated Raft thread, so that gateway work never delays Raft. See [`super::long_work`].
+const THREADS: usize = 1;
 
 /// Threads for the connections that carry relayed packets.
 const RELAY_THREADS: usize = 2;

@@ -2,7 +2,8 @@
 //!
 //! - `log`: a member's log, in memory and in its store. `writer` writes it; `meta` defines how IDs
 //!   and votes are stored.
-//! - `machine`: applies the log to the state; snapshots.
+//! - `machine`: applies the log to the state; snapshots. `long_work`: keeps that from delaying
+//!   Raft.
 //! - `window`, `proposer`: the proposals of this process, until they are applied here.
 //! - `transport`: RPC between members. `liveness`: keeps connections open, and probes them.
 //!   `state_stream`: carries state that is replicated outside the log.
@@ -39,6 +40,7 @@ mod copies;
 mod copy_guard;
 mod election;
 mod liveness;
+mod long_work;
 mod measurements;
 mod recovery;
 // Public items in modules with this attribute exist only for `testing`.

@@ -6,7 +6,7 @@ use super::{
     error::MemberCallError,
     server::RpcHandler,
 };
-use crate::raft::types::RaftNode;
+use crate::raft::{long_work, types::RaftNode};
 use evergate_proto::forward::{
     CallReply, CallRequest,
     forward_client::ForwardClient,
@@ -36,7 +36,7 @@ impl Forward for RpcHandler {
             .forwarded
             .get()
             .ok_or_else(|| Status::unavailable("this member is starting"))?;
-        let reply = handler(caller, request.into_inner()).await;
+        let reply = long_work::drive(handler(caller, request.into_inner())).await;
         Ok(Response::new(reply))
     }
 }

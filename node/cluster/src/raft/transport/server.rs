@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     entry,
+    plaintext::Plaintext,
     raft::{
         CopyKind,
         admission::{EnrolmentError, JoinAdmission, JoinDecision},
@@ -15,6 +16,7 @@ use crate::{
         generation_guard::{GenerationGuard, from_proto},
         lease_heartbeat::LeaseHeartbeats,
         log::LogStore,
+        long_work::{self, LARGE_ENTRY},
         machine::Raft,
         member_list::{KnownMembers, MemberList},
         meta::{candidacy, vote_parts},
@@ -59,7 +61,7 @@ use std::{
 };
 use tokio::{sync::watch, time};
 use tonic::{Request, Response, Status, Streaming};
-use zeroize::{Zeroize, Zeroizing};
+use zeroize::Zeroizing;
 
 evergate_catalog::limits! {
     /// Timeout for a snapshot chunk. Then the connection is considered dead.
@@ -213,13 +215,11 @@ impl RpcHandler {
                 "the batch belongs to another member",
             ));
         }
-        let mut blob = batch.sealed.to_vec();
-        let mut opener = self.opener.lock();
-        let understood = opener
-            .open(BlobKind::Entry, batch.position(), &mut blob)
-            .map(|plain| entry::decode(plain, self.format_version).is_some());
-        drop(opener);
-        blob.zeroize();
+        let mut blob = Plaintext(batch.sealed.to_vec());
+        let plain = (self.opener.lock()).open(BlobKind::Entry, batch.position(), &mut blob.0);
+        let understood = long_work::run(batch.sealed.len() >= LARGE_ENTRY, || {
+            plain.map(|plain| entry::decode(plain, self.format_version).is_some())
+        });
         match understood {
             Ok(true) => Ok(batch),
             Ok(false) => Err(Status::invalid_argument("the batch cannot be decoded")),
