@@ -94,7 +94,10 @@ impl RxWorker {
         while let Some(ready) = shared.wait(&fds, sweep()) {
             self.clock = shared.clock();
             if self.worker == 0 {
-                shared.outer.clear_wakeup();
+                // The inbox follows the mailbox.
+                if ready & (1 << (sockets.len() + 1)) != 0 {
+                    shared.outer.clear_wakeup();
+                }
                 self.drain_inbox(&shared.enter(ThreadRole::In, self.worker));
             }
             let mut inflow = Inflow::Sparse;

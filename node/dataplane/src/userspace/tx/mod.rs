@@ -124,7 +124,8 @@ impl TxWorker {
         }
         while let Some(ready) = shared.wait(&fds, None) {
             self.clock = shared.clock();
-            if self.worker == 0 {
+            // The inbox is the third descriptor.
+            if self.worker == 0 && ready & (1 << 2) != 0 {
                 shared.clear.clear_wakeup();
             }
             let reads = match self.batch(ready & 1 != 0) {
