@@ -79,8 +79,8 @@ impl<T: Clone> RcuTable<T> {
         None
     }
 
-    /// Prefetches the buckets for all these hashes, then their first nodes. For each matching item,
-    /// `first` should prefetch what it points to, and `next` the level after that.
+    /// Prefetches the buckets for all these hashes, then their first nodes. For the first item with
+    /// each hash, `first` should prefetch what it points to, and `next` the level after that.
     pub(crate) fn look_ahead(&self, hashes: &[u32], first: impl Fn(&T), next: impl Fn(&T)) {
         let buckets = self.buckets.load();
         for hash in hashes {
@@ -98,6 +98,8 @@ impl<T: Clone> RcuTable<T> {
                 while let Some(n) = node {
                     if n.hash == *hash {
                         stage(&n.item);
+                        // Each further node would be a cache miss, and a lookup seldom needs one.
+                        break;
                     }
                     node = n.next.as_deref();
                 }
