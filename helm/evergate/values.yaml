@@ -197,6 +197,10 @@ controller:
 # from `helm/build-image --realtime`, which does not start without them.
 realtimeCapabilities: false
 
+# Adds BPF and IPC_LOCK, for config.dataplane.fast_path. They take effect with an image from
+# `helm/build-image --fast-path`, which does not start without them.
+fastPathCapabilities: false
+
 # A container that tells the other members at once when the member's dies. Without it, they wait for
 # its lease. See docs/how-to/fencer.md.
 fencer:

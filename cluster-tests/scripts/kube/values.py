@@ -54,7 +54,7 @@ GOOD = [
             "config": {
                 "member": {"ike_port": 1500, "listen_tcp": True, "outer_interface": "bond0"},
                 "cluster": {"lease": "2s"},
-                "dataplane": {"mtu": 1300, "link_devices": ["bond0"]},
+                "dataplane": {"mtu": 1300, "fast_path": ["bond0"]},
                 "limits": {"half_open": 1000000},
             },
             "certificates": {"provider": "cert-manager"},

@@ -2,7 +2,7 @@
 //! peer, and then returns. Another member takes over its tunnel, and the former owner does not
 //! interfere.
 
-use crate::cluster_takeover::start_with_packet_sockets;
+use crate::cluster_takeover::start_on_fast_path;
 use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, OneWay, Pace, Trio, host};
@@ -110,10 +110,10 @@ fn a_member_that_was_stopped_and_goes_on_says_nothing_any_more() -> Result<()> {
     stop_and_go_on(start()?)
 }
 
-/// Packet sockets bypass the IP output chains.
+/// AF_XDP bypasses the dead-man switch.
 #[test]
-fn a_member_with_packet_sockets_that_was_stopped_says_nothing_either() -> Result<()> {
-    stop_and_go_on(start_with_packet_sockets()?)
+fn a_member_on_the_fast_path_that_was_stopped_says_nothing_either() -> Result<()> {
+    stop_and_go_on(start_on_fast_path(Esp::Plain)?)
 }
 
 /// Most nftables files start with `flush ruleset`, and the dead-man switch consists of nftables

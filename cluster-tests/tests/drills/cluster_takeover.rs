@@ -28,12 +28,16 @@ fn start(esp: Esp) -> Result<Trio> {
     Trio::start(PACE, esp, &[Gateway::usual()], |_| {})
 }
 
-/// Members whose plain ESP goes by packet sockets.
-pub(crate) fn start_with_packet_sockets() -> Result<Trio> {
-    Trio::start(PACE, Esp::Plain, &[Gateway::usual()], |connection| {
+/// Members that use the fast path on both sides, and serve metrics.
+pub(crate) fn start_on_fast_path(esp: Esp) -> Result<Trio> {
+    let mut trio = Trio::unstarted_at(PACE, esp, Gateway::usual(), |connection| {
         connection.plane = Plane::Userspace;
-        connection.dataplane = "link_devices = [\"up0\"]\n";
-    })
+        connection.dataplane = "fast_path = [\"up0\"]\nfast_path_inner = [\"in0\"]\n";
+    })?;
+    trio.configure_all("cluster", "conntrack_sync = false")?;
+    trio.serve_metrics()?;
+    trio.start_members(&[])?;
+    Ok(trio)
 }
 
 fn up(trio: &mut Trio, by: By) -> Result<Spis> {
@@ -102,8 +106,22 @@ fn the_tunnel_outlives_the_active_member_ten_times() -> Result<()> {
 }
 
 #[test]
-fn the_tunnel_outlives_its_member_by_packet_sockets_too() -> Result<()> {
-    kills(start_with_packet_sockets()?, By::Peer, 4, |_| Ok(()))
+fn the_tunnel_outlives_its_member_on_the_fast_path_too() -> Result<()> {
+    kills(start_on_fast_path(Esp::InUdp)?, By::Peer, 4, |trio| {
+        let (active, flow) = (trio.active(G)?, trio.traffic(V4, 2)?);
+        for (interface, side) in [("up0", "outer"), ("in0", "inner")] {
+            for direction in ["in", "out"] {
+                let labels =
+                    format!("interface={interface:?},side={side:?},direction={direction:?}");
+                trio.has_metric(
+                    active,
+                    &format!("fast_path_packets_total{{{labels}}}"),
+                    50.0..,
+                )?;
+            }
+        }
+        flow.stop().has_no_duplicate()
+    })
 }
 
 #[test]
@@ -224,8 +242,8 @@ fn a_drained_member_loses_no_plain_esp_either() -> Result<()> {
 }
 
 #[test]
-fn a_drained_member_loses_nothing_of_packet_sockets() -> Result<()> {
-    drains(start_with_packet_sockets()?, V4)
+fn a_drained_member_loses_nothing_on_the_fast_path() -> Result<()> {
+    drains(start_on_fast_path(Esp::Plain)?, V4)
 }
 
 /// The gateway moves faster than neighbour and relay entries expire.

@@ -64,6 +64,7 @@ mod eap;
 mod encrypted_dns;
 mod entitlement;
 mod establish;
+mod fast_path;
 #[path = "../field/mod.rs"]
 mod field;
 mod flood;
@@ -83,7 +84,6 @@ mod kernel_peer;
 mod kernel_plane;
 mod key_exchange;
 mod kubernetes_controller;
-mod link_devices;
 mod liveness;
 mod manual;
 mod metrics;

@@ -132,7 +132,7 @@ those.
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL], add: [NET_ADMIN, NET_RAW, NET_BIND_SERVICE{{ if .Values.realtimeCapabilities }}, SYS_NICE, IPC_LOCK{{ end }}]}
+  capabilities: {drop: [ALL], add: [NET_ADMIN, NET_RAW, NET_BIND_SERVICE{{ if .Values.realtimeCapabilities }}, SYS_NICE{{ end }}{{ if .Values.fastPathCapabilities }}, BPF{{ end }}{{ if or .Values.realtimeCapabilities .Values.fastPathCapabilities }}, IPC_LOCK{{ end }}]}
 {{- end }}
 
 {{/* The resources of a container that opens /dev/net/tun. Takes the root and its other resources. */}}

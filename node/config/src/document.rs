@@ -231,6 +231,9 @@ impl Validator<'_> {
             users,
         };
         radius::name_only_group(&mut policy);
+        if let Some(dataplane) = &file.dataplane {
+            self.fast_path(dataplane, &policy, cluster.as_ref());
+        }
         // A faulty connection may be the one that names a group.
         let is_whole = !self.has_errors() && !self.lacks_stored_values();
         if is_whole && present_tables.contains(PolicyTable::Connections) {

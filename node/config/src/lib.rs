@@ -31,6 +31,7 @@ mod document;
 pub mod edit;
 mod empty_lists;
 mod exporter;
+pub mod fast_path;
 mod files;
 mod policy_tables;
 mod private_key;

@@ -76,6 +76,20 @@ const FAMILIES: [c_int; 5] = [
     libc::AF_PACKET,
 ];
 
+/// The commands of `bpf(2)` that change an entry of a map, delete one, and attach a program.
+const BPF_COMMANDS: [c_int; 3] = [2, 3, 28];
+
+/// What a process does with XDP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum XdpUse {
+    /// Nothing.
+    Never,
+    /// It opens AF_XDP sockets, and uses the programs and maps that it already has.
+    Attach,
+    /// It or its children also load programs.
+    Load,
+}
+
 /// The bits of a socket's type that are not flags.
 const TYPE_MASK: u64 = 0xf;
 
@@ -87,9 +101,28 @@ type Denied = BTreeMap<c_long, Vec<SeccompRule>>;
 /// # Errors
 /// If the kernel or this architecture has no seccomp filters.
 pub fn deny_unneeded() -> io::Result<()> {
+    deny_unneeded_except(XdpUse::Never)
+}
+
+/// Like [`deny_unneeded`], but leaves the calls for this use of XDP.
+///
+/// # Errors
+/// As for [`deny_unneeded`].
+pub fn deny_unneeded_except(xdp: XdpUse) -> io::Result<()> {
     let mut denied = always(UNNEEDED);
-    let foreign = FAMILIES.map(|family| (0, SeccompCmpOp::Ne, family));
-    denied.insert(libc::SYS_socket, vec![rule(foreign)?]);
+    let other_than = |value: c_int| (0, SeccompCmpOp::Ne, value);
+    match xdp {
+        XdpUse::Never => {}
+        XdpUse::Attach => {
+            denied.insert(libc::SYS_bpf, vec![rule(BPF_COMMANDS.map(other_than))?]);
+        }
+        XdpUse::Load => {
+            denied.remove(&libc::SYS_bpf);
+        }
+    }
+    let families = FAMILIES.into_iter();
+    let families = families.chain((xdp != XdpUse::Never).then_some(libc::AF_XDP));
+    denied.insert(libc::SYS_socket, vec![rule(families.map(other_than))?]);
     // Without `CAP_SYS_ADMIN`, every other namespace needs this one.
     let bit = SeccompCmpOp::MaskedEq(libc::CLONE_NEWUSER.unsigned_abs().into());
     let new_user = rule([(0, bit, libc::CLONE_NEWUSER)])?;
@@ -126,7 +159,7 @@ fn always(calls: &[c_long]) -> Denied {
 
 /// A rule that matches if all arguments, each given by its position, satisfy their comparison with
 /// a value.
-fn rule<const N: usize>(all: [(u8, SeccompCmpOp, c_int); N]) -> io::Result<SeccompRule> {
+fn rule(all: impl IntoIterator<Item = (u8, SeccompCmpOp, c_int)>) -> io::Result<SeccompRule> {
     let conditions = all.into_iter().map(|(position, comparison, value)| {
         let value = value.unsigned_abs().into();
         SeccompCondition::new(position, SeccompCmpArgLen::Dword, comparison, value)

@@ -22,9 +22,11 @@ pub struct PlaneConfig {
     pub tcp_connections_per_address: usize,
     /// Addresses that many peers share. They are exempt from the per-address limit.
     pub shared_addresses: Vec<IpNet>,
-    /// Interfaces on which the user-space plane uses packet sockets for plain ESP. This is faster,
-    /// and bypasses IP firewall rules.
-    pub link_devices: Vec<String>,
+    /// Interfaces on which the user-space plane exchanges ESP by AF_XDP. This is faster, and
+    /// bypasses the host's firewall.
+    pub fast_path: Vec<String>,
+    /// Interfaces on which it exchanges the packets of tunnels in the same way.
+    pub fast_path_inner: Vec<String>,
     /// Capacity of the event queue.
     pub event_queue: usize,
     /// Threads in each direction that packets are spread over, by flow; at least 1 and at most
@@ -50,7 +52,8 @@ impl Default for PlaneConfig {
             tcp_connections: 4096,
             tcp_connections_per_address: 64,
             shared_addresses: Vec::new(),
-            link_devices: Vec::new(),
+            fast_path: Vec::new(),
+            fast_path_inner: Vec::new(),
             event_queue: 4096,
             workers: std::thread::available_parallelism()
                 .map_or(1, |n| n.get().min(MAX_DEFAULT_WORKERS)),

@@ -9,7 +9,7 @@ use std::{
 /// virtual gateway share one gate.
 ///
 /// The gate does not provide fencing: the process may be suspended between the check and the send.
-/// The dead-man switch blocks such late packets.
+/// The dead-man switch blocks such late packets, or on the fast path a deadline for the send call.
 #[derive(Debug)]
 pub struct Gate(AtomicU64);
 
@@ -58,6 +58,14 @@ impl Gate {
         let _ = self
             .0
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, unless_shut);
+    }
+
+    /// The time on the boot-time clock at which the gate closes; [`Duration::MAX`] if never.
+    pub(crate) fn deadline(&self) -> Duration {
+        match self.0.load(Ordering::Acquire) {
+            u64::MAX => Duration::MAX,
+            until => Duration::from_micros(until),
+        }
     }
 
     /// Whether the gate is open at a time on the boot-time clock.

@@ -26,7 +26,8 @@ pub use activity::{ActivityMarker, InboundActivity};
 pub use config::{MAX_WORKERS, PlaneConfig};
 pub use contract::{
     Activation, Capabilities, ChildSa, ChildStats, DataPlane, DropReason, Drops, Encapsulation,
-    LastPackets, OuterEndpoints, PlaneError, PlaneEvent, StandbyPlane, Totals,
+    FastPathObstacles, FastPathStatus, LastPackets, OuterEndpoints, PlaneError, PlaneEvent,
+    StandbyPlane, Totals,
 };
 pub use directory::{
     Detour, Directory, Diversion, GatewayQueue, ListedChild, ListedTraffic, ReturnPaths, Via,
@@ -39,5 +40,5 @@ pub use tap::{
     CAPTURE_QUEUE, CAPTURE_QUEUE_BYTES, Capture, CaptureFilter, Frame, FrameNote, MAX_CAPTURES,
     TapSide,
 };
-pub use userspace::Userspace;
+pub use userspace::{FastPathPrograms, Userspace};
 pub use xfrm::Xfrm;

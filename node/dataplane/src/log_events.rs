@@ -12,11 +12,11 @@ evergate_catalog::events! {
     /// At shutdown, the data plane could not stop its threads or remove its kernel state.
     /// Remedy: Start the member again, which removes what was left.
     ERROR PlaneStopFailed = "plane-stop-failed",
-    /// ESP without UDP encapsulation uses packet sockets on these interfaces.
-    INFO PacketSocketsUsed = "packet-sockets-used",
-    /// The data plane could not read the host's addresses, and keeps its previous list.
-    /// Remedy: If the warning persists, restart the member.
-    WARN LocalAddressesStale = "local-addresses-stale",
+    /// The fast path is attached to an interface, in this mode and with this many queues.
+    INFO FastPathAttached = "fast-path-attached",
+    /// An interface cannot use the fast path, or its inner side, so packets take the ordinary path.
+    /// Remedy: Remove the cause that the message names. A missing capability needs a restart.
+    WARN FastPathUnavailable = "fast-path-unavailable",
     /// The routes of Child SAs could not be updated.
     /// Remedy: Run `ctl doctor`, and look at `ip rule` and table 220.
     WARN ChildRoutesFailed = "child-routes-failed",

@@ -1,16 +1,16 @@
 //! System calls that the standard library has no safe wrapper for: datagram batches with control
-//! messages, and the TUN ioctl.
+//! messages, the TUN ioctl, BPF and AF_XDP.
 //!
 //! This module and its submodules contain all of the crate's unsafe code.
 #![allow(unsafe_code)]
 
-mod fanout;
-mod ring;
+mod bpf;
+mod deadline;
+mod xsk;
 
-use evergate_host::sys::{check, link_address, socklen};
+pub(crate) use bpf::{Map, MapKind, Program, XdpLink, XdpMode};
+use evergate_host::sys::{check, socklen};
 pub(crate) use evergate_host::sys::{option, set_option, set_option_bytes};
-pub(crate) use fanout::Fanout;
-pub(crate) use ring::{Frames, RING_BATCH, RxRing};
 use socket2::SockAddr;
 use std::{
     io, mem,
@@ -18,6 +18,7 @@ use std::{
     os::fd::{AsRawFd, BorrowedFd},
     ptr,
 };
+pub(crate) use xsk::{Frames, MAX_FRAME, RING_BATCH, Receiver, Sender};
 
 /// Datagrams in one system call.
 pub(crate) const BATCH: usize = 32;
@@ -107,20 +108,12 @@ fn low_half(flags: i32) -> [u8; 2] {
     u16::from_le_bytes([bytes[0], bytes[1]]).to_ne_bytes()
 }
 
-/// Lets a packet socket receive packets of this Ethernet type from this interface, and from no
-/// other.
-pub(crate) fn bind_link(fd: BorrowedFd<'_>, ethertype: u16, device: u32) -> io::Result<()> {
-    let address = link_address(ethertype, device, [0; 6])?;
-    // SAFETY: the pointer is to a live address of the stated length.
-    check(unsafe { libc::bind(fd.as_raw_fd(), address.as_ptr().cast(), address.len()) }).map(|_| ())
-}
-
 /// A datagram that came in.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Received {
     /// Length in bytes.
     pub(crate) len: usize,
-    /// Source address; unspecified if a packet socket received it.
+    /// Source address.
     pub(crate) remote: SocketAddr,
     /// The datagram's destination address.
     pub(crate) local: Option<IpAddr>,
@@ -235,9 +228,6 @@ impl RecvBatch {
     }
 
     fn remote(&self, i: usize, len: libc::socklen_t) -> Option<SocketAddr> {
-        if libc::c_int::from(self.names[i].ss_family) == libc::AF_PACKET {
-            return Some(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0));
-        }
         // SAFETY: `SockAddrStorage` has the layout of sockaddr_storage, which the kernel filled up
         // to `len`; the rest is initialised. socket2 looks at the family before it reads more.
         let address = unsafe {
@@ -300,15 +290,6 @@ fn control_messages(header: &libc::msghdr) -> ControlMessages {
     cmsgs
 }
 
-/// The destination of a datagram.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum SendTarget {
-    /// To a host.
-    Host(SocketAddr),
-    /// A neighbour reached through a packet socket: Ethernet type, interface and link address.
-    Neighbour(u16, u32, [u8; 6]),
-}
-
 /// A datagram to be sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outgoing<'a> {
@@ -317,7 +298,7 @@ pub(crate) struct Outgoing<'a> {
     /// Bytes sent before the payload.
     pub(crate) prefix: &'a [u8],
     /// The destination.
-    pub(crate) to: SendTarget,
+    pub(crate) to: SocketAddr,
     /// Source address; unspecified lets the kernel choose.
     pub(crate) from: IpAddr,
     /// Traffic class of its IP header; `None` for the socket's.
@@ -350,10 +331,7 @@ fn send_up_to<const N: usize>(
     let mut control: [ControlBuffer; N] = [[0; 16]; N];
     let mut names: [Option<SockAddr>; N] = [const { None }; N];
     for (i, message) in messages.iter().take(count).enumerate() {
-        let name = names[i].insert(match message.to {
-            SendTarget::Host(host) => SockAddr::from(host),
-            SendTarget::Neighbour(ethertype, device, mac) => link_address(ethertype, device, mac)?,
-        });
+        let name = names[i].insert(SockAddr::from(message.to));
         for (vector, bytes) in vectors[i].iter_mut().zip([message.prefix, message.data]) {
             vector.iov_base = bytes.as_ptr().cast_mut().cast();
             vector.iov_len = bytes.len();
@@ -370,9 +348,8 @@ fn send_up_to<const N: usize>(
         writer.source(message.from);
         // Zero is the class of every socket. Without this message, the kernel need not allocate
         // memory for the control messages of an IPv4 datagram.
-        let class = message.traffic_class.filter(|&class| class != 0);
-        if let (Some(class), SendTarget::Host(host)) = (class, message.to) {
-            writer.traffic_class(host.is_ipv4(), class);
+        if let Some(class) = message.traffic_class.filter(|&class| class != 0) {
+            writer.traffic_class(message.to.is_ipv4(), class);
         }
         if let Some(size) = message.segment.and_then(|size| u16::try_from(size).ok()) {
             writer.put(libc::SOL_UDP, libc::UDP_SEGMENT, size);
@@ -497,7 +474,7 @@ mod tests {
         let message = |data, class| Outgoing {
             data,
             prefix: &[0; 4],
-            to: SendTarget::Host(server.local_addr().unwrap()),
+            to: server.local_addr().unwrap(),
             from,
             segment: None,
             traffic_class: Some(class),
@@ -555,7 +532,7 @@ mod tests {
         let message = Outgoing {
             data: &[7; 2500],
             prefix: &[],
-            to: SendTarget::Host(server.local_addr().unwrap()),
+            to: server.local_addr().unwrap(),
             from: client.local_addr().unwrap().ip(),
             segment: Some(1000),
             traffic_class: None,

@@ -68,7 +68,7 @@ impl PrefixPolicy {
 }
 
 /// Merges these entries into one policy per prefix.
-pub(crate) fn prefix_policies(entries: &[ProtectedPrefix]) -> PrefixMap<PrefixPolicy> {
+pub fn prefix_policies(entries: &[ProtectedPrefix]) -> PrefixMap<PrefixPolicy> {
     let mut all = PrefixMap::default();
     for (prefix, policy) in entries.iter().map(PrefixPolicy::of) {
         let together = all

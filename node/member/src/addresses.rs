@@ -6,7 +6,7 @@ use crate::{
     routed::{RoutedAddresses, is_routed},
     translation::Translation,
 };
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use evergate_catalog::log;
 use evergate_host::{
     ANNOUNCEMENTS, AddressSide, AddressUse, Addresses, AddressesConfig, Announcer, AssignedAddress,
@@ -87,14 +87,11 @@ pub(crate) struct ClusterAddressing {
 /// moves.
 ///
 /// # Errors
-/// If netlink or packet sockets are unavailable; if addresses move and nf_tables is unavailable; or
-/// if the switch cannot see traffic leaving one of the `links`, the interfaces that use packet
-/// sockets.
+/// If netlink or packet sockets are unavailable, or if addresses move and nf_tables is unavailable.
 pub(crate) fn open(
     config: AddressesConfig,
     translation: Translation,
     gateway_links: GatewayLinks,
-    links: &[String],
     policy: &Policy,
     alone: bool,
     cluster: Option<ClusterAddressing>,
@@ -111,7 +108,6 @@ pub(crate) fn open(
             devices.insert(name.to_string_lossy().into_owned());
         }
     }
-    let unseen = links.iter().find(|link| !devices.contains(*link)).cloned();
     let guarded: Vec<_> = addresses(policy).map(|n| n.addr()).collect();
     let config = DeadManConfig {
         table: TABLE.to_owned(),
@@ -122,17 +118,6 @@ pub(crate) fn open(
     let switch = (!alone || !guarded.is_empty())
         .then(|| install(&config, &guarded).context("cannot create the dead-man switch"))
         .transpose()?;
-    if let Some(switch) = switch.as_ref().filter(|_| !links.is_empty()) {
-        ensure!(
-            switch.guards_packet_sockets(),
-            "link_devices: this kernel cannot filter what packet sockets send (needs Linux 5.16), so a frozen member could still send after a takeover"
-        );
-        if let Some(link) = unseen {
-            bail!(
-                "link_devices: no address of a virtual gateway is on {link}, so the dead-man switch could not stop a frozen member from sending there"
-            );
-        }
-    }
     let announcer = Announcer::open().context("cannot announce addresses")?;
     // Not before the switch is ours: the routes that are there may be a running member's.
     let reception = cluster.as_ref().and_then(|c| c.reception.as_ref());

@@ -2,9 +2,11 @@
 //! from this member's settings and from what the other members have reported.
 
 use evergate_cluster::Replica;
-use evergate_config::Config;
+use evergate_config::{Config, fast_path};
+use evergate_dataplane::FastPathObstacles;
 use evergate_gateway::service::ServiceParts;
 use evergate_host::guard::{GuardRules, GuardedPort};
+use evergate_ike::policy::Policy;
 use evergate_state::MemberPorts;
 use ipnet::IpNet;
 use std::{
@@ -85,6 +87,7 @@ impl GuardSettings {
             }
             last = Some(rules.clone());
             let plane = parts.plane.clone();
+            plane.restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
             // This fails only while the runtime shuts down.
             let _ = spawn_blocking(move || plane.guard(&rules)).await;
             sleep(PAUSE).await;
@@ -136,6 +139,15 @@ impl GuardSettings {
             addresses,
         };
         all.into_iter().map(guarded).collect()
+    }
+}
+
+/// Returns what a policy has that the fast path would bypass. A member's own file is checked for
+/// this, but the cluster's policy may differ from that file.
+pub(crate) fn fast_path_obstacles(policy: &Policy) -> FastPathObstacles {
+    FastPathObstacles {
+        outer: fast_path::outer_obstacle(policy),
+        inner: fast_path::inner_obstacle(policy),
     }
 }
 

@@ -110,7 +110,8 @@ impl<'a> LinuxMachine<'a> {
             tcp_connections: config.limits.tcp_connections,
             tcp_connections_per_address: config.limits.tcp_connections_per_address,
             shared_addresses: config.limits.shared_addresses.clone(),
-            link_devices: config.dataplane.link_devices.clone(),
+            fast_path: config.dataplane.fast_path_outer(),
+            fast_path_inner: config.dataplane.fast_path_inner.clone(),
             ..usual
         }
     }
@@ -140,7 +141,8 @@ impl Machine for LinuxMachine<'_> {
         let settings = self.plane_config();
         Ok(match self.config.dataplane.kind {
             PlaneKind::Userspace => {
-                let (plane, events) = Userspace::start(settings)?;
+                let programs = Arc::clone(&self.privileges.fast_path);
+                let (plane, events) = Userspace::start_with(settings, programs)?;
                 (plane, events)
             }
             PlaneKind::Xfrm => {
@@ -181,7 +183,6 @@ impl Machine for LinuxMachine<'_> {
             inner_interface: self.member.inner_interface.clone(),
             origin: AddressesConfig::ORIGIN,
         };
-        let links = &self.config.dataplane.link_devices;
         let translation = Translation::open(self.member, &self.config.dataplane, policy)?;
         let places = self.gateway_links.clone();
         let routed = self
@@ -197,15 +198,8 @@ impl Machine for LinuxMachine<'_> {
             reception: relays_esp.then(|| (protection(self.config), ports)),
         });
         let renewals = Addresses::open(addresses.clone())?;
-        let (manager, switch) = addresses::open(
-            addresses,
-            translation,
-            places,
-            links,
-            policy,
-            alone,
-            cluster,
-        )?;
+        let (manager, switch) =
+            addresses::open(addresses, translation, places, policy, alone, cluster)?;
         let switch = match (switch.map(|switch| self.bequeath(switch)), routed) {
             (Some(switch), Some(routed)) => Some(routed.follow(switch, renewals)?),
             (switch, _) => switch,

@@ -5,13 +5,15 @@ use evergate_catalog::log;
 use evergate_config::RealtimeSetting;
 use evergate_config::{Config, HookMode, MemberTable};
 use evergate_confinement::{
-    HookLauncher, HookRules, Launcher, calls,
+    HookLauncher, HookRules, Launcher,
+    calls::{self, XdpUse},
     capabilities::{
         Capability::{self, *},
         keep_only, without_overrides,
     },
     files,
 };
+use evergate_dataplane::FastPathPrograms;
 use nix::unistd::geteuid;
 use std::{
     fs::{self, DirBuilder, File},
@@ -48,6 +50,8 @@ pub struct Privileges {
     pub(crate) resolver: Option<Launcher>,
     /// Other programs that had the IKE ports. A confined process cannot see them.
     pub(crate) port_holders: Vec<String>,
+    /// The XDP programs, which a confined process cannot load.
+    pub(crate) fast_path: Arc<FastPathPrograms>,
     capabilities: Vec<Capability>,
     landlock: io::Result<()>,
     seccomp: io::Result<()>,
@@ -78,8 +82,16 @@ impl Privileges {
         let read = read_again(config, &secrets);
         let changed = [with_contents(&written), sockets.clone()].concat();
         wanted.extend(without_overrides(|| for_files(&read, &changed))?);
+        let plane = &config.dataplane;
+        let interfaces = plane.fast_path_outer().len() + plane.fast_path_inner.len();
+        let fast_path = Arc::new(FastPathPrograms::load(interfaces));
+        // The buffers of an interface are locked whenever it appears.
+        wanted.extend((interfaces > 0).then_some(CAP_IPC_LOCK));
         let capabilities = keep_only(&wanted)?;
-        let seccomp = calls::deny_unneeded();
+        let seccomp = calls::deny_unneeded_except(match interfaces {
+            0 => XdpUse::Never,
+            _ => XdpUse::Attach,
+        });
 
         let file = config.file.as_deref().map(path::absolute).transpose()?;
         let rules = HookRules::new([secrets, state].concat(), &member.hook_dirs)
@@ -96,6 +108,7 @@ impl Privileges {
             hooks: hooks(member.hooks, launcher.clone(), rules, lack),
             resolver: launcher.filter(|_| has_tools),
             port_holders,
+            fast_path,
             capabilities,
             landlock,
             seccomp,
@@ -123,6 +136,7 @@ impl Privileges {
             hooks: HookLauncher::Refused("this member is an arbiter".to_owned()),
             resolver: None,
             port_holders: Vec::new(),
+            fast_path: Arc::new(FastPathPrograms::load(0)),
             capabilities: keep_only(wanted.as_slice())?,
             landlock: files::write_only(&state, &[]),
             seccomp: calls::deny_unneeded().and_then(|()| calls::deny_programs()),
@@ -184,11 +198,14 @@ pub fn reduce_for_parent() -> io::Result<()> {
         CAP_DAC_OVERRIDE,
         CAP_DAC_READ_SEARCH,
     ];
-    // To shrink the bounding set, and to see which programs hold the ports.
-    let at_start = [CAP_SETPCAP, CAP_SYS_PTRACE];
-    keep_only(&[&NETWORK[..], &sometimes, &at_start].concat())?;
+    // To shrink the bounding set, to see which programs hold the ports, and to load XDP programs.
+    let at_start = [CAP_SETPCAP, CAP_SYS_PTRACE, CAP_BPF];
+    let left = keep_only(&[&NETWORK[..], &sometimes, &at_start].concat())?;
     // The member reports a kernel without filters.
-    let _ = calls::deny_unneeded();
+    let _ = calls::deny_unneeded_except(match left.contains(&CAP_BPF) {
+        true => XdpUse::Load,
+        false => XdpUse::Never,
+    });
     Ok(())
 }
 

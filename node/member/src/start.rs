@@ -13,7 +13,7 @@ use crate::{
     failure,
     fencer::{FencerKeeper, FencerSource},
     gateways::Gateways,
-    guard::GuardSettings,
+    guard::{GuardSettings, fast_path_obstacles},
     health::Health,
     hooks::MemberHooks,
     kernel::LinuxMachine,
@@ -169,6 +169,7 @@ pub async fn start_on(
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     protect(&context);
     let parts = &context.gateways.parts;
+    (parts.plane).restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
     (parts.plane).guard(&GuardSettings::of(config).rules(parts, &[]));
     let settings = config.cluster.as_ref();
     let streams = machine.streams(&context.replica, parts, own.process.edges.clone());

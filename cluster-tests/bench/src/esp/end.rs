@@ -108,7 +108,7 @@ pub(super) fn run(options: &EndOptions) -> anyhow::Result<()> {
     network(options)?;
     let by_link = options.encap == Encap::Link;
     let (plane, mut events) = Userspace::start(PlaneConfig {
-        link_devices: by_link.then(|| "eg0".to_owned()).into_iter().collect(),
+        fast_path: by_link.then(|| "eg0".to_owned()).into_iter().collect(),
         ..PlaneConfig::default()
     })?;
     // The events need no handling, but their queue must not fill up.

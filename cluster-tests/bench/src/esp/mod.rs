@@ -23,7 +23,7 @@ pub(super) enum Encap {
     Udp,
     /// Directly over IP.
     None,
-    /// Directly over IP, using packet sockets.
+    /// Directly over IP, on the fast path.
     Link,
 }
 

@@ -64,6 +64,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         of_api.map(|text| (Severity::Warning, text)).collect(),
     );
     add(Subject::Kernel, leak_filter_failure(node));
+    add(Subject::Kernel, fast_path_failures(node));
     add(Subject::Link, uplinks(node));
     add(Subject::Streaming, not_streamed(node));
     let failing = node.route_hook_failures().into_values();
@@ -309,6 +310,17 @@ fn refused(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
         (Severity::Warning, text)
     });
     said.collect()
+}
+
+/// Warns of interfaces that are configured for the fast path and do not use it.
+fn fast_path_failures(node: &RunningMember) -> Vec<(Severity, String)> {
+    let all = node.gateways.parts.plane.fast_path().into_iter();
+    let failures = all.filter_map(|status| {
+        let (name, why) = (status.interface, status.failure?);
+        let text = format!("packets on {name} do not take the fast path: {why}");
+        Some((Severity::Warning, text))
+    });
+    failures.collect()
 }
 
 /// Warns if only routes keep protected packets from leaking.

@@ -17,9 +17,8 @@ evergate_catalog::limits! {
     /// Length of a device's name, in bytes. The kernel's limit: IFNAMSIZ without the terminator.
     pub(crate) const MAX_DEVICE_NAME: usize = 15;
 
-    /// Interfaces with packet sockets. Each has two sockets for each worker, with 2 MiB of the
-    /// kernel's memory each.
-    const MAX_LINK_DEVICES: usize = 16;
+    /// Interfaces on each side of the fast path. Each queue of theirs locks 5 MiB of memory.
+    const MAX_FAST_PATH_DEVICES: usize = 16;
 }
 
 /// Maximum number of `management_ports`. A member has five ports besides.
@@ -52,10 +51,17 @@ table! {
         #[absent("one for each CPU, at most 16")]
         #[range(numbers(1..=MAX_PLANE_WORKERS))]
         workers: Option<usize>,
-        /// User space only: Ethernet interfaces on which plain ESP uses packet sockets, which needs
-        /// much less CPU time. IP firewall rules do not see these packets. See
-        /// [operations](../how-to/data-planes.md#plain-esp-by-packet-sockets).
-        #[range(items(0..=MAX_LINK_DEVICES))]
+        /// User space only: outer Ethernet interfaces on which ESP, plain and in UDP, takes the
+        /// [fast path](../how-to/data-planes.md#the-fast-path) by AF_XDP. That needs much less CPU
+        /// time. The host's firewall does not see these packets.
+        #[range(items(0..=MAX_FAST_PATH_DEVICES))]
+        fast_path: Vec<String>,
+        /// Inner Ethernet interfaces on which the packets of tunnels take the fast path too. **They
+        /// bypass the host's firewall and NAT.** Needs `fast_path`.
+        #[range(items(0..=MAX_FAST_PATH_DEVICES))]
+        fast_path_inner: Vec<String>,
+        /// The former name of `fast_path`.
+        #[range(items(0..=MAX_FAST_PATH_DEVICES))]
         link_devices: Vec<String>,
         /// [Firewall mark](#marks) for outer packets, which exempts them from the routes into the
         /// tunnel; not 0. With a mask, only those bits are checked and children may set the others
@@ -84,6 +90,13 @@ table! {
         management_ports: Vec<NonZeroU16>,
         /// Link-local and cloud metadata addresses that packets out of tunnels may reach.
         allow_link_local: Vec<IpNet>,
+    }
+}
+
+impl DataplaneTable {
+    /// The outer interfaces of the fast path, under the key's present and former name.
+    pub fn fast_path_outer(&self) -> Vec<String> {
+        [&self.fast_path[..], &self.link_devices[..]].concat()
     }
 }
 
@@ -117,16 +130,6 @@ impl Validator<'_> {
         }
         if plane.kind == PlaneKind::Xfrm && member.is_some_and(|m| m.listen_tcp) {
             let what = "kind is xfrm, but listen_tcp is set: the kernel's data plane has no TCP";
-            self.error(span.clone(), what);
-        }
-        if plane.kind == PlaneKind::Xfrm && !plane.link_devices.is_empty() {
-            let what = "kind is xfrm, but link_devices is set: the kernel's data plane has no packet sockets";
-            self.error(span.clone(), what);
-        }
-        for name in plane.link_devices.iter().filter(|name| !is_device(name)) {
-            let what = format!(
-                "link_devices: {name:?} is not the name of a device, expected up to {MAX_DEVICE_NAME} characters"
-            );
             self.error(span.clone(), what);
         }
         if !is_device(&plane.tun) {

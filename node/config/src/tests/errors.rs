@@ -213,12 +213,12 @@ fn wrong_documents_are_refused_where_they_are_wrong() {
             "1:1: error: tun is not the name of a device, expected up to 15 characters",
         ),
         (
-            "[dataplane]\nlink_devices = ['eth0', 'a/b']",
-            "1:1: error: link_devices: \"a/b\" is not the name of a device, expected up to 15 characters",
+            "[dataplane]\nfast_path = ['eth0', 'a/b']",
+            "1:1: error: fast_path: \"a/b\" is not the name of a device, expected up to 15 characters",
         ),
         (
-            "[dataplane]\nkind = 'xfrm'\nlink_devices = ['eth0']",
-            "1:1: error: kind is xfrm, but link_devices is set: the kernel's data plane has no packet sockets",
+            "[dataplane]\nkind = 'xfrm'\nfast_path = ['eth0']",
+            "1:1: error: kind is xfrm, but fast_path is set: the kernel's data plane has no fast path",
         ),
         (
             "[limits]\nhalf_open_timeout = '0'",

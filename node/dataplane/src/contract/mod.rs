@@ -7,6 +7,7 @@ mod child;
 mod drops;
 mod error;
 mod event;
+mod fast_path;
 mod standby;
 mod stats;
 
@@ -16,6 +17,7 @@ pub use drops::{DropReason, Drops};
 pub use error::PlaneError;
 pub(crate) use error::refused;
 pub use event::PlaneEvent;
+pub use fast_path::{FastPathObstacles, FastPathStatus};
 pub use standby::{Activation, StandbyPlane};
 pub use stats::{ChildStats, LastPackets, Totals};
 
@@ -171,6 +173,16 @@ pub trait DataPlane: Send + Sync {
     /// unchanged. A failure shows in [`DataPlane::leak_filter_failure`].
     fn guard(&self, rules: &GuardRules) {
         let _ = rules;
+    }
+
+    /// Leaves the packets of a side to the kernel for as long as that side has an obstacle.
+    fn restrict_fast_path(&self, obstacles: FastPathObstacles) {
+        let _ = obstacles;
+    }
+
+    /// Returns the state of each interface that is configured for the fast path.
+    fn fast_path(&self) -> Vec<FastPathStatus> {
+        Vec::new()
     }
 
     /// Sets the interfaces of route-based tunnels. Replaces the previous ones, including those left

@@ -13,23 +13,18 @@
 //!
 //! **Several workers** each have their own sockets, except for the IKE port. The choice of worker
 //! depends only on a packet's source (and destination), so a peer's packets stay in order. The
-//! kernel distributes packets for the NAT port and for packet sockets; for plain ESP each raw
-//! socket has a filter.
+//! kernel distributes packets for the NAT port; for plain ESP each raw socket has a filter.
 
-mod packet;
 mod steering;
-
-pub(crate) use packet::ethertype;
 
 use crate::{
     PlaneConfig, PlaneError,
-    sockets::steering::{RxShard, fanout_program},
-    sys::{self, Fanout, RecvBatch, RxRing},
+    sockets::steering::RxShard,
+    sys::{self, RecvBatch},
 };
 use evergate_catalog::log;
 use evergate_esp::protocol::WESP;
-use evergate_host::hop::EthernetDevice;
-use evergate_sync::{Mutex, MutexGuard};
+use evergate_sync::Mutex;
 use netlink_packet_core::Emitable;
 use netlink_packet_xfrm as xfrm;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -72,8 +67,6 @@ pub(crate) enum SocketRole {
     Nat,
     /// ESP directly over IP.
     Esp,
-    /// ESP directly over IP, through a packet socket on this interface.
-    Link(u32),
     /// WESP directly over IP (RFC 5840).
     Wesp,
 }
@@ -118,8 +111,6 @@ pub(crate) struct OuterSocket {
     gso: AtomicBool,
     /// Whether errors are reported through the error queue.
     queues_errors: bool,
-    /// A packet socket's receive ring.
-    ring: Option<Mutex<RxRing>>,
     /// The overflow count that the kernel last reported.
     lost: AtomicU32,
 }
@@ -130,7 +121,6 @@ impl OuterSocket {
         esp: EspHandler,
         ipv4: bool,
         shard: RxShard,
-        devices: &[EthernetDevice],
         config: &PlaneConfig,
     ) -> io::Result<Self> {
         let domain = if ipv4 { Domain::IPV4 } else { Domain::IPV6 };
@@ -139,11 +129,6 @@ impl OuterSocket {
             SocketRole::Nat => (Type::DGRAM, Protocol::UDP, config.nat_port),
             SocketRole::Esp => (Type::RAW, Protocol::from(libc::IPPROTO_ESP), 0),
             SocketRole::Wesp => (Type::RAW, Protocol::from(i32::from(WESP)), 0),
-            SocketRole::Link(index) => {
-                let device = devices.iter().find(|d| d.index == index);
-                let device = device.ok_or(io::ErrorKind::NotFound)?;
-                return Self::open_link(device, ipv4, config);
-            }
         };
         let socket = Socket::new(domain, kind, Some(protocol))?;
         socket.set_mark(config.protection.mark)?;
@@ -173,8 +158,7 @@ impl OuterSocket {
             sets_df: role != SocketRole::Ike && esp == EspHandler::Ours,
             unset_df: Mutex::new(()),
             gso: AtomicBool::new(false),
-            queues_errors: role.is_raw() && (!ipv4 || !config.link_devices.is_empty()),
-            ring: None,
+            queues_errors: role.is_raw() && !ipv4,
             lost: AtomicU32::new(0),
         };
         match (role, esp) {
@@ -187,12 +171,7 @@ impl OuterSocket {
             opened.pass_policies()?;
         }
         if opened.queues_errors {
-            let option = if ipv4 {
-                libc::IP_RECVERR
-            } else {
-                libc::IPV6_RECVERR
-            };
-            sys::set_option(opened.as_fd(), level, option, 1)?;
+            sys::set_option(opened.as_fd(), level, libc::IPV6_RECVERR, 1)?;
         }
         if role.is_raw() && shard.of > 1 {
             opened.socket.attach_filter(&shard.filter(ipv4))?;
@@ -221,30 +200,6 @@ impl OuterSocket {
             self.socket.set_reuse_port(true)?;
         }
         Ok(())
-    }
-
-    /// A packet socket for ESP of one family on an interface.
-    fn open_link(device: &EthernetDevice, ipv4: bool, config: &PlaneConfig) -> io::Result<Self> {
-        let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
-        socket.set_mark(config.protection.mark)?;
-        enlarge(&socket);
-        socket.set_write_timeout(Some(SEND_TIMEOUT))?;
-        // Attach the filter before binding, while the socket receives nothing.
-        socket.attach_filter(&packet::filter(ipv4))?;
-        let ring = RxRing::new(socket.as_fd(), device.mtu as usize)?;
-        sys::bind_link(socket.as_fd(), ethertype(ipv4), device.index)?;
-        Ok(Self {
-            socket,
-            role: SocketRole::Link(device.index),
-            ipv4,
-            port: 0,
-            sets_df: false,
-            unset_df: Mutex::new(()),
-            gso: AtomicBool::new(false),
-            queues_errors: false,
-            ring: Some(Mutex::new(ring)),
-            lost: AtomicU32::new(0),
-        })
     }
 
     /// Makes the kernel's XFRM states process ESP in UDP (RFC 3948) instead of delivering it to
@@ -286,12 +241,6 @@ impl OuterSocket {
         if let Err(error) = option(libc::UDP_GRO, 1) {
             log!(OffloadUnavailable, %error, "UDP receive offload (GRO) is unavailable");
         }
-    }
-
-    /// Returns the socket's receive ring, if it has one. Only one thread reads it.
-    pub(crate) fn ring(&self) -> Option<MutexGuard<'_, RxRing>> {
-        let ring = self.ring.as_ref()?;
-        Some(ring.lock())
     }
 
     /// Returns the number of datagrams lost to overflow since the last call, as reported with this
@@ -345,8 +294,7 @@ impl OuterSocket {
     }
 
     /// Whether the socket has an error queue, which must be drained. On raw IPv6 sockets the kernel
-    /// honours "packet too big" only with one. Elsewhere the queue reports errors that packet
-    /// sockets would not see.
+    /// honours "packet too big" only with one.
     pub(crate) fn queues_errors(&self) -> bool {
         self.queues_errors
     }
@@ -398,14 +346,8 @@ fn enlarge(socket: &Socket) {
 pub(crate) struct SocketSet(Vec<OuterSocket>);
 
 impl SocketSet {
-    fn open(
-        esp: EspHandler,
-        devices: &[EthernetDevice],
-        shard: RxShard,
-        config: &PlaneConfig,
-    ) -> Result<Self, PlaneError> {
-        let links = devices.iter().map(|device| SocketRole::Link(device.index));
-        let usual: Vec<_> = esp.roles().iter().copied().chain(links).collect();
+    fn open(esp: EspHandler, shard: RxShard, config: &PlaneConfig) -> Result<Self, PlaneError> {
+        let usual = esp.roles().to_vec();
         // Each packet that is sent searches the set for its socket, so the rare ones come last.
         let rare = Vec::from_iter((esp == EspHandler::Ours).then_some(SocketRole::Wesp));
         let mut all = Vec::new();
@@ -419,7 +361,7 @@ impl SocketSet {
                 if role == SocketRole::Ike && shard.part > 0 {
                     continue;
                 }
-                match OuterSocket::open(role, esp, ipv4, shard, devices, config) {
+                match OuterSocket::open(role, esp, ipv4, shard, config) {
                     Ok(socket) => all.push(socket),
                     Err(e) if !ipv4 && e.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
                         log!(Ipv6Unavailable, "no IPv6 on this host");
@@ -446,26 +388,6 @@ impl SocketSet {
     }
 }
 
-/// Joins the workers' packet sockets into fanout groups, so that each packet reaches only one.
-fn spread(sets: &[SocketSet]) -> io::Result<()> {
-    let Some((first, others)) = sets.split_first().filter(|(_, others)| !others.is_empty()) else {
-        return Ok(());
-    };
-    let of = u32::try_from(sets.len()).map_err(io::Error::other)?;
-    let links = first
-        .0
-        .iter()
-        .filter(|s| matches!(s.role, SocketRole::Link(_)));
-    for socket in links {
-        let group = Fanout::new(socket.as_fd(), &fanout_program(socket.ipv4, of))?;
-        for set in others {
-            let same = set.index(socket.role, socket.ipv4);
-            group.join(set.0[same.ok_or(io::ErrorKind::NotFound)?].as_fd())?;
-        }
-    }
-    Ok(())
-}
-
 /// All outer sockets.
 pub(crate) struct Sockets {
     sets: Vec<SocketSet>,
@@ -477,21 +399,16 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    /// Opens the sockets for `workers` workers in the calling thread's network namespace, with
-    /// packet sockets on these interfaces. A host without IPv6 gets only IPv4 sockets.
+    /// Opens the sockets for `workers` workers in the calling thread's network namespace. A host
+    /// without IPv6 gets only IPv4 sockets.
     pub(crate) fn open(
         config: &PlaneConfig,
         esp: EspHandler,
-        devices: &[EthernetDevice],
         workers: usize,
     ) -> Result<Self, PlaneError> {
         let of = u32::try_from(workers).unwrap_or(1);
-        let sets = (0..of).map(|part| SocketSet::open(esp, devices, RxShard { part, of }, config));
+        let sets = (0..of).map(|part| SocketSet::open(esp, RxShard { part, of }, config));
         let sets: Vec<_> = sets.collect::<Result<_, _>>()?;
-        spread(&sets).map_err(|source| PlaneError::Io {
-            what: "set up packet socket fanout".into(),
-            source,
-        })?;
         Ok(Self {
             sets,
             ike_port: config.ike_port,
@@ -553,7 +470,7 @@ impl Sockets {
         set.all()[socket].send_fragmentable(sys::Outgoing {
             data,
             prefix,
-            to: sys::SendTarget::Host(remote),
+            to: remote,
             from: local.ip(),
             traffic_class: None,
             mark: None,

@@ -24,13 +24,6 @@ impl RxShard {
     }
 }
 
-/// Builds a program for a group of `of` sockets that returns a packet's shard.
-pub(crate) fn fanout_program(ipv4: bool, of: u32) -> Vec<SockFilter> {
-    let mut program = part(ipv4, of);
-    program.push(op(libc::BPF_RET | libc::BPF_A, 0));
-    program
-}
-
 /// Computes the shard from the source address.
 fn part(ipv4: bool, of: u32) -> Vec<SockFilter> {
     // Offsets are relative to the IP header, wherever the socket's data starts.

@@ -14,7 +14,7 @@ use crate::{
         devices::Devices,
         direction::ThreadRole,
         early::EarlyEsp,
-        link::LinkDevices,
+        fast_path::FastPath,
         mailbox::Mailbox,
         path::PathMtuCache,
         sender_lock::Waiters,
@@ -58,8 +58,7 @@ pub(crate) struct PlaneContext {
     /// Packets of per-CPU Child SAs on their way to the workers that open them.
     pub(super) mailboxes: Vec<Mailbox>,
     pub(super) paths: PathMtuCache,
-    /// The interfaces that use packet sockets for plain ESP.
-    pub(super) links: Option<LinkDevices>,
+    pub(super) fast_path: Option<FastPath>,
     /// ESP that arrived before its Child SA was installed.
     pub(super) early: Mutex<EarlyEsp>,
     /// Where the packets of other members' Child SAs go.
@@ -154,10 +153,11 @@ impl PlaneContext {
         }
     }
 
-    /// Forgets path MTUs after an ICMP error about plain ESP: packet sockets report no such error
-    /// when they send.
+    /// Forgets path MTUs after an ICMP error or a change of routes: the fast path gets no error for
+    /// a packet that exceeds one.
     pub(crate) fn invalidate_path_mtus(&self, clock: &BatchTime) {
-        if self.links.as_ref().is_some_and(|l| l.may_refresh(clock.ms)) {
+        let fast_path = self.fast_path.as_ref();
+        if fast_path.is_some_and(|fast_path| fast_path.may_refresh(clock.ms)) {
             self.paths.forget_all();
         }
     }

@@ -9,8 +9,8 @@ mod context;
 mod devices;
 mod direction;
 mod early;
+mod fast_path;
 mod iptfs;
-mod link;
 mod mailbox;
 mod path;
 mod per_cpu;
@@ -27,12 +27,14 @@ mod tx;
 mod virtio;
 mod wesp;
 
+pub use fast_path::FastPathPrograms;
+
 use self::{
     batch_gate::BatchGate,
     context::PlaneContext,
     devices::Devices,
     direction::ThreadRole,
-    link::LinkDevices,
+    fast_path::{FastPath, FastPathWatch},
     mailbox::Mailbox,
     path::PathMtuCache,
     rx::RxWorker,
@@ -46,8 +48,9 @@ use self::{
 };
 use crate::{
     Capabilities, Capture, CaptureFilter, ChildSa, ChildStats, DataPlane, DatagramKind, Directory,
-    DropReason, Encryption, HeldPacket, Hold, HoldScope, MAX_WORKERS, OuterDatagram,
-    OuterEndpoints, PlaneConfig, PlaneError, PlaneEvent, StandbyPlane, Totals, Via,
+    DropReason, Encryption, FastPathObstacles, FastPathStatus, HeldPacket, Hold, HoldScope,
+    MAX_WORKERS, OuterDatagram, OuterEndpoints, PlaneConfig, PlaneError, PlaneEvent, StandbyPlane,
+    Totals, Via,
     contract::{ranges, refused},
     counters::{IkeCounters, PlaneEventSender, ShardedCounters},
     hold::{HoldBudget, Holds, Inbox},
@@ -118,12 +121,26 @@ impl Userspace {
     pub fn start(
         config: PlaneConfig,
     ) -> Result<(Arc<Self>, mpsc::Receiver<PlaneEvent>), PlaneError> {
+        let programs =
+            FastPathPrograms::load(config.fast_path.len() + config.fast_path_inner.len());
+        Self::start_with(config, Arc::new(programs))
+    }
+
+    /// Like [`Self::start`], with programs for the fast path that were loaded earlier.
+    ///
+    /// # Errors
+    /// As [`Self::start`]. A fast path that the kernel refuses is no error, and shows in
+    /// [`DataPlane::fast_path`].
+    pub fn start_with(
+        config: PlaneConfig,
+        programs: Arc<FastPathPrograms>,
+    ) -> Result<(Arc<Self>, mpsc::Receiver<PlaneEvent>), PlaneError> {
         let mut netlink = Netlink::open(&config.protection)?;
         netlink.add_rules()?;
         let workers = config.workers.clamp(1, MAX_WORKERS);
-        let links = LinkDevices::open(&config)?;
-        let devices = links.as_ref().map_or(&[][..], LinkDevices::devices);
-        let sockets = Sockets::open(&config, EspHandler::Ours, devices, workers)?;
+        let fast_path = FastPath::open(&config, workers);
+        let fast_path = fast_path.map_err(|e| refused("prepare the fast path", e))?;
+        let sockets = Sockets::open(&config, EspHandler::Ours, workers)?;
         let tcp = TcpConnections::open(&config)?;
         let too_big = TooBigSockets::open(config.protection.mark);
         let name = &config.protection.tun_name;
@@ -151,7 +168,7 @@ impl Userspace {
             tables: SaTables::new(workers),
             mailboxes: mailboxes.map_err(|e| failed("create an eventfd", e))?,
             paths: PathMtuCache::default(),
-            links,
+            fast_path,
             early: Mutex::default(),
             directory: Directory::default(),
             too_big: too_big.map_err(|e| failed("open an ICMP socket", e))?,
@@ -178,10 +195,10 @@ impl Userspace {
         plane.spawn(ThreadRole::Tcp, 0, move || tcp.run())?;
         let pacer = Pacer::new(Arc::clone(&plane.shared));
         plane.spawn(ThreadRole::Pacer, 0, move || pacer.run(&commands))?;
-        if plane.shared.links.is_some() {
-            let watch = link::NextHopWatch::open(Arc::clone(&plane.shared));
+        if plane.shared.fast_path.is_some() {
+            let watch = FastPathWatch::open(Arc::clone(&plane.shared), programs);
             let watch = watch.map_err(|e| refused("watch for network changes", e))?;
-            plane.spawn_named("evergate-link", move || watch.run())?;
+            plane.spawn_named("evergate-xdp", move || watch.run())?;
         }
         for worker in 0..workers {
             let outbound = TxWorker::new(Arc::clone(&plane.shared), worker);
@@ -220,6 +237,13 @@ impl Userspace {
         let thread = thread.map_err(|e| failed("start a thread", e))?;
         self.threads.lock().push(thread);
         Ok(())
+    }
+
+    /// Passes a change to the fast path, if there is one.
+    fn tell_fast_path(&self, tell: impl FnOnce(&FastPath)) {
+        if let Some(fast_path) = &self.shared.fast_path {
+            tell(fast_path);
+        }
     }
 
     /// Checks that this plane can do what a Child SA's marks and offload ask for.
@@ -374,25 +398,39 @@ impl DataPlane for Userspace {
     }
 
     fn protect(&self, prefixes: Vec<ProtectedPrefix>) -> Result<(), PlaneError> {
+        self.tell_fast_path(|fast_path| fast_path.protect(&prefixes));
         Ok(self.protection.lock().protect(&prefixes)?)
     }
 
     fn unprotect_all(&self) -> Result<(), PlaneError> {
+        self.tell_fast_path(|fast_path| fast_path.protect(&[]));
         let interfaces = self.set_interfaces(&[]);
         self.protection.lock().unprotect_all()?;
         interfaces
     }
 
     fn protect_more(&self, prefixes: &[ProtectedPrefix]) -> Result<(), PlaneError> {
+        self.tell_fast_path(|fast_path| fast_path.protect_more(prefixes));
         Ok(self.protection.lock().protect_more(prefixes)?)
     }
 
     fn unprotect(&self, prefixes: &[IpNet]) -> Result<(), PlaneError> {
+        self.tell_fast_path(|fast_path| fast_path.unprotect(prefixes));
         Ok(self.protection.lock().unprotect(prefixes)?)
     }
 
     fn guard(&self, rules: &GuardRules) {
+        self.tell_fast_path(|fast_path| fast_path.guard(rules));
         self.guard.lock().set(rules);
+    }
+
+    fn restrict_fast_path(&self, obstacles: FastPathObstacles) {
+        self.tell_fast_path(|fast_path| fast_path.restrict(obstacles));
+    }
+
+    fn fast_path(&self) -> Vec<FastPathStatus> {
+        let fast_path = self.shared.fast_path.as_ref();
+        fast_path.map(FastPath::status).unwrap_or_default()
     }
 
     fn set_interfaces(&self, interfaces: &[InterfaceSpec]) -> Result<(), PlaneError> {

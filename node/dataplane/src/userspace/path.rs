@@ -4,7 +4,7 @@
 //! queried once per pair of local and peer address, for all Child SAs on that path. Each SA caches
 //! the result for lock-free access.
 
-use crate::{OuterEndpoints, userspace::link::NextHopCache};
+use crate::{OuterEndpoints, userspace::fast_path::NextHopCache};
 use arc_swap::ArcSwapOption;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{
@@ -41,7 +41,7 @@ pub(crate) struct PeerPath {
     mtu: AtomicU64,
     /// Source of the last authentic packet received over UDP or TCP.
     seen: ArcSwapOption<SocketAddr>,
-    /// The next hop, where plain ESP goes by packet sockets.
+    /// The next hop, where there is a fast path.
     pub(crate) next_hop: NextHopCache,
 }
 

@@ -165,7 +165,7 @@ impl Xfrm {
         let tag = Tag::of(protected);
         let mut netlink = Netlink::open(protected)?;
         netlink.add_rules()?;
-        let sockets = Sockets::open(config, EspHandler::Kernel, &[], 1)?;
+        let sockets = Sockets::open(config, EspHandler::Kernel, 1)?;
         let open = || XfrmSocket::open(tag).map_err(|e| refused("open an XFRM socket", e));
         let children = begin(open()?, tag, config.nat_port)?;
         let cpus = children.cpus;

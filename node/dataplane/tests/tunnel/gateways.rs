@@ -98,6 +98,23 @@ impl Pair {
     pub(crate) fn with(config: PlaneConfig) -> Self {
         let (a, b) = (inside(1), inside(2));
         wire(&a, "wire", &b, "wire");
+        Self::on_wire(a, b, config)
+    }
+
+    /// On a wire with a queue for each worker.
+    pub(crate) fn with_queues(config: PlaneConfig) -> Self {
+        let (a, b) = (inside(1), inside(2));
+        let queues = format!("numtxqueues {0} numrxqueues {0}", config.workers);
+        let there = b.run(nix::unistd::gettid);
+        a.ip(&format!(
+            "link add wire {queues} type veth peer name wire {queues} netns {there}"
+        ));
+        a.ip("link set wire up");
+        b.ip("link set wire up");
+        Self::on_wire(a, b, config)
+    }
+
+    fn on_wire(a: Host, b: Host, config: PlaneConfig) -> Self {
         for (host, n) in [(&a, 1), (&b, 2)] {
             host.address(&format!("192.0.2.{n}/24"), "wire");
             host.address(&format!("2001:db8::{n}/64"), "wire");

@@ -83,7 +83,7 @@ fn only_a_site_may_send_errors_from_other_addresses() {
 }
 
 /// Rules with port 4510 of a member at these addresses.
-fn member_at(addresses: [&str; 2]) -> GuardRules {
+pub(crate) fn member_at(addresses: [&str; 2]) -> GuardRules {
     GuardRules {
         ports: vec![GuardedPort {
             port: 4510,

@@ -2,12 +2,12 @@
 #![allow(clippy::unwrap_used)]
 
 mod control;
+mod fast_path;
 mod gateways;
 mod guard;
 mod handover;
 mod headers;
 mod iptfs;
-mod link;
 mod packets;
 mod policy;
 mod sizes;

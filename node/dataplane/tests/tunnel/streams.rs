@@ -14,7 +14,7 @@ use std::{
 const LENGTH: usize = 3 << 20;
 
 /// Enough sequence numbers for a stream.
-fn ample(pair: &Pair, spi: u32, case: Case) {
+pub(crate) fn ample(pair: &Pair, spi: u32, case: Case) {
     for (gateway, n) in [(&pair.a, 1), (&pair.b, 2)] {
         let end = case.end(n, spi);
         let first = end.reservation.start;
@@ -57,7 +57,7 @@ fn connect(from: &Gateway, to: &Gateway, from_ip: &str, to_ip: &str) -> (TcpStre
 }
 
 /// Sends a stream and verifies the received bytes.
-fn stream(mut from: &TcpStream, mut to: &TcpStream) {
+pub(crate) fn stream(mut from: &TcpStream, mut to: &TcpStream) {
     let bytes = bytes();
     thread::scope(|scope| {
         let sent = scope.spawn(|| from.write_all(&bytes).unwrap());

@@ -1,5 +1,6 @@
 //! Several workers: packets are spread over them, and none overtakes another of its flow.
 
+use crate::fast_path::as_root;
 use crate::gateways::{Case, Gateway, Pair, eventually, exchange, range, uninterrupted};
 use evergate_dataplane::{ChildSa, DataPlane, DropReason, PlaneConfig};
 use evergate_model::PerCpu;
@@ -96,11 +97,11 @@ fn next(socket: &UdpSocket) -> u32 {
 }
 
 #[test]
-fn peers_are_spread_over_packet_sockets() {
-    privileged(|| {
-        let pair = Pair::with(PlaneConfig {
+fn the_queues_of_the_fast_path_are_spread_over_the_workers() {
+    as_root(|| {
+        let pair = Pair::with_queues(PlaneConfig {
             workers: WORKERS,
-            link_devices: vec!["wire".into()],
+            fast_path: vec!["wire".into()],
             ..PlaneConfig::default()
         });
         // One peer after the other, each with an address of its own inside and outside.
@@ -158,14 +159,14 @@ fn flows_are_spread_and_none_is_reordered() {
 #[test]
 fn per_cpu_sas_put_one_peer_on_all_workers_in_order() {
     privileged(|| {
-        for (case, link_devices) in [
+        for (case, fast_path) in [
             (Case::PLAIN, vec![]),
             (Case::IN_UDP, vec![]),
             (Case::PLAIN, vec!["wire".into()]),
         ] {
             let pair = Pair::with(PlaneConfig {
                 workers: WORKERS,
-                link_devices,
+                fast_path,
                 ..PlaneConfig::default()
             });
             let cpus = [None, Some(0), Some(1), Some(2), Some(3)];

@@ -17,7 +17,7 @@ use crate::{
 use evergate_catalog::log;
 use ipnet::IpNet;
 use std::{collections::BTreeSet, io, net::IpAddr};
-use table::{GuardTable, LINK_LOCAL, MEMBER_PORT};
+use table::{CLOSED_NETWORKS, GuardTable, LINK_LOCAL, MEMBER_PORT};
 
 /// The destinations that decrypted packets must not reach, and the exceptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,6 +31,20 @@ pub struct GuardRules {
     /// The name servers that are assigned to peers. Their port 53 may be reached even at a
     /// link-local or metadata address.
     pub name_servers: Vec<IpNet>,
+}
+
+impl GuardRules {
+    /// The destinations other than this host to which the guard may drop packets.
+    pub fn destinations(&self) -> Vec<IpNet> {
+        let members = self.ports.iter().flat_map(|port| &port.addresses);
+        let mut all: BTreeSet<IpNet> = members.map(|address| IpNet::from(*address)).collect();
+        all.extend(
+            CLOSED_NETWORKS
+                .iter()
+                .filter_map(|net| net.parse::<IpNet>().ok()),
+        );
+        all.into_iter().collect()
+    }
 }
 
 /// A TCP port of one or more members.

@@ -34,7 +34,7 @@ const ALLOWED: [&str; 2] = ["allowed4", "allowed6"];
 const NAME_SERVERS: [&str; 2] = ["resolvers4", "resolvers6"];
 
 /// Link-local addresses, and the others at which clouds serve a host's credentials and settings.
-const CLOSED_NETWORKS: [&str; 10] = [
+pub(super) const CLOSED_NETWORKS: [&str; 10] = [
     "169.254.0.0/16",
     "fe80::/10",
     // The first of these through NAT64 (RFC 6052 §2.1).

@@ -11,7 +11,6 @@ const FIB_ADDRESS_TYPE: u32 = 3;
 const FIB_DESTINATION: u32 = 2;
 const FIB_INPUT: u32 = 8;
 const REGISTER: u32 = 1;
-const META_PRIORITY: u32 = 2;
 const META_MARK: u32 = 3;
 const META_OUT_NAME: u32 = 7;
 /// Room for the name of an interface.
@@ -60,10 +59,6 @@ pub enum Expression<'a> {
     L4Proto(u8),
     /// Matches one byte of the packet.
     Byte(Base, u32, u8),
-    /// Matches if none of these bits is set in a 16-bit field.
-    NoBits(Base, u32, u16),
-    /// Matches the input interface by index.
-    From(u32),
     /// Matches the output interface by name.
     To(&'a str),
     /// Matches the packet's mark, given as value and mask.
@@ -77,18 +72,12 @@ pub enum Expression<'a> {
     /// Matches packets that the kernel's IPsec is about to encrypt. A kernel without XFRM refuses
     /// it.
     ToXfrm,
-    /// Matches frames addressed to this host.
-    ForHost,
     /// Matches a local destination address.
     Local,
     /// Matches a destination address that the input interface has.
     LocalOnInput,
     /// Matches an IPv6 fragment whose fragmentable part begins with this header.
     FragmentOf(u8),
-    /// Matches the priority in the packet's metadata.
-    Priority(u32),
-    /// Sets the packet's priority.
-    SetPriority(u32),
     /// Looks up a field of the packet in a set.
     In {
         /// The base of the offset.
@@ -191,28 +180,15 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::SetMark(value, mask) => set_mark(list, value, mask),
         Expression::Forward(device) => load(list, REGISTER, &device.to_ne_bytes())
             .expression("fwd", Attributes::default().number(1, REGISTER)),
-        Expression::NoBits(base, offset, bits) => {
-            let list = masked(payload(list, base, offset, 2), &bits.to_be_bytes());
-            equals(list, &[0; 2])
-        }
-        Expression::From(device) => equals(meta(list, 4), &device.to_ne_bytes()),
         Expression::ToXfrm => {
             let route = Attributes::default().number(1, REGISTER).number(2, RT_XFRM);
             equals(list.expression("rt", route), &[1])
         }
         Expression::FromXfrm => equals(meta(list, META_SECPATH), &[1]),
         Expression::ClampMss => clamp_mss(list),
-        Expression::ForHost => equals(meta(list, 19), &[libc::PACKET_HOST]),
         Expression::Local => is_local(list, FIB_DESTINATION),
         Expression::LocalOnInput => is_local(list, FIB_DESTINATION | FIB_INPUT),
         Expression::FragmentOf(header) => equals(behind_fragment_header(list), &[header]),
-        Expression::Priority(value) => equals(meta(list, META_PRIORITY), &value.to_ne_bytes()),
-        Expression::SetPriority(value) => {
-            let store = Attributes::default()
-                .number(2, META_PRIORITY)
-                .number(3, REGISTER);
-            load(list, REGISTER, &value.to_ne_bytes()).expression("meta", store)
-        }
         Expression::Source(address) => has_address(list, address, (12, 8)),
         Expression::Destination(address) => has_address(list, address, (16, 24)),
         Expression::SourceWithin(net) => is_within(list, net, |(source, _)| source),

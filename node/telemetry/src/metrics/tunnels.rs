@@ -4,6 +4,22 @@ use super::writer::MetricWriter;
 use evergate_member::running::RunningMember;
 use std::{fmt, sync::atomic::Ordering};
 
+/// The packets of each interface that is configured for the fast path.
+fn fast_path(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
+    let all = member.gateways.parts.plane.fast_path();
+    let mut series = Vec::new();
+    for status in &all {
+        let interface = ("interface", status.interface.as_str());
+        for (side, counts) in [("outer", status.outer), ("inner", status.inner)] {
+            for (direction, count) in ["in", "out"].into_iter().zip(counts) {
+                series.push(([interface, ("side", side), ("direction", direction)], count));
+            }
+        }
+    }
+    let help = "Packets that an interface received (in) or sent (out) on the fast path.";
+    writer.counters("fast_path_packets", help, series)
+}
+
 pub(super) fn write(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
     let parts = &member.gateways.parts;
     let totals = parts.plane.totals();
@@ -27,6 +43,7 @@ pub(super) fn write(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fm
     writer.gauge("tcp_connections", help, totals.tcp_connections)?;
     let help = "Child SAs of other members that are ready for a takeover.";
     writer.gauge("preinstalled_child_sas", help, totals.preinstalled)?;
+    fast_path(writer, member)?;
 
     let by_reason = |(reason, n)| ([("reason", reason)], n);
     let drops = totals.drops.iter().map(|(reason, n)| (reason.label(), n));

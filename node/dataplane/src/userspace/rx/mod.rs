@@ -4,6 +4,7 @@
 //! [`inner`] opens ESP and checks what it carries.
 
 mod aggregate;
+mod fast_path;
 mod fragments;
 mod handoff;
 mod inner;
@@ -18,11 +19,11 @@ use crate::{
     counters::EventRateLimit,
     hold::Holds,
     sockets::{OuterSocket, SocketRole},
-    sys::{BATCH, Frames, Received, RecvBatch},
+    sys::{BATCH, Received, RecvBatch},
     userspace::{
         context::{BatchTime, PlaneContext},
         direction::ThreadRole,
-        link,
+        fast_path::{Forwarder, Side},
         mailbox::Packets,
     },
 };
@@ -52,6 +53,7 @@ pub(crate) struct RxWorker {
     /// The buffer for packets from other workers.
     handed: Packets,
     writer_buffers: TunWriterBuffers,
+    forwarder: Forwarder,
     /// Holds the packets of a batch that were put together from IP-TFS fragments.
     joined: Vec<u8>,
     limit: EventRateLimit,
@@ -69,6 +71,7 @@ impl RxWorker {
             batch: RecvBatch::new(),
             handed: Packets::default(),
             writer_buffers: TunWriterBuffers::default(),
+            forwarder: Forwarder::default(),
             joined: vec![0; JOINED_ROOM],
             limit: EventRateLimit::share(clock.instant, shared.workers),
             too_big_limit: EventRateLimit::new(clock.instant),
@@ -91,7 +94,11 @@ impl RxWorker {
             fds.push(&shared.outer);
             fds.extend(shared.too_big.descriptors());
         }
+        // The fast path's rings are read after every wait, so its descriptor needs no bit.
+        let ordinary: u64 = (1 << fds.len()) - 1;
+        fds.extend((shared.fast_path.as_ref()).map(|f| f.poll_of(self.worker, Side::Outer)));
         while let Some(ready) = shared.wait(&fds, sweep()) {
+            let ready = ready & ordinary;
             self.clock = shared.clock();
             if self.worker == 0 {
                 // The inbox follows the mailbox.
@@ -100,7 +107,7 @@ impl RxWorker {
                 }
                 self.drain_inbox(&shared.enter(ThreadRole::In, self.worker));
             }
-            let mut inflow = Inflow::Sparse;
+            let mut inflow = self.read_fast_path(&shared);
             for (index, socket) in sockets.iter().enumerate() {
                 if ready & (1 << index) != 0 {
                     inflow = inflow.max(self.read(socket));
@@ -112,6 +119,7 @@ impl RxWorker {
             // These descriptors follow the mailbox and the inbox.
             if ready >> (sockets.len() + 2) != 0 {
                 (shared.too_big).read(&shared, &mut self.too_big_limit, self.clock.instant);
+                shared.invalidate_path_mtus(&self.clock);
             }
             if self.worker == 0 {
                 self.sweep();
@@ -148,36 +156,7 @@ impl RxWorker {
 
     /// Reads a single batch, so that a busy socket cannot starve the others.
     fn read(&mut self, socket: &OuterSocket) -> Inflow {
-        let Some(mut ring) = socket.ring() else {
-            return Inflow::of_queue(socket.role, self.read_queue(socket));
-        };
-        let mut frames = ring.take();
-        match frames.lost(socket.as_fd()) {
-            Ok(lost) => self.overrun(lost as usize),
-            Err(error) => tracing::debug!(%error, "cannot read the count of lost packets"),
-        }
-        self.frames(socket, &mut frames);
-        let inflow = Inflow::of_ring(frames.count());
-        if frames.may_be_queued() {
-            self.read_queue(socket);
-        }
-        inflow
-    }
-
-    /// Processes the packets in a packet socket's ring.
-    fn frames(&mut self, socket: &OuterSocket, frames: &mut Frames<'_>) {
-        let shared = Arc::clone(&self.shared);
-        let holds = shared.enter(ThreadRole::In, self.worker);
-        self.drain_inbox(&holds);
-        look_ahead(&shared, socket, frames.peek());
-        let mut rx =
-            RxContext::new(&shared, &mut self.limit, &self.clock, &holds).read_by(self.worker);
-        let mut tun_writer = self.writer_buffers.take(&mut self.joined);
-        for packet in frames.packets() {
-            rx.frame(packet, &mut tun_writer);
-        }
-        rx.wake_others();
-        self.writer_buffers = tun_writer.finish(&shared);
+        Inflow::of_queue(socket.role, self.read_queue(socket))
     }
 
     /// Processes the packets in a socket's queue, and returns the number of messages.
@@ -257,8 +236,6 @@ fn look_ahead<'b>(
         let header = match (socket.role, socket.ipv4) {
             (SocketRole::Ike | SocketRole::Wesp, _) => return,
             (SocketRole::Esp, true) => ipv4_header_len(datagram),
-            (SocketRole::Link(_), true) => link::V4,
-            (SocketRole::Link(_), false) => link::V6,
             _ => 0,
         };
         let Some(spi) = datagram.get(header..).and_then(spi_of) else {

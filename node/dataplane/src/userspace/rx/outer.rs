@@ -1,6 +1,7 @@
 //! Dispatches each received datagram to a hold, to IKE, or to its Child SA.
 
 use super::{
+    fast_path::forward,
     handoff::Reader,
     inner::{CachedChild, Delivery, open},
     tun_writer::TunWriter,
@@ -13,16 +14,13 @@ use crate::{
     tap::{MaybeTapped, Tapped},
     userspace::{
         context::{BatchTime, PlaneContext},
-        link,
+        fast_path::Forwarder,
         wesp::{self, Wrapper},
     },
 };
 use evergate_esp::{spi_of, udp};
 use evergate_model::{Endpoints, Transport};
-use std::{
-    net::{IpAddr, SocketAddr},
-    sync::atomic::Ordering,
-};
+use std::{net::SocketAddr, sync::atomic::Ordering};
 
 /// The addresses and traffic class of a received outer packet.
 #[derive(Clone, Copy)]
@@ -54,8 +52,8 @@ pub(crate) struct RxContext<'a> {
     tapped: Option<Tapped>,
     /// The previous packet's Child SA, which the next packet usually shares.
     pub(super) last: Option<CachedChild>,
-    /// The last destination found to be local, which the next packet usually shares.
-    local: Option<IpAddr>,
+    /// Set for packets from the fast path, whose content may leave by the fast path too.
+    pub(super) forwarder: Option<&'a mut Forwarder>,
     /// Set while packets may be for other workers.
     pub(super) reader: Option<Reader>,
     /// Whether the packets were fed, and so must not be relayed.
@@ -87,7 +85,7 @@ impl<'a> RxContext<'a> {
             holds,
             tapped: shared.taps.now(),
             last: None,
-            local: None,
+            forwarder: None,
             reader: None,
             is_fed: false,
         }
@@ -119,7 +117,6 @@ impl<'a> RxContext<'a> {
                     self.shared.traffic.dropped(DropReason::MalformedOuter);
                 }
             },
-            SocketRole::Link(_) => self.frame(datagram, tun_writer),
             SocketRole::Esp | SocketRole::Wesp => {
                 let header = if socket.ipv4 {
                     ipv4_header_len(datagram)
@@ -134,39 +131,6 @@ impl<'a> RxContext<'a> {
                 self.process(kind, meta, packet, tun_writer);
             }
         }
-    }
-
-    /// Processes a packet from a packet socket.
-    pub(super) fn frame<'p>(&mut self, packet: &'p mut [u8], tun_writer: &mut TunWriter<'p>) {
-        let Some(parsed) = link::parse(packet) else {
-            return self.shared.traffic.dropped(DropReason::MalformedOuter);
-        };
-        let meta = RecvMeta {
-            local: SocketAddr::new(parsed.destination, 0),
-            remote: SocketAddr::new(parsed.source, 0),
-            traffic_class: parsed.traffic_class,
-            via: None,
-        };
-        let esp = packet.get_mut(parsed.start..parsed.end).unwrap_or_default();
-        if self.is_ours(parsed.destination, esp) {
-            self.process(DatagramKind::Esp, &meta, esp, tun_writer);
-        }
-    }
-
-    /// Whether a packet is for this host rather than to be forwarded. A newly added address may not
-    /// be known as local yet, so the Child SA's address is checked too.
-    fn is_ours(&mut self, destination: IpAddr, esp: &[u8]) -> bool {
-        if self.local == Some(destination) {
-            return true;
-        }
-        let links = self.shared.links.as_ref();
-        if links.is_some_and(|links| links.is_local(destination)) {
-            self.local = Some(destination);
-            return true;
-        }
-        spi_of(esp)
-            .and_then(|spi| self.shared.tables.inbound(spi))
-            .is_some_and(|child| child.path.load().outer.local.ip() == destination)
     }
 
     /// Processes a datagram, unless it must be held back.
@@ -268,6 +232,13 @@ impl<'a> RxContext<'a> {
                 if last.child.via.load(Ordering::Relaxed) != via {
                     last.child.via.store(via, Ordering::Relaxed);
                     shared.directory.note_arrival(spi, meta.via);
+                }
+                let forwarder = self.forwarder.as_deref_mut();
+                if let Some(packet) =
+                    forward(forwarder, (shared, self.clock), &last.child, &content)
+                {
+                    self.tapped.clear(spi, false, packet, None);
+                    return RxVerdict::Authentic;
                 }
                 let delivery = Delivery {
                     shared,

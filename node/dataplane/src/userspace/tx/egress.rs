@@ -27,7 +27,7 @@ pub(crate) struct TxDestination {
     pub(crate) mark: Option<u32>,
     /// The packet exceeds the path MTU and may be fragmented.
     pub(crate) fragmentable: bool,
-    /// The next hop, when sending on a packet socket.
+    /// The next hop, if the fast path may send the packet in place of its socket.
     pub(crate) hop: Option<Hop>,
     /// The carrier of the packet, if it is wrapped.
     pub(crate) wesp: Option<Carrier>,
@@ -53,7 +53,7 @@ pub(crate) fn destination(
     clock: &BatchTime,
 ) -> Option<TxDestination> {
     let outer = &path.outer;
-    let (mut remote, mut hop) = (outer.remote, None);
+    let mut remote = outer.remote;
     let set = child.steering().marks.set_mark_out;
     let mark = (!set.is_none()).then_some(shared.config.protection.mark | set.value);
     let socket = |role| {
@@ -71,17 +71,7 @@ pub(crate) fn destination(
         Encapsulation::None => {
             // A raw socket would interpret the port as a protocol.
             remote.set_port(0);
-            // Next hops are looked up for the plane's own mark.
-            let links = shared.links.as_ref().filter(|_| mark.is_none());
-            hop = links.and_then(|l| l.hop(path, clock.ms));
-            let link = hop.and_then(|hop| socket(SocketRole::Link(hop.device)));
-            match link {
-                Some(link) => Egress::Socket(link),
-                None => {
-                    hop = None;
-                    Egress::Socket(socket(SocketRole::Esp)?)
-                }
-            }
+            Egress::Socket(socket(SocketRole::Esp)?)
         }
         Encapsulation::Tcp(end) => Egress::Tcp(
             TcpEndpoints {
@@ -91,6 +81,14 @@ pub(crate) fn destination(
             end,
         ),
     };
+    // Next hops are looked up for the plane's own mark.
+    let is_simple = match outer.encapsulation {
+        Encapsulation::Udp => remote.port() != 0,
+        Encapsulation::None => !child.wesp,
+        Encapsulation::Tcp(_) => false,
+    } && mark.is_none();
+    let fast_path = shared.fast_path.as_ref().filter(|_| is_simple);
+    let hop = fast_path.and_then(|fast_path| fast_path.hop(path, clock.ms));
     Some(TxDestination {
         egress,
         remote,
@@ -108,22 +106,13 @@ pub(crate) fn destination(
 }
 
 impl TxDestination {
-    /// Adapts the destination so that the IP stack can fragment the packet. `None` if there is no
-    /// socket for the address family.
-    pub(crate) fn fragmentable(self, shared: &PlaneContext, worker: usize) -> Option<Self> {
-        let egress = match self.hop {
-            None => self.egress,
-            Some(_) => {
-                let sockets = shared.sockets.of(worker);
-                Egress::Socket(sockets.index(SocketRole::Esp, self.remote.is_ipv4())?)
-            }
-        };
-        Some(Self {
-            egress,
+    /// Adapts the destination so that the IP stack can fragment the packet.
+    pub(crate) fn fragmentable(self) -> Self {
+        Self {
             fragmentable: true,
             hop: None,
             ..self
-        })
+        }
     }
 }
 

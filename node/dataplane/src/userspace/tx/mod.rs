@@ -2,6 +2,7 @@
 
 mod aggregate;
 mod egress;
+mod fast_path;
 mod fragments;
 mod pacer;
 mod transmit;
@@ -21,6 +22,7 @@ use crate::{
         child::UserspaceChild,
         context::{BatchTime, PlaneContext},
         direction::ThreadRole,
+        fast_path::Side,
         iptfs::Carried,
         sender_lock::HeldSenderLocks,
         steering::DeviceRole,
@@ -122,6 +124,7 @@ impl TxWorker {
         if self.worker == 0 {
             fds.push(&shared.clear);
         }
+        fds.extend((shared.fast_path.as_ref()).map(|f| f.poll_of(self.worker, Side::Inner)));
         while let Some(ready) = shared.wait(&fds, None) {
             self.clock = shared.clock();
             // The inbox is the third descriptor.
@@ -182,8 +185,9 @@ impl TxWorker {
                 }
             }
         }
+        let fast = self.read_fast_path(&shared, &holds);
         self.transmit();
-        read
+        read.map(|count| count + fast)
     }
 
     /// Reads a queue of a device, and counts the packets. Without a lane, they are discarded.
@@ -359,13 +363,7 @@ impl TxWorker {
                 };
         let bytes = &bytes[..inner.total_len];
         if fragmentable {
-            match to.fragmentable(&self.shared, self.worker) {
-                Some(other) => to = other,
-                None => {
-                    self.refused(&child, DropReason::SendFailed, 1, bytes);
-                    return Attempt::Done;
-                }
-            }
+            to = to.fragmentable();
         }
         if inner.total_len > limit && !to.fragmentable {
             let limit = if ipv6 { limit.max(MIN_MTU_V6) } else { limit };

@@ -133,7 +133,7 @@ impl Pacer {
         let now = clock.instant;
         let mut to = destination(shared, 0, child, &path, 0, clock)?;
         if may_fragment(child) {
-            to = to.fragmentable(shared, 0)?;
+            to = to.fragmentable();
         }
         let capacity = child.max_aggregate(&path.outer, mtu);
         let interval = interval(iptfs.packet_size(mtu), iptfs.settings.kbit_per_second);

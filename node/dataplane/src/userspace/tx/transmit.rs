@@ -1,13 +1,14 @@
 //! Transmits sealed packets with as few system calls as possible.
 
+mod fast_path;
+
 use crate::{
     DatagramKind, DropReason, HeldPacket, OuterDatagram,
-    sockets::{self, OuterSocket, SocketRole},
-    sys::{BATCH, Outgoing, SendTarget},
+    sockets::{OuterSocket, SocketRole},
+    sys::{BATCH, Outgoing},
     tap::{MaybeTapped, Tapped},
     userspace::{
         context::PlaneContext,
-        link::OuterIpHeader,
         tcp::TcpEndpoints,
         tx::{
             egress::Egress,
@@ -17,18 +18,12 @@ use crate::{
 };
 use evergate_model::{Endpoints, TcpEnd, Transport};
 use smallvec::SmallVec;
-use std::{
-    io,
-    net::{Ipv4Addr, SocketAddr},
-    ops::Range,
-};
+use std::{io, net::SocketAddr, ops::Range};
 
 /// Packets of a run that leave as one message.
 struct TxMessage<'t> {
     run: &'t GsoRun,
     packets: Range<usize>,
-    /// The IP header, if the IP stack does not add it.
-    header: Option<OuterIpHeader>,
 }
 
 /// Context for transmitting one batch.
@@ -68,7 +63,8 @@ pub(crate) fn transmit(
     };
     let runs = tx_batch.runs().iter();
     let runs = runs.filter(|run| allowed(run) && !transmit.by_return_path(run));
-    let runs: SmallVec<[&GsoRun; MAX_PACKETS]> = runs.collect();
+    let mut runs: SmallVec<[&GsoRun; MAX_PACKETS]> = runs.collect();
+    transmit.by_fast_path(worker, &mut runs);
     let sockets = shared.sockets.of(worker);
     for (index, socket) in sockets.all().iter().enumerate() {
         transmit.by_socket(socket, |run| run.to.egress == Egress::Socket(index), &runs);
@@ -135,7 +131,7 @@ impl<'t> Transmit<'t> {
 
     /// Handles a message that could not be sent.
     fn failed(&self, socket: &OuterSocket, message: &TxMessage<'t>, error: &io::Error) {
-        let TxMessage { run, packets, .. } = message;
+        let TxMessage { run, packets } = message;
         if packets.len() == 1 {
             return self.lost(run, packets.start, error);
         }
@@ -147,26 +143,12 @@ impl<'t> Transmit<'t> {
     }
 
     fn outgoing<'m>(&self, message: &'m TxMessage<'t>) -> Outgoing<'m> {
-        let TxMessage {
-            run,
-            packets,
-            header,
-        } = message;
-        let (to, from) = match run.to.hop.filter(|_| header.is_some()) {
-            // A packet socket rejects this address, so nothing leaves without a header.
-            None => (SendTarget::Host(run.to.remote), run.to.local),
-            // The source is in the header.
-            Some(hop) => {
-                let ethertype = sockets::ethertype(run.to.local.is_ipv4());
-                let to = SendTarget::Neighbour(ethertype, hop.device, hop.mac);
-                (to, Ipv4Addr::UNSPECIFIED.into())
-            }
-        };
+        let TxMessage { run, packets } = message;
         Outgoing {
             data: self.tx_batch.bytes(run, packets.clone()),
-            prefix: header.as_ref().map_or(&[], OuterIpHeader::bytes),
-            to,
-            from,
+            prefix: &[],
+            to: run.to.remote,
+            from: run.to.local,
             traffic_class: Some(run.to.traffic_class),
             mark: run.to.mark,
             segment: (packets.len() > 1).then_some(run.segment),
@@ -175,16 +157,7 @@ impl<'t> Transmit<'t> {
 
     /// A message of these packets of a run.
     fn message(&self, run: &'t GsoRun, packets: Range<usize>) -> TxMessage<'t> {
-        let header = run.to.hop.and_then(|_| {
-            let len = self.tx_batch.bytes(run, packets.clone()).len();
-            let to = &run.to;
-            OuterIpHeader::new(to.local, to.remote.ip(), to.traffic_class, len)
-        });
-        TxMessage {
-            run,
-            packets,
-            header,
-        }
+        TxMessage { run, packets }
     }
 
     /// Sends a run through the member that can reach its peer, if there is one, and returns whether
@@ -282,12 +255,6 @@ impl<'t> Transmit<'t> {
             DropReason::TooBig
         } else {
             tracing::debug!(to = %run.to.remote, %error, "cannot send ESP");
-            if run.to.hop.is_some() {
-                // The interface is down, or gone.
-                for (child, _) in self.tx_batch.children(run, packet..packet + 1) {
-                    child.path.load().next_hop.forget();
-                }
-            }
             DropReason::SendFailed
         };
         self.dropped(run, packet..packet + 1, reason);

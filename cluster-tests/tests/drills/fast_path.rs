@@ -1,4 +1,4 @@
-//! Plain ESP over packet sockets, on several interface types. Both firewalls block ESP in both
+//! Plain ESP on the fast path, on several interface types. Both firewalls block ESP in both
 //! directions, so any traffic that arrives has bypassed the IP stack.
 
 use anyhow::{Context, ensure};
@@ -76,7 +76,7 @@ struct Ends {
 }
 
 impl Ends {
-    fn start(outer: Family, kind: Kind, link_devices: &'static str) -> Result<Self> {
+    fn start(outer: Family, kind: Kind, dataplane: &'static str) -> Result<Self> {
         let mut lab = Lab::new(1500)?;
         lab.add_peer(1)?;
         for (host, n) in [("peer1", 1), ("gw", GATEWAY)] {
@@ -85,7 +85,7 @@ impl Ends {
         }
         let mut connection = Connection::peer(1, outer);
         connection.encap = false;
-        connection.dataplane = link_devices;
+        connection.dataplane = dataplane;
         let gateway = connection.mirrored();
         let member = Member::start(&lab, "gw", &[gateway], &[])?;
         let peer = Member::start(&lab, "peer1", &[connection], &[])?;
@@ -117,7 +117,7 @@ impl Ends {
 }
 
 fn carry(outer: Family, kind: Kind) -> Result<()> {
-    let ends = Ends::start(outer, kind, "link_devices = [\"out0\"]\n")?;
+    let ends = Ends::start(outer, kind, "fast_path = [\"out0\"]\n")?;
     for inner in [V4, V6] {
         let flow = ends.traffic(inner)?;
         // Packets use the IP stack until both members have resolved neighbours and routes.
@@ -158,10 +158,10 @@ rows! {
     a_bond: V4, Kind::Bond;
 }
 
-/// Control test: without packet sockets nothing passes these firewalls, so the drills above did use
-/// them.
+/// Control test: without the fast path nothing passes these firewalls, so the drills above did use
+/// it.
 #[test]
-fn without_packet_sockets_the_firewalls_refuse_all() -> Result<()> {
+fn without_the_fast_path_the_firewalls_refuse_all() -> Result<()> {
     let ends = Ends::start(V4, Kind::Nothing, "")?;
     let flow = ends.traffic(V4)?;
     assert!(flow.runs(1, secs(3)).is_err(), "ESP passes the firewalls");
