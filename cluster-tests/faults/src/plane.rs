@@ -173,6 +173,8 @@ impl DataPlane for InterceptedPlane {
         fn restore() -> Restored;
         fn needs_restore() -> bool;
         fn leak_filter_failure() -> Option<String>;
+        fn restrict_fast_path(obstacles: evergate_dataplane::FastPathObstacles);
+        fn fast_path() -> Vec<evergate_dataplane::FastPathStatus>;
         fn port() -> u32;
         fn assign_address(address: IpAddr) -> PlaneResult;
         fn release_address(address: IpAddr) -> PlaneResult;
