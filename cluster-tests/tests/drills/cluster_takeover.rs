@@ -32,8 +32,8 @@ fn start(esp: Esp) -> Result<Trio> {
 pub(crate) fn start_on_fast_path(esp: Esp) -> Result<Trio> {
     let mut trio = Trio::unstarted_at(PACE, esp, Gateway::usual(), |connection| {
         connection.plane = Plane::Userspace;
-        connection.dataplane = "fast_path = [\"up0\"]\nfast_path_inner = [\"in0\"]\n";
     })?;
+    trio.configure_all("dataplane", "fast_path = ['up0']\nfast_path_inner = ['in0']")?;
     trio.configure_all("cluster", "conntrack_sync = false")?;
     trio.serve_metrics()?;
     trio.start_members(&[])?;
