@@ -42,6 +42,16 @@ BEFORE = {
 }
 
 
+FORWARDING = "forwarding.us"
+
+
+def baseline(figures):
+    """The lowest cost of forwarding in a round. Forwarding is slower beside running gateways, which
+    must not improve their ratio."""
+    costs = [value for key, value in figures.items() if key.endswith(".forwarding_us")]
+    return {FORWARDING: min(costs)} if costs else {}
+
+
 class Line(NamedTuple):
     """Two figures, each as MEASUREMENT.FIGURE, and the target for their ratio."""
 
@@ -58,7 +68,7 @@ class Line(NamedTuple):
 
 def imix(row, title, name, at_most=None):
     title = f"IMIX, CPU µs per packet: {title}"
-    return Line(row, title, f"{name}.us", f"{name}.forwarding_us", at_most)
+    return Line(row, title, f"{name}.us", FORWARDING, at_most)
 
 
 def tcp(row, title, name, peer, at_most=None, figure="gateways_s_per_gb"):
@@ -124,7 +134,6 @@ def cells(line, rounds, failed):
             met = "yes" if is_met else "NO"
     if failed & {name, other}:
         met = "FAILED"
-    other = "forwarding" if other == name else other
     lost = f"{max(losses):.2%}" if losses else ""
     return [line.title, number(own), other, number(peer), number(ratios), target, met, lost]
 
