@@ -74,7 +74,7 @@ pub trait Machine: Send + Sync {
     /// Opens the replay edges that are kept outside the log, on a machine that has files.
     ///
     /// # Errors
-    /// If their file cannot be read.
+    /// If the system refuses an operation.
     fn recent_edges(&self, _log: &ReplicatedLog) -> io::Result<Option<RecentEdges>> {
         Ok(None)
     }

@@ -22,7 +22,8 @@ evergate_catalog::limits! {
     /// confirm a report. Packets of this time can be replayed after a takeover.
     const PERIOD: Duration = Duration::from_millis(100);
     /// Longest time for which a replay edge is streamed but not committed. It matters only to a
-    /// member that has lost its disk, or is new, and takes a gateway before any stream reaches it.
+    /// member that is new or has lost its file `replay-edges`, and takes a gateway before any
+    /// stream reaches it.
     const COMMIT_DELAY: Duration = Duration::from_secs(60);
 }
 

@@ -4,6 +4,7 @@
 //! stays harmless, so slots are overwritten in place, never cleared, and ignored if damaged. A
 //! write reaches the page cache at once, and the disk a few seconds later.
 
+use evergate_catalog::log;
 use evergate_gateway::takeover::RecentEdge;
 use evergate_model::UnixMillis;
 use evergate_sync::{Condvar, Mutex};
@@ -54,13 +55,22 @@ struct Slots {
 }
 
 impl EdgeFile {
-    /// Reads the file if it exists, and starts the thread that writes it.
+    /// Reads the file if it exists, and starts the thread that writes it. Edges that cannot be
+    /// read are logged as lost: the committed ones are enough to serve.
     ///
     /// # Errors
-    /// If the file cannot be read, or the thread cannot be started.
+    /// If the thread cannot be started.
     pub(super) fn open(path: PathBuf) -> io::Result<Self> {
+        let mut slots = Slots::default();
+        if let Err(error) = read(&path, &mut slots) {
+            log!(
+                ReplayEdgesLost,
+                "cannot read all of {}: {error}",
+                path.display()
+            );
+        }
         let shared = Arc::new(Shared {
-            slots: Mutex::new(read(&path)?),
+            slots: Mutex::new(slots),
             changed: Condvar::new(),
         });
         let own = Arc::clone(&shared);
@@ -182,16 +192,20 @@ fn create(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-fn read(path: &Path) -> io::Result<Slots> {
-    let (mut slots, mut bytes) = (Slots::default(), Vec::new());
+/// Fills empty `slots` with the edges that are intact, and fails if there were others.
+fn read(path: &Path, slots: &mut Slots) -> io::Result<()> {
+    let mut bytes = Vec::new();
     let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(slots),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         file => file?,
     };
     let most = (MAX_EDGES * SLOT) as u64;
     file.take(most).read_to_end(&mut bytes)?;
-    for (slot, bytes) in bytes.as_chunks::<SLOT>().0.iter().enumerate() {
+    let (whole, rest) = bytes.as_chunks::<SLOT>();
+    let mut damaged = usize::from(!rest.is_empty());
+    for (slot, bytes) in whole.iter().enumerate() {
         let found = decode(bytes);
+        damaged += usize::from(found.is_none());
         slots.all.push(found.unwrap_or_default());
         let known = found.and_then(|(spi_in, _)| slots.by_spi.get(&spi_in));
         match found.filter(|found| known.is_none_or(|&known| slots.all[known].1 < found.1)) {
@@ -199,7 +213,10 @@ fn read(path: &Path) -> io::Result<Slots> {
             None => slots.free.push(slot),
         }
     }
-    Ok(slots)
+    match damaged {
+        0 => Ok(()),
+        _ => Err(io::Error::other(format!("{damaged} entries are damaged"))),
+    }
 }
 
 fn encode((spi_in, edge): (u32, RecentEdge)) -> [u8; SLOT] {
@@ -248,7 +265,10 @@ mod tests {
         assert!(file.raise([(256, edge(1, 50)), (257, edge(1, 9)), (256, edge(1, 40))]));
         assert!(file.raise([(257, edge(2, 3))]), "the SPI is used again");
         let expected = [(256, edge(1, 50)), (257, edge(2, 3))];
-        wait_until(|| read(&path).unwrap().all == expected);
+        wait_until(|| {
+            let mut slots = Slots::default();
+            read(&path, &mut slots).is_ok() && slots.all == expected
+        });
         let next = EdgeFile::open(path).unwrap();
         assert_eq!(next.get(256), Some(edge(1, 50)));
         assert_eq!(next.get(257), Some(edge(2, 3)));
@@ -261,6 +281,8 @@ mod tests {
         let mut slots = [(256, 8), (256, 7), (257, 5)].map(|(spi, n)| encode((spi, edge(1, n))));
         slots[2][12] ^= 0x80;
         std::fs::write(&path, [slots.as_flattened(), &[0; SLOT + 3]].concat()).unwrap();
+        let error = read(&path, &mut Slots::default()).unwrap_err();
+        assert_eq!(error.to_string(), "3 entries are damaged");
         let file = EdgeFile::open(path).unwrap();
         assert_eq!(file.list(), [(256, edge(1, 8))]);
         file.forget(&[(256, edge(1, 7))]);

@@ -56,15 +56,10 @@ impl RecentEdges {
     /// Reads the edges that earlier processes have left in a state directory.
     ///
     /// # Errors
-    /// If the file exists and cannot be read. The error names the file.
+    /// If the thread that writes the file cannot be started.
     pub(crate) fn open(state_dir: &Path, log: ReplicatedLog, is_alone: bool) -> io::Result<Self> {
-        let path = state_dir.join(FILE);
-        let named = |error: io::Error| {
-            let text = format!("cannot read {}: {error}", path.display());
-            io::Error::new(error.kind(), text)
-        };
         Ok(Self {
-            file: EdgeFile::open(path.clone()).map_err(named)?,
+            file: EdgeFile::open(state_dir.join(FILE))?,
             log,
             prune_at: AtomicUsize::new(PORTION),
             is_alone,
