@@ -249,6 +249,15 @@ impl Member {
         self.process.as_mut().context("the member is not running")
     }
 
+    /// Has the member commit the replay edges of its gateways, so that traffic writes to the log of
+    /// every member. No packet may have arrived yet.
+    pub fn write_log_with_traffic(&mut self) -> Result<()> {
+        let (pid, state) = (self.process()?.pid(), self.path("state")?);
+        Ok(std::fs::create_dir(format!(
+            "/proc/{pid}/root{state}/replay-edges"
+        ))?)
+    }
+
     /// Leaves no room on the member's [`DISK`], which is in a mount namespace of its own.
     pub fn fill_disk(&mut self) -> Result<()> {
         let (pid, state) = (self.process()?.pid(), self.path("state")?);

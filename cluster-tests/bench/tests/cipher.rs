@@ -10,10 +10,10 @@ const WITHOUT_AES: [(&str, &str); 2] = [
     ("OPENSSL_armcap", "~0x4"),
 ];
 
-/// The number of AES instructions that a short packet takes.
+/// The number of AES instructions that a short packet takes. AWS-LC alone has this key length.
 fn aes_instructions(env: &[(&str, &str)]) -> Result<u64> {
     let output = Command::new(env!("CARGO_BIN_EXE_evergate-bench"))
-        .args("cipher --json --runs 1 --cipher aes128gcm16 --bytes 64".split(' '))
+        .args("cipher --json --runs 1 --cipher aes192gcm16 --bytes 64".split(' '))
         .envs(env.iter().copied())
         .output()?;
     ensure!(

@@ -31,6 +31,9 @@ fn start() -> Result<Trio> {
 #[test]
 fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> Result<()> {
     let mut trio = start()?;
+    trio.members
+        .iter_mut()
+        .try_for_each(Member::write_log_with_traffic)?;
     let up = trio.up(G)?;
     let flow = trio.traffic(V4, 5)?;
     flow.runs(20, secs(10))?;
@@ -90,6 +93,9 @@ fn members_whose_disks_were_full_for_a_moment_come_back_by_themselves() -> Resul
     let env = [SMALL[0], (RESTARTED, "")];
     let mut trio = Trio::with_defaults()?;
     trio.start_members(&env)?;
+    trio.members
+        .iter_mut()
+        .try_for_each(Member::write_log_with_traffic)?;
     let up = trio.up(G)?;
     let flow = trio.traffic(V4, 5)?;
     for full in 0..2 {

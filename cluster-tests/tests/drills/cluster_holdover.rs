@@ -7,7 +7,7 @@ use evergate_cluster_tests::cluster::{MEMBERS, Trio, host};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::fencer::logged;
 use evergate_cluster_tests::lab::Family::{V4, V6};
-use evergate_cluster_tests::member::DISK;
+use evergate_cluster_tests::member::{DISK, Member};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, log, secs, until};
 
@@ -55,6 +55,9 @@ fn with_all_disks_full_the_tunnel_lasts_for_the_holdover_time() -> Result<()> {
         member.reconfigure("[cluster]\n", "[cluster]\nholdover_time = '12s'\n")?;
     }
     trio.start_members(&[(DISK, "size=16m,mode=0700")])?;
+    trio.members
+        .iter_mut()
+        .try_for_each(Member::write_log_with_traffic)?;
     trio.up(G)?;
     let owner = evergate_cluster_tests::cluster::place(&mut trio.members, G, true)?;
     let flow = trio.traffic(V4, 5)?;

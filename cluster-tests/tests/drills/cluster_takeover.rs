@@ -33,7 +33,10 @@ pub(crate) fn start_on_fast_path(esp: Esp) -> Result<Trio> {
     let mut trio = Trio::unstarted_at(PACE, esp, Gateway::usual(), |connection| {
         connection.plane = Plane::Userspace;
     })?;
-    trio.configure_all("dataplane", "fast_path = ['up0']\nfast_path_inner = ['in0']")?;
+    trio.configure_all(
+        "dataplane",
+        "fast_path = ['up0']\nfast_path_inner = ['in0']",
+    )?;
     trio.configure_all("cluster", "conntrack_sync = false")?;
     trio.serve_metrics()?;
     trio.start_members(&[])?;

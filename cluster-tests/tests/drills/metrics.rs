@@ -210,6 +210,7 @@ fn prometheus_fires_for_packets_that_cannot_be_sent_and_a_full_disk() -> Result<
     let mut setup = Setup::new(V4);
     setup.gateway.tables = TELEMETRY.into();
     let mut duo = Duo::start_with(&setup, &[(DISK, "size=16m,mode=0700")])?;
+    duo.member.write_log_with_traffic()?;
     let prometheus = Prometheus::start(&duo.lab, "host", &["10.10.2.1:9451".into()])?;
     duo.peer.initiate(C1, C1)?;
     let flow = duo.traffic(V4, 10)?;
