@@ -46,8 +46,8 @@ FORWARDING = "forwarding.us"
 
 
 def baseline(figures):
-    """The lowest cost of forwarding in a round. Forwarding is slower beside running gateways, which
-    must not improve their ratio."""
+    """The lowest cost of forwarding in a round. That cost varies by half on a virtual machine,
+    and a slow sample must not improve a ratio."""
     costs = [value for key, value in figures.items() if key.endswith(".forwarding_us")]
     return {FORWARDING: min(costs)} if costs else {}
 
