@@ -46,6 +46,9 @@ pub struct Finding {
     /// A one-sentence description.
     #[prost(string, tag = "4")]
     pub text: ::prost::alloc::string::String,
+    /// What the operator can do about findings of this subject; may be empty.
+    #[prost(string, tag = "5")]
+    pub remedy: ::prost::alloc::string::String,
 }
 /// A user who logs in by EAP.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -149,6 +152,9 @@ pub struct ListUsersRequest {
     /// Only later names, for the next page.
     #[prost(string, optional, tag = "3")]
     pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only users whose name or a group contains this text, whatever its case.
+    #[prost(string, tag = "4")]
+    pub search: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClientSettingsRequest {
@@ -808,6 +814,13 @@ pub struct ListSasRequest {
     /// ID is always set.
     #[prost(message, optional, tag = "12")]
     pub read_mask: ::core::option::Option<::prost_types::FieldMask>,
+    /// Only SAs whose connection, peer identity, user, outer or virtual address, or SPI in hexadecimal
+    /// contains this text, whatever its case.
+    #[prost(string, tag = "13")]
+    pub search: ::prost::alloc::string::String,
+    /// Only SAs of this user: logins by EAP under this name, and peers with it as their identity.
+    #[prost(string, optional, tag = "14")]
+    pub user: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// An IKE SA.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1281,6 +1294,9 @@ pub struct GetCallerResponse {
     /// When the caller's certificate or token expires: milliseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "3")]
     pub expires_at_ms: ::core::option::Option<u64>,
+    /// Why the caller's session is valid at this member only, and only for reading; empty otherwise.
+    #[prost(string, tag = "4")]
+    pub restriction: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateTokenRequest {
@@ -1339,6 +1355,103 @@ pub struct RevokeTokenRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeTokenResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSignInCodeRequest {
+    /// The person, as the audit log will name them: up to 63 letters, digits and "-.\_@".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The role of the session.
+    #[prost(enumeration = "Role", tag = "2")]
+    pub role: i32,
+    /// The code's lifetime in seconds; 0 means an hour. At most a week.
+    #[prost(uint64, tag = "3")]
+    pub valid_for: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSignInCodeResponse {
+    /// The code, for the console's address /sign-in?code=CODE. It is shown once, and kept nowhere.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// When the code expires: milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub expires_at_ms: u64,
+    /// Why the code is valid at this member only, and only for reading; empty if it was committed.
+    #[prost(string, tag = "3")]
+    pub restriction: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SignInRequest {
+    /// A sign-in code, or a bearer token of CreateToken.
+    #[prost(string, tag = "1")]
+    pub credential: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SignInResponse {
+    /// The session's bearer token. It is shown once, and kept nowhere.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// When the session expires: milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    pub expires_at_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SignOutRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SignOutResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSessionsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSessionsResponse {
+    /// Sorted by name, and then by age.
+    #[prost(message, repeated, tag = "1")]
+    pub sessions: ::prost::alloc::vec::Vec<Session>,
+}
+/// A person's session in the console, or the code that will start one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Session {
+    /// The person.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The role that the session grants.
+    #[prost(enumeration = "Role", tag = "2")]
+    pub role: i32,
+    /// When the session or the code was created, and when it expires: milliseconds since the Unix
+    /// epoch.
+    #[prost(uint64, tag = "3")]
+    pub created_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub expires_at_ms: u64,
+    /// The credential with which the session ends: who created the code, or the token that signed in.
+    #[prost(string, tag = "5")]
+    pub creator: ::prost::alloc::string::String,
+    /// Whether this is a code that has not been used.
+    #[prost(bool, tag = "6")]
+    pub unused_code: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeSessionsRequest {
+    /// The person.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeSessionsResponse {
+    /// Number of sessions and codes that were ended.
+    #[prost(uint32, tag = "1")]
+    pub count: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchConsoleCertificateRequest {}
+/// The console's certificate from ACME.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsoleCertificate {
+    /// The certificate and its issuers in DER; empty if there is none for the console.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The private key, as PKCS #8 in DER.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuditEntriesRequest {
     /// Only entries with a higher number.
@@ -1347,6 +1460,12 @@ pub struct ListAuditEntriesRequest {
     /// At most this many; 0 means all.
     #[prost(uint32, tag = "2")]
     pub page_size: u32,
+    /// List the newest entries first, so that a page has the latest ones.
+    #[prost(bool, tag = "3")]
+    pub newest_first: bool,
+    /// Only entries with a lower number.
+    #[prost(uint64, optional, tag = "4")]
+    pub before: ::core::option::Option<u64>,
 }
 /// A call in the audit log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1403,6 +1522,12 @@ pub struct WatchEventsRequest {
     /// Only events of this connection.
     #[prost(string, optional, tag = "5")]
     pub connection: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only events of this IKE SA and of those that it has replaced by rekeying, by our SPI.
+    #[prost(uint64, optional, tag = "6")]
+    pub ike: ::core::option::Option<u64>,
+    /// Of the events that have happened already, only the latest that match; 0 means all.
+    #[prost(uint32, tag = "7")]
+    pub last: u32,
 }
 /// Something that happened in the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1490,6 +1615,18 @@ pub struct ListConnectionsRequest {
     /// Only this connection.
     #[prost(string, optional, tag = "1")]
     pub name: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only connections whose name contains this text, whatever its case.
+    #[prost(string, tag = "2")]
+    pub search: ::prost::alloc::string::String,
+    /// Only connections in this state; all if unspecified.
+    #[prost(enumeration = "TunnelState", tag = "3")]
+    pub state: i32,
+    /// At most this many; 0 means all. A shorter page is the last.
+    #[prost(uint32, tag = "4")]
+    pub page_size: u32,
+    /// Only connections that follow this one in the policy. For the next page, give the last name.
+    #[prost(string, optional, tag = "5")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// A configured connection.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1878,6 +2015,15 @@ pub struct ListResourcesRequest {
     /// The version and the form.
     #[prost(message, optional, tag = "2")]
     pub view: ::core::option::Option<ResourceView>,
+    /// Only resources whose name contains this text, whatever its case.
+    #[prost(string, tag = "3")]
+    pub search: ::prost::alloc::string::String,
+    /// At most this many; 0 means all. A shorter page is the last. It needs `kind`.
+    #[prost(uint32, tag = "4")]
+    pub page_size: u32,
+    /// Only resources that follow this one in the policy. It needs `kind`.
+    #[prost(string, optional, tag = "5")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetResourceRequest {
@@ -2037,6 +2183,251 @@ pub struct MemberTraffic {
     /// The member's counters since then.
     #[prost(message, optional, tag = "3")]
     pub data_plane: ::core::option::Option<DataPlane>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetHistoryRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetHistoryResponse {
+    /// Oldest first, one for each step. Steps for which no member has figures are left out.
+    #[prost(message, repeated, tag = "1")]
+    pub samples: ::prost::alloc::vec::Vec<HistorySample>,
+    /// The length of a step in milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub step_ms: u64,
+}
+/// The figures of the whole cluster for one step of time.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistorySample {
+    /// The end of the step: milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "1")]
+    pub time_ms: u64,
+    /// Inner traffic from peers and to peers, in bits per second.
+    #[prost(uint64, tag = "2")]
+    pub bits_in_per_second: u64,
+    #[prost(uint64, tag = "3")]
+    pub bits_out_per_second: u64,
+    /// Established IKE SAs at the end of the step.
+    #[prost(uint32, tag = "4")]
+    pub ike_sas: u32,
+    /// IKE SAs that were established in the step, rekeying aside.
+    #[prost(uint32, tag = "5")]
+    pub handshakes: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetTopologyRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetTopologyResponse {
+    /// The paths as each member that has answered sees them.
+    #[prost(message, repeated, tag = "1")]
+    pub paths: ::prost::alloc::vec::Vec<MemberPath>,
+    /// The members that have not answered.
+    #[prost(string, repeated, tag = "2")]
+    pub silent: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Empty if traffic would survive any single failure that the cluster can foresee.
+    #[prost(message, repeated, tag = "3")]
+    pub single_points_of_failure: ::prost::alloc::vec::Vec<SinglePointOfFailure>,
+}
+/// A path from one member to an address of another.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberPath {
+    /// The member that uses the path.
+    #[prost(string, tag = "1")]
+    pub from: ::prost::alloc::string::String,
+    /// The member at the other end, and its address on this path.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+    /// The round-trip time in microseconds, if one was measured.
+    #[prost(uint64, optional, tag = "4")]
+    pub round_trip_us: ::core::option::Option<u64>,
+    /// Whether the other member has stopped answering on this path.
+    #[prost(bool, tag = "5")]
+    pub down: bool,
+}
+/// Something whose failure alone would stop traffic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SinglePointOfFailure {
+    /// "member", "zone" or "network". Later versions may add kinds.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The name of the member or zone; empty for a network.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// What the failure would cause, in a sentence.
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    /// How to remove the dependence, in a sentence.
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTakeoversRequest {
+    /// At most this many; 0 means all that are kept.
+    #[prost(uint32, tag = "1")]
+    pub page_size: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTakeoversResponse {
+    /// Newest first.
+    #[prost(message, repeated, tag = "1")]
+    pub takeovers: ::prost::alloc::vec::Vec<Takeover>,
+}
+/// The move of a virtual gateway from one member to another, or to the next process of a member.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Takeover {
+    /// The virtual gateway, by its name or else its number.
+    #[prost(string, tag = "1")]
+    pub gateway: ::prost::alloc::string::String,
+    /// The epoch in which the successor has the gateway.
+    #[prost(uint32, tag = "2")]
+    pub epoch: u32,
+    /// The former owner and the successor.
+    #[prost(string, tag = "3")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub to: ::prost::alloc::string::String,
+    /// The cause in a word, as in the event.
+    #[prost(string, tag = "5")]
+    pub reason: ::prost::alloc::string::String,
+    /// What happened and why, in a sentence.
+    #[prost(string, tag = "6")]
+    pub text: ::prost::alloc::string::String,
+    /// Whether the former owner handed the gateway over, rather than failed.
+    #[prost(bool, tag = "7")]
+    pub planned: bool,
+    /// When the first phase began: milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "8")]
+    pub began_ms: u64,
+    /// The phases that are known, in the order in which they began. Phases may overlap.
+    #[prost(message, repeated, tag = "9")]
+    pub phases: ::prost::alloc::vec::Vec<TakeoverPhase>,
+    /// For how long at most no member carried the gateway's traffic, in microseconds. Absent while the
+    /// takeover is in progress, or if its start is unknown.
+    #[prost(uint64, optional, tag = "10")]
+    pub gap_us: ::core::option::Option<u64>,
+    /// Whether the successor has begun to serve the gateway.
+    #[prost(bool, tag = "11")]
+    pub finished: bool,
+    /// The IKE SAs that the successor took over.
+    #[prost(uint32, tag = "12")]
+    pub ike_sas: u32,
+}
+/// A part of a takeover.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeoverPhase {
+    /// The phase in a word or two, such as "detection".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The phase's start after that of the takeover, and its length, in microseconds.
+    #[prost(uint64, tag = "2")]
+    pub offset_us: u64,
+    #[prost(uint64, tag = "3")]
+    pub duration_us: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSchemaRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetSchemaResponse {
+    /// The schema, as `evergate schema` prints it.
+    #[prost(string, tag = "1")]
+    pub json: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddSiteRequest {
+    /// The name of the connection and of its secret.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The other gateway's address or host name. If empty, only that end sets the tunnel up.
+    #[prost(string, tag = "2")]
+    pub peer: ::prost::alloc::string::String,
+    /// The networks behind the other gateway.
+    #[prost(string, repeated, tag = "3")]
+    pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The networks on this side; by default those of the gateway's inner addresses.
+    #[prost(string, repeated, tag = "4")]
+    pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The address at which the other gateway reaches this one, which is also our identity; by default
+    /// the gateway's own. Behind a NAT, this is the public address.
+    #[prost(string, tag = "5")]
+    pub address: ::prost::alloc::string::String,
+    /// The other gateway's identity; by default `peer`, or else `name`.
+    #[prost(string, tag = "6")]
+    pub peer_id: ::prost::alloc::string::String,
+    /// The pre-shared key; by default one is generated.
+    #[prost(string, tag = "7")]
+    pub secret: ::prost::alloc::string::String,
+    /// The product at the other end, by an ID of ListVendors; by default strongSwan.
+    #[prost(string, tag = "8")]
+    pub vendor: ::prost::alloc::string::String,
+    /// The conditions. `expected_version` refers to the whole policy.
+    #[prost(message, optional, tag = "9")]
+    pub options: ::core::option::Option<ChangeOptions>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AddSiteResponse {
+    /// The change of the policy.
+    #[prost(message, optional, tag = "1")]
+    pub applied: ::core::option::Option<ApplyConfigResponse>,
+    /// The other end's settings. They have a generated key, and a placeholder for a given one.
+    #[prost(message, optional, tag = "2")]
+    pub peer_settings: ::core::option::Option<PeerSettings>,
+    /// The generated pre-shared key, which no call shows again. Empty if it was given, or in a dry
+    /// run.
+    #[prost(string, tag = "3")]
+    pub secret: ::prost::alloc::string::String,
+    /// What remains to be done on this side, such as adding routes, in sentences.
+    #[prost(string, tag = "4")]
+    pub advice: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveSiteRequest {
+    /// The name of the connection.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The conditions.
+    #[prost(message, optional, tag = "2")]
+    pub options: ::core::option::Option<ChangeOptions>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListVendorsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListVendorsResponse {
+    /// The default first.
+    #[prost(message, repeated, tag = "1")]
+    pub vendors: ::prost::alloc::vec::Vec<Vendor>,
+}
+/// A product that can be the other end of a site-to-site tunnel.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Vendor {
+    /// The name in requests, such as "strongswan".
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The name for people.
+    #[prost(string, tag = "2")]
+    pub title: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPeerSettingsRequest {
+    /// The connection.
+    #[prost(string, tag = "1")]
+    pub connection: ::prost::alloc::string::String,
+    /// The product, by an ID of ListVendors; by default strongSwan.
+    #[prost(string, tag = "2")]
+    pub vendor: ::prost::alloc::string::String,
+}
+/// The settings for the other end of a tunnel.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerSettings {
+    /// The product that the settings are for.
+    #[prost(message, optional, tag = "1")]
+    pub vendor: ::core::option::Option<Vendor>,
+    /// The settings: a file, commands, or a list of fields.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    /// Where the text goes and what else to know, in sentences. They say if the product was not tried.
+    #[prost(string, tag = "3")]
+    pub instructions: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiffRevisionsRequest {
@@ -3273,6 +3664,157 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "RevokeToken"));
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a code with which one person can sign in to the console, once and at any member.
+        pub async fn create_sign_in_code(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateSignInCodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSignInCodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/CreateSignInCode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "CreateSignInCode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Exchanges a sign-in code or a bearer token for a session. On the console's socket this call
+        /// needs no role. UNAUTHENTICATED if the credential is unknown, used or expired.
+        pub async fn sign_in(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SignInRequest>,
+        ) -> std::result::Result<tonic::Response<super::SignInResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/SignIn",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "SignIn"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends the caller's session. FAILED_PRECONDITION if the caller has none.
+        pub async fn sign_out(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SignOutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SignOutResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/SignOut",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "SignOut"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the sessions and the unused sign-in codes, without their secrets.
+        pub async fn list_sessions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSessionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ListSessions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListSessions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends all sessions and sign-in codes of a person. NOT_FOUND if there are none.
+        pub async fn revoke_sessions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeSessionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/RevokeSessions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "RevokeSessions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the ACME certificate named "console" with its key: at once, and again after each
+        /// change. It is served on the console's socket only, where it needs no role.
+        pub async fn watch_console_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchConsoleCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ConsoleCertificate>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/WatchConsoleCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("evergate.admin.v1.Admin", "WatchConsoleCertificate"),
+                );
+            self.inner.server_streaming(req, path, codec).await
+        }
         /// Adds a user who logs in by EAP. FAILED_PRECONDITION if the name or a fixed address is taken.
         pub async fn add_user(
             &mut self,
@@ -3899,6 +4441,133 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ConfirmConfig"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the JSON Schema of the configuration, which describes the settings of resources.
+        pub async fn get_schema(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetSchemaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSchemaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetSchema",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetSchema"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds a site-to-site tunnel: a connection and its pre-shared key, in one version of the policy.
+        /// INVALID_ARGUMENT with a violation for each wrong field of the request; otherwise as
+        /// ApplyConfig.
+        pub async fn add_site(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddSiteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddSiteResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/AddSite",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "AddSite"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a connection together with the pre-shared key of the same name. NOT_FOUND if there is
+        /// no such connection.
+        pub async fn remove_site(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveSiteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/RemoveSite",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "RemoveSite"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the products for which GetPeerSettings writes the other end's settings.
+        pub async fn list_vendors(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListVendorsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVendorsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ListVendors",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListVendors"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the settings for the other end of a site-to-site connection, with a placeholder for the
+        /// pre-shared key. NOT_FOUND if there is no such connection or vendor; FAILED_PRECONDITION with
+        /// the reason if the settings cannot be written for the connection.
+        pub async fn get_peer_settings(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetPeerSettingsRequest>,
+        ) -> std::result::Result<tonic::Response<super::PeerSettings>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetPeerSettings",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetPeerSettings"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the data plane counters of every member that answers within a second.
         pub async fn list_traffic(
             &mut self,
@@ -3922,6 +4591,82 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListTraffic"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the cluster's throughput, tunnels and handshakes in the last hour.
+        pub async fn get_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetHistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetHistory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetHistory"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the paths between members, and the single failures that would stop traffic. Queries all
+        /// members, with a timeout of one second.
+        pub async fn get_topology(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetTopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetTopologyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetTopology",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetTopology"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the latest takeovers and handovers of virtual gateways, newest first.
+        pub async fn list_takeovers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTakeoversRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTakeoversResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ListTakeovers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListTakeovers"));
             self.inner.unary(req, path, codec).await
         }
         /// Compares two versions of the policy. NOT_FOUND if one is not kept.
@@ -4255,6 +5000,56 @@ pub mod admin_server {
             tonic::Response<super::RevokeTokenResponse>,
             tonic::Status,
         >;
+        /// Creates a code with which one person can sign in to the console, once and at any member.
+        async fn create_sign_in_code(
+            &self,
+            request: tonic::Request<super::CreateSignInCodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSignInCodeResponse>,
+            tonic::Status,
+        >;
+        /// Exchanges a sign-in code or a bearer token for a session. On the console's socket this call
+        /// needs no role. UNAUTHENTICATED if the credential is unknown, used or expired.
+        async fn sign_in(
+            &self,
+            request: tonic::Request<super::SignInRequest>,
+        ) -> std::result::Result<tonic::Response<super::SignInResponse>, tonic::Status>;
+        /// Ends the caller's session. FAILED_PRECONDITION if the caller has none.
+        async fn sign_out(
+            &self,
+            request: tonic::Request<super::SignOutRequest>,
+        ) -> std::result::Result<tonic::Response<super::SignOutResponse>, tonic::Status>;
+        /// Lists the sessions and the unused sign-in codes, without their secrets.
+        async fn list_sessions(
+            &self,
+            request: tonic::Request<super::ListSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSessionsResponse>,
+            tonic::Status,
+        >;
+        /// Ends all sessions and sign-in codes of a person. NOT_FOUND if there are none.
+        async fn revoke_sessions(
+            &self,
+            request: tonic::Request<super::RevokeSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RevokeSessionsResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the WatchConsoleCertificate method.
+        type WatchConsoleCertificateStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ConsoleCertificate, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Returns the ACME certificate named "console" with its key: at once, and again after each
+        /// change. It is served on the console's socket only, where it needs no role.
+        async fn watch_console_certificate(
+            &self,
+            request: tonic::Request<super::WatchConsoleCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchConsoleCertificateStream>,
+            tonic::Status,
+        >;
         /// Adds a user who logs in by EAP. FAILED_PRECONDITION if the name or a fixed address is taken.
         async fn add_user(
             &self,
@@ -4489,12 +5284,76 @@ pub mod admin_server {
             tonic::Response<super::ConfirmConfigResponse>,
             tonic::Status,
         >;
+        /// Returns the JSON Schema of the configuration, which describes the settings of resources.
+        async fn get_schema(
+            &self,
+            request: tonic::Request<super::GetSchemaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetSchemaResponse>,
+            tonic::Status,
+        >;
+        /// Adds a site-to-site tunnel: a connection and its pre-shared key, in one version of the policy.
+        /// INVALID_ARGUMENT with a violation for each wrong field of the request; otherwise as
+        /// ApplyConfig.
+        async fn add_site(
+            &self,
+            request: tonic::Request<super::AddSiteRequest>,
+        ) -> std::result::Result<tonic::Response<super::AddSiteResponse>, tonic::Status>;
+        /// Removes a connection together with the pre-shared key of the same name. NOT_FOUND if there is
+        /// no such connection.
+        async fn remove_site(
+            &self,
+            request: tonic::Request<super::RemoveSiteRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ApplyConfigResponse>,
+            tonic::Status,
+        >;
+        /// Lists the products for which GetPeerSettings writes the other end's settings.
+        async fn list_vendors(
+            &self,
+            request: tonic::Request<super::ListVendorsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListVendorsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the settings for the other end of a site-to-site connection, with a placeholder for the
+        /// pre-shared key. NOT_FOUND if there is no such connection or vendor; FAILED_PRECONDITION with
+        /// the reason if the settings cannot be written for the connection.
+        async fn get_peer_settings(
+            &self,
+            request: tonic::Request<super::GetPeerSettingsRequest>,
+        ) -> std::result::Result<tonic::Response<super::PeerSettings>, tonic::Status>;
         /// Lists the data plane counters of every member that answers within a second.
         async fn list_traffic(
             &self,
             request: tonic::Request<super::ListTrafficRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListTrafficResponse>,
+            tonic::Status,
+        >;
+        /// Returns the cluster's throughput, tunnels and handshakes in the last hour.
+        async fn get_history(
+            &self,
+            request: tonic::Request<super::GetHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetHistoryResponse>,
+            tonic::Status,
+        >;
+        /// Returns the paths between members, and the single failures that would stop traffic. Queries all
+        /// members, with a timeout of one second.
+        async fn get_topology(
+            &self,
+            request: tonic::Request<super::GetTopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetTopologyResponse>,
+            tonic::Status,
+        >;
+        /// Lists the latest takeovers and handovers of virtual gateways, newest first.
+        async fn list_takeovers(
+            &self,
+            request: tonic::Request<super::ListTakeoversRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTakeoversResponse>,
             tonic::Status,
         >;
         /// Compares two versions of the policy. NOT_FOUND if one is not kept.
@@ -5827,6 +6686,277 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/evergate.admin.v1.Admin/CreateSignInCode" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateSignInCodeSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::CreateSignInCodeRequest>
+                    for CreateSignInCodeSvc<T> {
+                        type Response = super::CreateSignInCodeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateSignInCodeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::create_sign_in_code(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateSignInCodeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/SignIn" => {
+                    #[allow(non_camel_case_types)]
+                    struct SignInSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::SignInRequest>
+                    for SignInSvc<T> {
+                        type Response = super::SignInResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SignInRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::sign_in(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SignInSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/SignOut" => {
+                    #[allow(non_camel_case_types)]
+                    struct SignOutSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::SignOutRequest>
+                    for SignOutSvc<T> {
+                        type Response = super::SignOutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SignOutRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::sign_out(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SignOutSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/ListSessions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSessionsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ListSessionsRequest>
+                    for ListSessionsSvc<T> {
+                        type Response = super::ListSessionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListSessionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_sessions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSessionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/RevokeSessions" => {
+                    #[allow(non_camel_case_types)]
+                    struct RevokeSessionsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::RevokeSessionsRequest>
+                    for RevokeSessionsSvc<T> {
+                        type Response = super::RevokeSessionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RevokeSessionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::revoke_sessions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RevokeSessionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/WatchConsoleCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchConsoleCertificateSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::ServerStreamingService<
+                        super::WatchConsoleCertificateRequest,
+                    > for WatchConsoleCertificateSvc<T> {
+                        type Response = super::ConsoleCertificate;
+                        type ResponseStream = T::WatchConsoleCertificateStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::WatchConsoleCertificateRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::watch_console_certificate(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchConsoleCertificateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/evergate.admin.v1.Admin/AddUser" => {
                     #[allow(non_camel_case_types)]
                     struct AddUserSvc<T: Admin>(pub Arc<T>);
@@ -6946,6 +8076,223 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/evergate.admin.v1.Admin/GetSchema" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSchemaSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::GetSchemaRequest>
+                    for GetSchemaSvc<T> {
+                        type Response = super::GetSchemaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetSchemaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_schema(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSchemaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/AddSite" => {
+                    #[allow(non_camel_case_types)]
+                    struct AddSiteSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::AddSiteRequest>
+                    for AddSiteSvc<T> {
+                        type Response = super::AddSiteResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AddSiteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::add_site(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AddSiteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/RemoveSite" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveSiteSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::RemoveSiteRequest>
+                    for RemoveSiteSvc<T> {
+                        type Response = super::ApplyConfigResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveSiteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::remove_site(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveSiteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/ListVendors" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListVendorsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ListVendorsRequest>
+                    for ListVendorsSvc<T> {
+                        type Response = super::ListVendorsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListVendorsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_vendors(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListVendorsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/GetPeerSettings" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetPeerSettingsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::GetPeerSettingsRequest>
+                    for GetPeerSettingsSvc<T> {
+                        type Response = super::PeerSettings;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetPeerSettingsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_peer_settings(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetPeerSettingsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/evergate.admin.v1.Admin/ListTraffic" => {
                     #[allow(non_camel_case_types)]
                     struct ListTrafficSvc<T: Admin>(pub Arc<T>);
@@ -6974,6 +8321,137 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTrafficSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/GetHistory" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetHistorySvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::GetHistoryRequest>
+                    for GetHistorySvc<T> {
+                        type Response = super::GetHistoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetHistorySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/GetTopology" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetTopologySvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::GetTopologyRequest>
+                    for GetTopologySvc<T> {
+                        type Response = super::GetTopologyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetTopologyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_topology(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetTopologySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/ListTakeovers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListTakeoversSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ListTakeoversRequest>
+                    for ListTakeoversSvc<T> {
+                        type Response = super::ListTakeoversResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListTakeoversRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::list_takeovers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListTakeoversSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

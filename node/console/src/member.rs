@@ -1,0 +1,99 @@
+//! The connection to the member's socket for the console.
+
+use crate::ClientAddress;
+use evergate_proto::admin::admin_client::AdminClient;
+use hyper_util::rt::TokioIo;
+use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use tokio::net::UnixStream;
+use tonic::{
+    Request, Status,
+    metadata::AsciiMetadataValue,
+    service::{Interceptor, interceptor::InterceptedService},
+    transport::{Channel, Endpoint, Uri},
+};
+
+/// The interval of pings while a call is open. A member that leaves one unanswered for twice as
+/// long counts as dead.
+const PING: Duration = Duration::from_secs(3);
+
+/// A channel whose calls are made on behalf of one client.
+pub(crate) type ChannelFor = InterceptedService<Channel, OnBehalf>;
+
+/// A client of the API whose calls are made on behalf of one client of the console.
+pub(crate) type Api = AdminClient<ChannelFor>;
+
+/// A connection to the member, which is renewed when the member restarts.
+#[derive(Clone)]
+pub(crate) struct Member(Channel);
+
+/// Adds a client's token and address to every call.
+#[derive(Clone, Default)]
+pub(crate) struct OnBehalf {
+    authorization: Option<AsciiMetadataValue>,
+    address: Option<AsciiMetadataValue>,
+}
+
+impl OnBehalf {
+    /// A token that cannot stand in a header is left out, so the member refuses the call.
+    pub(crate) fn new(token: Option<&str>, ClientAddress(address): ClientAddress) -> Self {
+        let header = token.map(|token| AsciiMetadataValue::try_from(format!("Bearer {token}")));
+        let mut authorization = header.and_then(Result::ok);
+        if let Some(value) = &mut authorization {
+            value.set_sensitive(true);
+        }
+        Self {
+            authorization,
+            address: address.to_string().try_into().ok(),
+        }
+    }
+}
+
+impl Interceptor for OnBehalf {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        let headers = [
+            ("authorization", &self.authorization),
+            ("x-evergate-client", &self.address),
+        ];
+        for (name, value) in headers {
+            if let Some(value) = value {
+                request.metadata_mut().insert(name, value.clone());
+            }
+        }
+        Ok(request)
+    }
+}
+
+impl Member {
+    /// Prepares a connection to the first of these sockets that accepts one. No member need run.
+    pub(crate) fn new(sockets: Vec<PathBuf>) -> Self {
+        let sockets: Arc<[PathBuf]> = sockets.into();
+        let connector = tower::service_fn(move |_: Uri| {
+            let sockets = Arc::clone(&sockets);
+            async move {
+                let mut result = Err(io::ErrorKind::NotFound.into());
+                for socket in sockets.iter() {
+                    result = UnixStream::connect(socket).await;
+                    if result.is_ok() {
+                        break;
+                    }
+                }
+                result.map(TokioIo::new)
+            }
+        });
+        // The URI is a placeholder: the connector knows where to go.
+        let endpoint = Endpoint::from_static("http://evergate")
+            .http2_keep_alive_interval(PING)
+            .keep_alive_timeout(PING * 2);
+        Self(endpoint.connect_with_connector_lazy(connector))
+    }
+
+    /// A channel for calls whose types are not known at compile time.
+    pub(crate) fn channel(&self, client: OnBehalf) -> ChannelFor {
+        InterceptedService::new(self.0.clone(), client)
+    }
+
+    /// A client for typed calls.
+    pub(crate) fn api(&self, client: OnBehalf) -> Api {
+        AdminClient::new(self.channel(client))
+    }
+}
