@@ -37,7 +37,9 @@ impl Shape {
                 with(from, "maximum", *max)
             }
             Self::Fraction => toml!(type = "number"),
-            Self::Text(_) | Self::Secret | Self::Path => toml!(type = "string"),
+            Self::Text(_) => toml!(type = "string"),
+            Self::Secret => with(toml!(type = "string"), "writeOnly", true),
+            Self::Path => with(toml!(type = "string"), "format", "file-path"),
             Self::TextOrInteger(_) => toml!(type = ["string", "integer"]),
             Self::Keyword { words, aliases } => {
                 with(toml!(type = "string"), "enum", [*words, *aliases].concat())

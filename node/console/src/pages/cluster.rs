@@ -1,0 +1,138 @@
+//! Members, virtual gateways and certificates.
+
+use super::{
+    Console, Page, all,
+    confirmation::{Confirmation, Handout},
+    one, show,
+    visit::{Submitted, Visit, done},
+};
+use askama::Template;
+use axum::{
+    Router,
+    extract::Path,
+    routing::{get, post},
+};
+use evergate_proto::admin::{
+    AddMemberRequest, Certificate, ClusterGateway, DrainMemberRequest, GetTopologyRequest,
+    ListCertificatesRequest, ListGatewaysRequest, ListMembersRequest, Member, MemberStage,
+    MoveGatewayRequest, RemoveMemberRequest, RenewCertificateRequest, Role,
+};
+
+pub(super) fn routes() -> Router<Console> {
+    Router::new()
+        .route("/cluster", get(page))
+        .route("/cluster/members", post(invite))
+        .route("/cluster/members/{name}/drain", post(drain))
+        .route("/cluster/members/{name}/remove", get(ask_to_remove).post(remove))
+        .route("/cluster/move", post(move_gateway))
+        .route("/cluster/certificates", get(certificates).post(renew))
+}
+
+#[derive(Template)]
+#[template(path = "cluster.html")]
+struct Cluster<'a> {
+    visit: &'a Visit,
+    members: Vec<Member>,
+    silent: Vec<String>,
+    gateways: Vec<ClusterGateway>,
+}
+
+impl Cluster<'_> {
+    /// The members that are offered as a gateway's next owner.
+    fn successors(&self, gateway: &ClusterGateway) -> Vec<&str> {
+        let others = self.members.iter().filter(|member| {
+            let runs = member.stage() == MemberStage::Unspecified && !self.silent.contains(&member.name);
+            runs && !member.arbiter && !member.draining && member.name != gateway.member
+        });
+        others.map(|member| &member.name[..]).collect()
+    }
+}
+
+async fn page(visit: Visit) -> Page {
+    let (members, gateways, topology) = tokio::try_join!(
+        async { one(visit.api().list_members(ListMembersRequest {})).await },
+        async { one(visit.api().list_gateways(ListGatewaysRequest {})).await },
+        async { one(visit.api().get_topology(GetTopologyRequest {})).await },
+    )?;
+    visit.render(&Cluster {
+        visit: &visit,
+        members: members.members,
+        silent: topology.silent,
+        gateways: gateways.gateways,
+    })
+}
+
+async fn invite(Submitted(visit, form): Submitted) -> Page {
+    let request = AddMemberRequest { arbiter: form.has("arbiter"), ..AddMemberRequest::default() };
+    let arbiter = if request.arbiter { " --arbiter" } else { "" };
+    let added = one(visit.api().add_member(request)).await?;
+    let handout = Handout {
+        visit: &visit,
+        title: "Add a member".to_owned(),
+        usage: "Install Evergate on the new host, and run this there within an hour. The token \
+                works once."
+            .to_owned(),
+        secret: format!("sudo evergate join{arbiter} {}", added.token),
+        is_path: false,
+        warnings: added.warnings,
+        back: "/cluster",
+    };
+    handout.show()
+}
+
+async fn drain(Path(member): Path<String>, Submitted(visit, form): Submitted) -> Page {
+    let undo = form.has("undo");
+    let request = DrainMemberRequest { member: member.clone(), undo, until_restart: false };
+    let moved = one(visit.api().drain_member(request)).await?.moved;
+    let notice = match undo {
+        true => format!("{member} may serve gateways again."),
+        false => format!("{member} is drained: {} moved.", show::counted(moved, "gateway")),
+    };
+    done("/cluster", &notice)
+}
+
+async fn ask_to_remove(visit: Visit, Path(name): Path<String>) -> Page {
+    visit.needs(Role::Administrator)?;
+    let confirmation = Confirmation {
+        visit: &visit,
+        question: format!("Remove {name} from the cluster?"),
+        effect: "Its gateways move to other members first, with their tunnels. It loses its vote, \
+                 and needs a new token to join again."
+            .to_owned(),
+        button: "Remove",
+        back: "/cluster".to_owned(),
+    };
+    confirmation.show()
+}
+
+async fn remove(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
+    let request = RemoveMemberRequest { name: name.clone(), force: false };
+    let warnings = one(visit.api().remove_member(request)).await?.warnings;
+    let warnings = Vec::from_iter(warnings.iter().map(|text| show::sentence(text)));
+    done("/cluster", &format!("{name} is removed. {}", warnings.join(" ")))
+}
+
+async fn move_gateway(Submitted(visit, form): Submitted) -> Page {
+    let (gateway, member) = (form.get("gateway").to_owned(), form.get("member").to_owned());
+    let notice = format!("{member} serves {gateway} now.");
+    visit.api().move_gateway(MoveGatewayRequest { gateway, member }).await?;
+    done("/cluster", &notice)
+}
+
+#[derive(Template)]
+#[template(path = "certificates.html")]
+struct Certificates<'a> {
+    visit: &'a Visit,
+    certificates: Vec<Certificate>,
+}
+
+async fn certificates(visit: Visit) -> Page {
+    let certificates = all(visit.api().list_certificates(ListCertificatesRequest {})).await?;
+    visit.render(&Certificates { visit: &visit, certificates })
+}
+
+async fn renew(Submitted(visit, form): Submitted) -> Page {
+    let name = form.get("name").to_owned();
+    visit.api().renew_certificate(RenewCertificateRequest { name }).await?;
+    done("/cluster/certificates", "The certificate is being ordered.")
+}

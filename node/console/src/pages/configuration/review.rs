@@ -1,0 +1,105 @@
+//! The review of a change: a dry run whose diff and losses the person sees before the change.
+//!
+//! The console keeps nothing between the two requests. The review's form has a tag of the input and
+//! of its diff, and the change is applied only if a second dry run gives the same tag.
+
+use crate::pages::{
+    Page,
+    fields::Fields,
+    show,
+    visit::{Visit, done},
+};
+use askama::Template;
+use evergate_proto::admin::{ApplyConfigResponse, ChangeOptions};
+use prost::Message;
+use std::collections::BTreeSet;
+use tonic::Status;
+
+/// The time after which a change on trial is rolled back, in seconds.
+const TRIAL_SECONDS: u32 = 300;
+
+/// The fields that the review itself adds to a form.
+const OWN_FIELDS: [&str; 3] = ["reviewed", "apply", "trial"];
+
+/// A change that awaits the person's consent.
+pub(super) struct Review {
+    pub(super) effect: ApplyConfigResponse,
+    pub(super) tag: String,
+    /// Whether the person has consented to a review that differs from this one.
+    pub(super) has_changed: bool,
+}
+
+impl Review {
+    /// Whether SAs lose their access or their gateway.
+    pub(super) fn ends_tunnels(&self) -> bool {
+        self.effect.loss_count > 0 || self.effect.changes.iter().any(|change| change.ike_sas > 0)
+    }
+}
+
+pub(super) enum Step {
+    Review(Review),
+    /// The person has consented: make the call with these options.
+    Apply(ChangeOptions),
+}
+
+/// The options of the dry run. The review shows the tunnels of a gateway that would go, so the
+/// person's consent replaces `force`.
+pub(super) fn dry_run(expected_version: Option<u64>) -> ChangeOptions {
+    ChangeOptions { expected_version, dry_run: true, force: true, confirm_within_seconds: 0 }
+}
+
+/// Decides what follows a dry run that has given `effect`.
+pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) -> Step {
+    // The review's page may have the same fields in another order, and further empty ones.
+    let input = form.pairs().filter(|(name, value)| !OWN_FIELDS.contains(name) && !value.is_empty());
+    let input = BTreeSet::from_iter(input).into_iter();
+    let input = input.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
+    // The numbers of SAs change by themselves. Only whether there are any counts.
+    let diff = effect.changes.iter().cloned().map(|mut change| {
+        change.ike_sas = change.ike_sas.min(1);
+        change.encode_to_vec()
+    });
+    let diff = Vec::from_iter(diff.chain([vec![u8::from(effect.loss_count > 0)]]));
+    let tag = visit.tag(input.chain(diff.iter().map(Vec::as_slice)));
+    if !form.has("apply") || form.get("reviewed") != tag {
+        return Step::Review(Review { effect, tag, has_changed: form.has("apply") });
+    }
+    Step::Apply(ChangeOptions {
+        dry_run: false,
+        confirm_within_seconds: if form.has("trial") { TRIAL_SECONDS } else { 0 },
+        ..dry_run(Some(effect.version))
+    })
+}
+
+/// Leads to the page at `path` after a change.
+pub(super) fn applied(path: &str, change: &ApplyConfigResponse) -> Page {
+    done(path, &format!("The configuration is at version {}.", change.version))
+}
+
+/// A change that needs no input, such as a removal.
+#[derive(Template)]
+#[template(path = "change.html")]
+pub(super) struct Change<'a> {
+    pub(super) visit: &'a Visit,
+    pub(super) form: &'a Fields,
+    pub(super) title: String,
+    /// The page to return to without the change.
+    pub(super) back: String,
+    pub(super) review: Option<Review>,
+}
+
+impl Change<'_> {
+    /// Shows the review, or else applies the change by `call` and leads to the page at `after`.
+    pub(super) async fn carry_out<F>(mut self, after: &str, call: impl Fn(ChangeOptions) -> F) -> Page
+    where
+        F: Future<Output = Result<ApplyConfigResponse, Status>>,
+    {
+        match next(self.visit, self.form, call(dry_run(None)).await?) {
+            Step::Apply(options) => applied(after, &call(options).await?),
+            Step::Review(review) => {
+                self.review = Some(review);
+                self.visit.render(&self)
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The pages. A handler calls the API as the person who is signed in, and fills a template.
+//!
+//! The API decides what a role may do; a page only leaves out the buttons that would be refused.
+//! Templates escape every value, and none marks a value as safe.
+
+mod access;
+mod assets;
+mod cluster;
+mod configuration;
+mod confirmation;
+mod connections;
+mod failure;
+mod fields;
+mod live;
+mod overview;
+mod paging;
+mod people;
+mod show;
+mod sign_in;
+mod takeovers;
+mod tunnels;
+mod visit;
+
+use crate::{DemoAction, member::Member};
+use axum::{
+    Router,
+    response::Response,
+    routing::{get, post},
+};
+use failure::Failure;
+use futures::TryStreamExt;
+use tonic::{Status, Streaming};
+
+/// The result of a handler.
+type Page = Result<Response, Failure>;
+
+/// What all handlers share.
+#[derive(Clone)]
+struct Console {
+    member: Member,
+    demo: Option<DemoAction>,
+}
+
+/// All pages, and the answer to unknown paths.
+pub(crate) fn routes(member: Member, demo: Option<DemoAction>) -> Router {
+    let mut router = Router::new()
+        .route("/", get(overview::page))
+        .route("/findings", get(overview::findings))
+        .route("/takeovers", get(takeovers::page))
+        .route("/live", get(live::events))
+        .route("/assets/{name}", get(assets::file))
+        .merge(sign_in::routes())
+        .merge(tunnels::routes())
+        .merge(connections::routes())
+        .merge(people::routes())
+        .merge(configuration::routes())
+        .merge(cluster::routes())
+        .merge(access::routes());
+    if demo.is_some() {
+        router = router.route("/demo/kill", post(overview::kill));
+    }
+    router
+        .fallback(async || Failure::not_found("There is no page at this address."))
+        .with_state(Console { member, demo })
+}
+
+/// Awaits a call that returns a stream, and all its items.
+async fn all<T>(
+    call: impl Future<Output = Result<tonic::Response<Streaming<T>>, Status>>,
+) -> Result<Vec<T>, Status> {
+    call.await?.into_inner().try_collect().await
+}
+
+/// Awaits a call that returns one message.
+async fn one<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, Status> {
+    Ok(call.await?.into_inner())
+}

@@ -1,0 +1,75 @@
+//! The first page: the cluster as it is now, its last hour, and what needs attention.
+
+mod chart;
+mod drawing;
+
+use super::{
+    Console, Failure, Page, one, show,
+    takeovers::Timeline,
+    visit::{Submitted, Visit, done},
+};
+use askama::Template;
+use axum::extract::State;
+use chart::Chart;
+use drawing::Drawing;
+use evergate_proto::admin::{
+    Alert, DiagnoseRequest, DiagnoseResponse, GetHistoryRequest, GetTopologyRequest,
+    ListAlertsRequest, ListGatewaysRequest, ListMembersRequest, ListTakeoversRequest,
+    SinglePointOfFailure,
+};
+
+/// Takeovers that are marked in the charts.
+const MARKED_TAKEOVERS: u32 = 20;
+
+#[derive(Template)]
+#[template(path = "overview.html")]
+struct Overview<'a> {
+    visit: &'a Visit,
+    charts: [Chart; 3],
+    drawing: Drawing,
+    alerts: Vec<Alert>,
+    weak_points: Vec<SinglePointOfFailure>,
+    latest: Option<Timeline>,
+}
+
+pub(super) async fn page(visit: Visit) -> Page {
+    let latest = ListTakeoversRequest { page_size: MARKED_TAKEOVERS };
+    let (history, topology, members, gateways, alerts, takeovers) = tokio::try_join!(
+        async { one(visit.api().get_history(GetHistoryRequest {})).await },
+        async { one(visit.api().get_topology(GetTopologyRequest {})).await },
+        async { one(visit.api().list_members(ListMembersRequest {})).await },
+        async { one(visit.api().list_gateways(ListGatewaysRequest {})).await },
+        async { one(visit.api().list_alerts(ListAlertsRequest {})).await },
+        async { one(visit.api().list_takeovers(latest)).await },
+    )?;
+    let marks = Vec::from_iter(takeovers.takeovers.iter().map(|takeover| takeover.began_ms));
+    visit.render(&Overview {
+        visit: &visit,
+        charts: chart::all(&history, visit.status.ike_established, &marks),
+        drawing: Drawing::new(members.members, gateways.gateways, &topology),
+        alerts: alerts.alerts,
+        weak_points: topology.single_points_of_failure,
+        latest: takeovers.takeovers.into_iter().next().map(Timeline::new),
+    })
+}
+
+#[derive(Template)]
+#[template(path = "findings.html")]
+struct Findings<'a> {
+    visit: &'a Visit,
+    diagnosis: DiagnoseResponse,
+}
+
+/// The doctor's findings cost every member some work, so the overview fetches this page less often
+/// than the rest.
+pub(super) async fn findings(visit: Visit) -> Page {
+    let diagnosis = one(visit.api().diagnose(DiagnoseRequest {})).await?;
+    visit.render(&Findings { visit: &visit, diagnosis })
+}
+
+/// The demo's button.
+pub(super) async fn kill(State(console): State<Console>, Submitted(visit, _): Submitted) -> Page {
+    visit.needs(evergate_proto::admin::Role::Operator)?;
+    let action = console.demo.ok_or_else(|| Failure::not_found("This is not the demo."))?;
+    done("/", &show::sentence(&action().await))
+}

@@ -1,0 +1,203 @@
+//! The person behind a request. The console keeps no sessions: the cookie is the session's token,
+//! and the member checks it at every call.
+
+use super::{Console, Failure, Page, fields::Fields, one};
+use crate::{
+    ClientAddress,
+    member::{Api, OnBehalf},
+};
+use askama::Template;
+use aws_lc_rs::{constant_time::verify_slices_are_equal, hmac};
+use axum::{
+    extract::{FromRequest, FromRequestParts, Request},
+    http::{
+        Extensions, HeaderMap, StatusCode,
+        header::{COOKIE, SET_COOKIE},
+        request::Parts,
+    },
+    response::{AppendHeaders, Html, IntoResponse, Redirect},
+};
+use evergate_proto::admin::{
+    GetCallerRequest, GetCallerResponse, GetStatusRequest, GetStatusResponse, Role,
+};
+
+evergate_catalog::limits! {
+    /// Size of a form of the console, in bytes. It may have a file of 1 MiB in Base64.
+    const MAX_FORM: usize = 2 << 20;
+}
+
+/// The cookie with the session's token.
+pub(super) const SESSION: &str = "__Host-evergate-session";
+
+/// The cookie that takes the result of an action to the next page, and its lifetime in seconds.
+const NOTICE: &str = "__Host-evergate-notice";
+const NOTICE_SECONDS: u64 = 30;
+
+/// Characters of a notice. Browsers drop a cookie of more than 4 KiB.
+const NOTICE_LEN: usize = 400;
+
+/// The value of a `Set-Cookie` header. `Lax` lets a link from elsewhere open a page; no GET changes
+/// anything.
+pub(super) fn set_cookie(name: &str, value: &str, seconds: u64) -> String {
+    let value = String::from_iter(form_urlencoded::byte_serialize(value.as_bytes()));
+    format!("{name}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax")
+}
+
+fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
+    let all = headers.get_all(COOKIE).iter();
+    let pairs = all.flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
+    let mut pairs = pairs.filter_map(|pair| form_urlencoded::parse(pair.trim_ascii()).next());
+    pairs.find_map(|(own, value)| (own == name).then(|| value.into_owned()))
+}
+
+impl Console {
+    /// A client of the API for the request with these extensions.
+    pub(super) fn api(&self, token: Option<&str>, request: &Extensions) -> Result<Api, Failure> {
+        let address = request.get::<ClientAddress>();
+        let address = address.ok_or_else(|| Failure::internal("The client is unknown."))?;
+        Ok(self.member.api(OnBehalf::new(token, *address)))
+    }
+}
+
+/// A request of somebody who is signed in, with what the frame of every page shows.
+pub(super) struct Visit {
+    api: Api,
+    /// The session's token as a key, for values that no other session can compute.
+    key: hmac::Key,
+    pub(super) caller: GetCallerResponse,
+    pub(super) status: GetStatusResponse,
+    pub(super) path: String,
+    pub(super) query: Fields,
+    pub(super) notice: Option<String>,
+    pub(super) is_demo: bool,
+}
+
+impl FromRequestParts<Console> for Visit {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Failure> {
+        let token = cookie(&parts.headers, SESSION).ok_or_else(Failure::signed_out)?;
+        let api = console.api(Some(&token), &parts.extensions)?;
+        let caller = one(api.clone().get_caller(GetCallerRequest {})).await?;
+        let status = one(api.clone().get_status(GetStatusRequest {})).await?;
+        let is_refresh = parts.headers.contains_key("x-live");
+        Ok(Self {
+            api,
+            key: hmac::Key::new(hmac::HMAC_SHA256, token.as_bytes()),
+            caller,
+            status,
+            path: parts.uri.path().to_owned(),
+            query: Fields::parse(parts.uri.query().unwrap_or_default().as_bytes())?,
+            notice: cookie(&parts.headers, NOTICE).filter(|_| !is_refresh),
+            is_demo: console.demo.is_some(),
+        })
+    }
+}
+
+impl Visit {
+    /// A client whose calls are made as this person.
+    pub(super) fn api(&self) -> Api {
+        self.api.clone()
+    }
+
+    /// The person's name, without the kind of credential before it.
+    pub(super) fn name(&self) -> &str {
+        self.caller.name.strip_prefix("person ").unwrap_or(&self.caller.name)
+    }
+
+    /// The entry of the navigation that the page belongs to.
+    pub(super) fn section(&self) -> &str {
+        match self.path.split('/').nth(1).unwrap_or_default() {
+            "" | "findings" => "overview",
+            "sites" => "connections",
+            "users" => "people",
+            "revisions" => "configuration",
+            section => section,
+        }
+    }
+
+    pub(super) fn operates(&self) -> bool {
+        self.caller.role() >= Role::Operator
+    }
+
+    pub(super) fn administers(&self) -> bool {
+        self.caller.role() >= Role::Administrator
+    }
+
+    /// Refuses to show a form that the API would refuse.
+    pub(super) fn needs(&self, role: Role) -> Result<(), Failure> {
+        match self.caller.role() >= role {
+            true => Ok(()),
+            false => Err(Failure::forbidden(&format!(
+                "This page needs the role {}, and you have the role {}.",
+                super::show::role(role),
+                super::show::role(self.caller.role())
+            ))),
+        }
+    }
+
+    /// A tag for these parts that reveals nothing of them, in hexadecimal.
+    pub(super) fn tag<'a>(&self, parts: impl IntoIterator<Item = &'a [u8]>) -> String {
+        let mut context = hmac::Context::with_key(&self.key);
+        for part in parts {
+            context.update(&(part.len() as u64).to_be_bytes());
+            context.update(part);
+        }
+        base16ct::lower::encode_string(context.sign().as_ref())
+    }
+
+    /// The value that shows that a form is from a page of this session. Every member's console
+    /// computes the same.
+    pub(super) fn csrf(&self) -> String {
+        self.tag([&b"csrf"[..]])
+    }
+
+    pub(super) fn render(&self, page: &impl Template) -> Page {
+        self.render_as(StatusCode::OK, page)
+    }
+
+    pub(super) fn render_as(&self, status: StatusCode, page: &impl Template) -> Page {
+        let html = page.render().map_err(|error| Failure::internal(&error.to_string()))?;
+        let shown = self.notice.as_ref().map(|_| (SET_COOKIE, set_cookie(NOTICE, "", 0)));
+        Ok((status, AppendHeaders(shown), Html(html)).into_response())
+    }
+}
+
+/// Ends an action: the page at `path` shows the notice once.
+pub(super) fn done(path: &str, notice: &str) -> Page {
+    let notice = String::from_iter(notice.chars().take(NOTICE_LEN));
+    let cookie = [(SET_COOKIE, set_cookie(NOTICE, &notice, NOTICE_SECONDS))];
+    Ok((cookie, Redirect::to(path)).into_response())
+}
+
+/// A form from a page of the visitor's session.
+pub(super) struct Submitted(pub(super) Visit, pub(super) Fields);
+
+impl FromRequest<Console> for Submitted {
+    type Rejection = Failure;
+
+    async fn from_request(request: Request, console: &Console) -> Result<Self, Failure> {
+        let (mut head, body) = request.into_parts();
+        let visit = Visit::from_request_parts(&mut head, console).await?;
+        let form = Fields::submitted(Request::from_parts(head, body), MAX_FORM).await?;
+        let stale = "The form is not from this session. Open its page again; nothing was changed.";
+        verify_slices_are_equal(form.get("csrf").as_bytes(), visit.csrf().as_bytes())
+            .map_err(|_| Failure::forbidden(stale))?;
+        Ok(Self(visit, form))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_passes_through_a_cookie() {
+        let text = "a; b=\"ü\" & c\r\nSet-Cookie: d";
+        let set = set_cookie(NOTICE, text, 1);
+        let sent = format!("other=1; {}", set.split(';').next().unwrap());
+        let headers = HeaderMap::from_iter([(COOKIE, sent.parse().unwrap())]);
+        assert_eq!(cookie(&headers, NOTICE).as_deref(), Some(text));
+        assert_eq!(cookie(&headers, SESSION), None);
+    }
+}
