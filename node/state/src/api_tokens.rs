@@ -119,12 +119,13 @@ impl State {
         Ok(Outcome::Applied)
     }
 
-    /// Removes a token, and all tokens that were created with it, directly or indirectly.
+    /// Removes a token, and all tokens and sessions created with it, directly or indirectly.
     pub(crate) fn revoke_api_token(&mut self, name: &str) -> Result<Outcome, Refusal> {
         let tokens = &mut self.body.api_tokens;
         let unknown = || Refusal::UnknownApiToken(name.to_owned());
         let mut revoked = vec![tokens.remove(name).ok_or_else(unknown)?.digest];
         while let Some(parent) = revoked.pop() {
+            self.body.console.end_with_token(parent);
             let made = tokens.extract_if(.., |_, token| token.parent == Some(parent));
             revoked.extend(made.map(|(_, token)| token.digest));
         }

@@ -144,6 +144,7 @@ impl State {
             Command::Audit(entry) => Ok(self.body.audit.write(entry)),
             Command::AddApiToken { name, token } => self.add_api_token(name, token),
             Command::RevokeApiToken(name) => self.revoke_api_token(name),
+            Command::OrderConsole(order) => self.order_console(order),
             Command::RevokeApiCertificates(tags) => Ok(self.revoke_api_certificates(tags)),
             Command::SetUser {
                 name,

@@ -444,6 +444,8 @@ pub enum Command {
     /// Moves established IKE SAs to a sibling of their gateway: all of them, or none. Opens the
     /// next disjoint reservation for each of their Child SAs. Needs format version 2.
     MoveSas(Box<crate::SaMove>),
+    /// Changes the sessions and sign-in codes of the console. Needs format version 2.
+    OrderConsole(Box<crate::ConsoleOrder>),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -616,6 +618,9 @@ pub enum Refusal {
     /// No token of the administration API has this name.
     #[error("there is no token named {0:?}")]
     UnknownApiToken(String),
+    /// The code, session or token that a new session or code comes from is no longer valid.
+    #[error("the code, session or token was used already, has expired or was revoked")]
+    ConsoleSessionEnded,
     /// The user is not as the command expects.
     #[error("user {0:?} was changed meanwhile")]
     StaleUser(String),

@@ -90,7 +90,7 @@ impl Command {
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => {
                 FormatVersion::needed_by(policy).map_or(FormatVersion::FIRST, |(needed, _)| needed)
             }
-            Self::MoveSas(_) => FormatVersion::SECOND,
+            Self::MoveSas(_) | Self::OrderConsole(_) => FormatVersion::SECOND,
             _ => FormatVersion::FIRST,
         }
     }

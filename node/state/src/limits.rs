@@ -97,6 +97,17 @@ evergate_catalog::limits! {
     /// Valid tokens of the API. Each call with a token searches them.
     pub const MAX_API_TOKENS: usize = 256;
 
+    /// Sessions and sign-in codes of the console, for each role. Readers cannot lock out
+    /// administrators.
+    pub const MAX_CONSOLE_SESSIONS: usize = 512;
+
+    /// Sessions of the console for one person or token, and likewise sign-in codes. A further one
+    /// displaces the oldest.
+    pub const MAX_CONSOLE_SESSIONS_EACH: usize = 16;
+
+    /// People who have invited each other to the console in turn. A session keeps their names.
+    pub const MAX_CONSOLE_INVITERS: usize = 16;
+
     /// Revoked certificates of the API that are replicated. 16 bytes each; `ctl doctor` names a
     /// member whose CRL has more.
     pub const MAX_API_REVOCATIONS: usize = 16_384;

@@ -38,7 +38,7 @@ impl State {
         let mut out = MAGIC.to_vec();
         out.extend(self.body.format_version.0.to_be_bytes());
         let written = match self.body.format_version >= FormatVersion::SECOND {
-            true => postcard::to_extend(&(&self.body, &self.body.moves), out),
+            true => postcard::to_extend(&(&self.body, &self.body.moves, &self.body.console), out),
             false => postcard::to_extend(&self.body, out),
         };
         written.expect("plain values into memory")
@@ -72,6 +72,7 @@ impl State {
         body.format_version = version;
         if version >= FormatVersion::SECOND {
             (body.moves, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
+            (body.console, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
         }
         if !rest.is_empty() {
             return Err(SnapshotError::Damaged("there is trailing data"));

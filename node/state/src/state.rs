@@ -148,6 +148,9 @@ pub(crate) struct Body {
     /// Follows the rest in a snapshot, from format version 2 on.
     #[serde(skip)]
     pub(crate) moves: Moves,
+    /// Follows the moves in a snapshot.
+    #[serde(skip)]
+    pub(crate) console: crate::ConsoleSessions,
 }
 
 impl State {

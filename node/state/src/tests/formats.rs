@@ -420,14 +420,15 @@ fn each_command_is_in_a_history() {
         Command::AdvanceOrder(..) => 54,
         Command::RenewCertificate(_) => 55,
         Command::MoveSas(_) => 56,
+        Command::OrderConsole(_) => 57,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
         .iter()
         .flat_map(|e| e.commands.iter().map(known))
-        .chain([known(&moves::to_sibling())])
+        .chain([known(&moves::to_sibling()), known(&console::code())])
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..57).collect::<Vec<_>>());
+    assert_eq!(seen, (0..58).collect::<Vec<_>>());
 }

@@ -4,6 +4,7 @@ mod abilities;
 mod acme;
 mod administration;
 mod assignments;
+mod console;
 mod devices;
 mod endings;
 mod enrolments;
