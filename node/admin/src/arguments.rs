@@ -10,6 +10,7 @@ use evergate_proto::admin::{
     UnblockRequest, UpdateResourceRequest, UpdateUserRequest, capture_request, rekey_request,
     terminate_request,
 };
+use evergate_proto::admin::{CreateSignInCodeRequest, RevokeSessionsRequest};
 
 /// A request that is audited.
 pub(crate) trait Arguments {
@@ -107,6 +108,7 @@ arguments! {
     RemoveMemberRequest: name, force;
     RemoveUserRequest: name, forget;
     RenewCertificateRequest: name;
+    RevokeSessionsRequest: name;
     RevokeTokenRequest: name;
     RollBackConfigRequest: version, expected_version, force, confirm_within_seconds;
     SetLogFilterRequest: filter;
@@ -124,6 +126,17 @@ impl Arguments for CreateTokenRequest {
             ("role", &role),
             ("valid_for", &self.valid_for),
         ])
+    }
+}
+
+impl Arguments for CreateSignInCodeRequest {
+    fn arguments(&self) -> String {
+        let same = CreateTokenRequest {
+            name: self.name.clone(),
+            role: self.role,
+            valid_for: self.valid_for,
+        };
+        same.arguments()
     }
 }
 

@@ -6,7 +6,7 @@
 
 use crate::{
     AdminError,
-    access::{Call, random},
+    access::{Call, console, random},
     error::clipped,
 };
 use evergate_catalog::log;
@@ -37,9 +37,11 @@ impl<'a> Audited<'a> {
             member: node.name.clone(),
             caller: clipped(&call.caller.name),
             role: call.caller.role.to_string(),
-            from: call
-                .from
-                .map_or_else(|| "socket".into(), |from| from.to_string()),
+            from: match call.from {
+                None => "socket".into(),
+                Some(from) if from == console::UNKNOWN_CLIENT => "console".into(),
+                Some(from) => from.to_string(),
+            },
             request_id: call.request_id.clone(),
             call: call.method.clone(),
             arguments: clipped(&arguments),
@@ -144,6 +146,13 @@ pub(crate) fn refused(
     why: &dyn Display,
 ) {
     Audited::new(node, call, arguments).end(code, why, true);
+}
+
+/// Records a sign-in or sign-out that has happened. Those of readers share the quota of refused
+/// calls, because a reader must not be able to push changes out of the log.
+pub(crate) fn signed_in_or_out(node: &RunningMember, call: &Call, result: &str) {
+    let is_reader = call.caller.role == evergate_state::ApiRole::Reader;
+    Audited::new(node, call, "").end(Code::Ok, &result, is_reader);
 }
 
 /// The entries that a request asks for.

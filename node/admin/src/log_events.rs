@@ -3,7 +3,8 @@
 evergate_catalog::events! {
     /// A call of the administration API was admitted. All lines of the call have its `request_id`.
     DEBUG ApiCall = "api-call",
-    /// A connection or call over TCP had no valid credentials, or exceeded a limit. Rate-limited.
+    /// A connection or call over TCP or from the console had no valid credentials, or exceeded a
+    /// limit. Rate-limited.
     /// Remedy: Check the caller's token or certificate. If you do not know the address in `from`,
     /// restrict access to the port.
     WARN ApiRefused = "api-refused",
@@ -53,6 +54,9 @@ evergate_catalog::events! {
     /// The administration API has stopped. Tunnels are not affected.
     /// Remedy: Restart the member.
     ERROR ApiFailed = "api-failed",
+    /// The socket for the web console could not be created. Tunnels are not affected.
+    /// Remedy: Check the path of `--console` and its directory, and restart the member.
+    WARN ConsoleSocketFailed = "console-socket-failed",
     /// The socket of the administration API could not be removed at shutdown.
     /// Remedy: Check the permissions of its directory.
     WARN ApiSocketKept = "api-socket-kept",

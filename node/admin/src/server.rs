@@ -2,7 +2,7 @@
 
 use crate::{
     HostEnvironment,
-    access::{self, Access, ApiStream, ApiTls, Guarded},
+    access::{self, Access, ApiStream, ApiTls, Guarded, console},
     background,
     doctor::{self, Doctor},
     events, forwarded,
@@ -44,6 +44,8 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 pub struct Listeners<'a> {
     /// The Unix socket.
     pub socket: &'a Path,
+    /// The Unix socket for the web console, on which a caller has no role without a token.
+    pub console: Option<&'a Path>,
     /// TCP with TLS.
     pub tcp: Option<&'a AdminConfig>,
 }
@@ -55,9 +57,10 @@ pub struct Listeners<'a> {
 pub async fn serve(
     node: Arc<RunningMember>,
     host_environment: HostEnvironment,
-    Listeners { socket, tcp }: Listeners<'_>,
+    listeners: Listeners<'_>,
     signals: ReloadSignals,
 ) -> anyhow::Result<()> {
+    let (socket, tcp) = (listeners.socket, listeners.tcp);
     let (stop, tasks) = (node.stopping.clone(), node.tasks.clone());
     tasks.spawn(events::report::start(Arc::clone(&node)));
     let alerts = events::alerts::keep(Arc::clone(&node));
@@ -86,6 +89,7 @@ pub async fn serve(
     tasks.spawn(stop.clone().run_until_cancelled_owned(hangups));
     let service = AdminService {
         node: Arc::clone(&node),
+        access: Arc::clone(&access),
         doctor,
         reloader,
         edits: Default::default(),
@@ -119,7 +123,7 @@ pub async fn serve(
             stop.clone()
                 .run_until_cancelled_owned(Arc::clone(&tls).follow(node)),
         );
-        let accept = access::accept(listener, tls, access, accepted);
+        let accept = access::accept(listener, tls, Arc::clone(&access), accepted);
         tasks.spawn(stop.clone().run_until_cancelled_owned(accept));
         let server = Server::builder()
             .max_concurrent_streams(access::MAX_STREAMS)
@@ -132,16 +136,36 @@ pub async fn serve(
         .await
         .with_context(|| format!("cannot listen on {}", socket.display()))?;
     let incoming = UnixListenerStream::new(listener).map_ok(ApiStream::local);
-    let (served, path) = (
-        serve_on(Server::builder(), incoming.boxed()),
-        socket.to_owned(),
-    );
-    let served = async move {
-        served.await;
-        remove(&path);
-    };
-    tasks.spawn_on(served, &background);
+    let served = serve_on(Server::builder(), incoming.boxed());
+    tasks.spawn_on(then_remove(served, socket.to_owned()), &background);
+    if let Some((listener, path)) = listen_for_console(listeners.console).await {
+        let incoming = console::connections(listener, access).boxed();
+        let served = serve_on(console::server(), incoming);
+        tasks.spawn_on(then_remove(served, path), &background);
+    }
     Ok(())
+}
+
+/// Creates the console socket, if one is wanted. No tunnel depends on it, so a failure is only
+/// logged.
+async fn listen_for_console(path: Option<&Path>) -> Option<(UnixListener, PathBuf)> {
+    let path = path?;
+    match console::listen(path).await {
+        Ok(listener) => Some((listener, path.to_owned())),
+        Err(e) => {
+            log!(
+                ConsoleSocketFailed,
+                "cannot listen on {}: {e}",
+                path.display()
+            );
+            None
+        }
+    }
+}
+
+async fn then_remove(served: impl Future<Output = ()>, socket: PathBuf) {
+    served.await;
+    remove(&socket);
 }
 
 /// The API with health and reflection.
@@ -162,6 +186,14 @@ fn routes(service: AdminService) -> anyhow::Result<Routes> {
 
 /// Creates the socket with owner-only access, replacing a stale one.
 pub(crate) async fn listen(path: &Path) -> io::Result<UnixListener> {
+    let listener = bind(path).await?;
+    // Until now the umask has kept other users out.
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}
+
+/// Creates a socket, replacing a stale one.
+pub(crate) async fn bind(path: &Path) -> io::Result<UnixListener> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
@@ -174,10 +206,7 @@ pub(crate) async fn listen(path: &Path) -> io::Result<UnixListener> {
         }
         fs::remove_file(path)?;
     }
-    let listener = UnixListener::bind(path)?;
-    // Until now the umask has kept other users out.
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
-    Ok(listener)
+    UnixListener::bind(path)
 }
 
 pub(crate) fn remove(path: &PathBuf) {

@@ -2,7 +2,7 @@
 
 use crate::{
     AdminError,
-    access::{self, Call, tokens},
+    access::{self, Access, Call, tokens},
     acme,
     arguments::Arguments,
     audit::{self, Audited},
@@ -39,6 +39,7 @@ fn items<T: 'static>(all: impl Stream<Item = T> + Send + 'static) -> Response<It
 /// The gRPC service.
 pub(crate) struct AdminService {
     pub(crate) node: Arc<RunningMember>,
+    pub(crate) access: Arc<Access>,
     pub(crate) doctor: Arc<Doctor>,
     pub(crate) reloader: Arc<Reloader>,
     /// Serialises the edits of resources at this member, so that none has to be repeated.
@@ -351,6 +352,7 @@ impl Admin for AdminService {
     async fn get_caller(&self, request: Request<GetCallerRequest>) -> Reply<GetCallerResponse> {
         let caller = Call::of(&request)?.caller;
         Ok(Response::new(GetCallerResponse {
+            restriction: self.access.restriction_of(&caller),
             name: caller.name,
             role: access::role_to_proto(caller.role).into(),
             expires_at_ms: caller.expires_at_ms,
@@ -378,6 +380,38 @@ impl Admin for AdminService {
         request: Request<RevokeTokenRequest>,
     ) -> Reply<RevokeTokenResponse> {
         self.audited(request, |node, r| tokens::revoke(node, r))
+            .await
+    }
+
+    async fn create_sign_in_code(
+        &self,
+        request: Request<CreateSignInCodeRequest>,
+    ) -> Reply<CreateSignInCodeResponse> {
+        let creator = Call::of(&request)?.caller;
+        self.audited(request, |_, r| self.access.create_code(r, creator))
+            .await
+    }
+
+    async fn sign_in(&self, request: Request<SignInRequest>) -> Reply<SignInResponse> {
+        let (call, request) = (Call::of(&request)?, request.into_inner());
+        let session = self.access.sign_in(call, &request.credential).await?;
+        Ok(Response::new(session))
+    }
+
+    async fn sign_out(&self, request: Request<SignOutRequest>) -> Reply<SignOutResponse> {
+        let call = Call::of(&request)?;
+        Ok(Response::new(self.access.sign_out(&call).await?))
+    }
+
+    async fn list_sessions(&self, _: Request<ListSessionsRequest>) -> Reply<ListSessionsResponse> {
+        Ok(Response::new(self.access.list_sessions()))
+    }
+
+    async fn revoke_sessions(
+        &self,
+        request: Request<RevokeSessionsRequest>,
+    ) -> Reply<RevokeSessionsResponse> {
+        self.audited(request, |_, r| self.access.revoke_sessions(r))
             .await
     }
 

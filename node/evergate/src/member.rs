@@ -14,7 +14,7 @@ use evergate_member::{
 };
 use evergate_store::KeyRing;
 use evergate_telemetry::Telemetry;
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::{Notify, watch},
@@ -28,10 +28,12 @@ evergate_catalog::limits! {
     const FAILED_STOP: Duration = Duration::from_secs(10);
 }
 
-/// A member's logging and telemetry, which are set up before the member.
+/// A member's logging, telemetry and console, which are set up before the member.
 pub(crate) struct Observers<'a> {
     pub(crate) log_filter: Arc<dyn LogFilter>,
     pub(crate) telemetry: Option<&'a Telemetry>,
+    /// The socket to create for the web console.
+    pub(crate) console: Option<&'a Path>,
 }
 
 /// Runs a member until SIGTERM or SIGINT. SIGHUP does what `ctl reload` does.
@@ -173,6 +175,7 @@ async fn start_all(
     if let Some(member) = &config.member {
         let listeners = evergate_admin::Listeners {
             socket: &member.admin_socket,
+            console: observers.console,
             tcp: config.admin.as_ref(),
         };
         evergate_admin::serve(Arc::clone(&running), host_environment, listeners, reload).await?;

@@ -42,6 +42,9 @@ pub(crate) struct RunArgs {
     /// socket of an `evergate fencer`
     #[arg(long, env = "EVERGATE_FENCER", default_value = "child", value_parser = FencerChoice::parse)]
     fencer: FencerChoice,
+    /// Create this socket for `evergate console`; a caller on it has no role without a token
+    #[arg(long, value_name = "PATH")]
+    console: Option<PathBuf>,
     /// Run the member as a child of its fencer, which starts it again when it dies
     #[arg(long)]
     restart: bool,
@@ -114,7 +117,8 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
         return arbiter(arguments, &config);
     }
     let child_fencer = matches!(arguments.fencer, FencerChoice::Child) && parent.is_none();
-    let privileges = Arc::new(reduce_privileges(&config, child_fencer)?);
+    let console = arguments.console.clone();
+    let privileges = Arc::new(reduce_privileges(&config, child_fencer, console)?);
     let name = config.member.as_ref().map_or("", |member| &member.name);
     let telemetry = Telemetry::new(&config.telemetry, name)?;
     logging::use_queue()?;
@@ -131,6 +135,7 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
     let observers = Observers {
         log_filter,
         telemetry: telemetry.as_ref(),
+        console: arguments.console.as_deref(),
     };
     let log = (arguments.log_format, arguments.log.as_str());
     let fencer = arguments.fencer.source(parent, log);
@@ -142,7 +147,7 @@ fn member(arguments: &RunArgs) -> anyhow::Result<()> {
 }
 
 fn arbiter(arguments: &RunArgs, config: &Config) -> anyhow::Result<()> {
-    let privileges = reduce_privileges(config, false)?;
+    let privileges = reduce_privileges(config, false, None)?;
     logging::use_queue()?;
     logging::start(arguments.log_format, &arguments.log, None)?;
     privileges.log();
@@ -150,11 +155,16 @@ fn arbiter(arguments: &RunArgs, config: &Config) -> anyhow::Result<()> {
 }
 
 /// Gives up what the member does not need. Called before any thread is spawned.
-fn reduce_privileges(config: &Config, child_fencer: bool) -> anyhow::Result<Privileges> {
+fn reduce_privileges(
+    config: &Config,
+    child_fencer: bool,
+    console_socket: Option<PathBuf>,
+) -> anyhow::Result<Privileges> {
     let member = config.member.as_ref();
     let member = member.context("the configuration has no [member] table")?;
     let needs = Needs {
         child_fencer,
+        console_socket,
         #[cfg(feature = "drills")]
         directories: Vec::from_iter(evergate_faults::key_log_directory()),
         #[cfg(not(feature = "drills"))]

@@ -24,7 +24,7 @@ use tonic::{codegen::http::HeaderValue, transport::server::Connected};
 
 /// The other end of a connection.
 pub(crate) struct ApiClient {
-    /// The client's address; `None` on the Unix socket.
+    /// The client's address; `None` on a Unix socket.
     pub(super) from: Option<SocketAddr>,
     /// The credentials that apply to calls without a token.
     proof: Proof,
@@ -35,7 +35,9 @@ pub(crate) struct ApiClient {
 
 enum Proof {
     /// The client could open the Unix socket.
-    Local(Caller),
+    Local(Box<Caller>),
+    /// None: the client is a console, whose calls each bring a token.
+    Console,
     /// The certificates of the client's TLS handshake, if any. They are validated again at each
     /// call.
     Chain(Arc<ApiTls>, Vec<Vec<u8>>),
@@ -79,6 +81,11 @@ impl ApiClient {
         Self::new(Some(from), Proof::Chain(tls, chain), Some(probation))
     }
 
+    /// Whether the client has connected to the console socket.
+    pub(super) fn is_console(&self) -> bool {
+        matches!(self.proof, Proof::Console)
+    }
+
     fn standing(&self) -> MutexGuard<'_, Standing> {
         self.standing.lock()
     }
@@ -94,11 +101,18 @@ impl ApiClient {
             Some(header) => {
                 let digest = tokens::in_header(header)?;
                 let caller = access.bearer(&digest)?;
-                self.standing().tokens.insert(digest);
+                // On a console's connection, each response checks its own token again.
+                if !self.is_console() {
+                    self.standing().tokens.insert(digest);
+                }
                 caller
             }
             None => match &self.proof {
-                Proof::Local(caller) => caller.clone(),
+                Proof::Local(caller) => Caller::clone(caller),
+                Proof::Console => {
+                    let missing = "a session or a bearer token is needed";
+                    return Err(AdminError::Unauthenticated(missing.into()));
+                }
                 Proof::Chain(tls, chain) => tls.caller(&access.node, chain)?,
             },
         };
@@ -152,17 +166,19 @@ impl ApiStream {
     /// A connection to the Unix socket, which only administrators can open.
     pub(crate) fn local(stream: UnixStream) -> Self {
         let uid = stream.peer_cred().map(|peer| peer.uid().to_string());
-        let caller = Caller {
-            name: format!("uid {}", uid.as_deref().unwrap_or("unknown")),
-            role: ApiRole::Administrator,
-            expires_at_ms: None,
-            chain: Vec::new(),
-            token: None,
-        };
+        let name = format!("uid {}", uid.as_deref().unwrap_or("unknown"));
+        let caller = Caller::named(name, ApiRole::Administrator);
         Self::new(
             Box::new(stream),
-            ApiClient::new(None, Proof::Local(caller), None),
+            ApiClient::new(None, Proof::Local(Box::new(caller)), None),
         )
+    }
+
+    /// A connection to the console socket, with its slot.
+    pub(super) fn console(stream: UnixStream, slot: OwnedSemaphorePermit) -> Self {
+        let client = ApiClient::new(None, Proof::Console, None);
+        client.standing().place = Some(slot);
+        Self::new(Box::new(stream), client)
     }
 
     fn open(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut BoxStream>> {

@@ -3,8 +3,10 @@
 
 mod caller;
 mod connection;
+pub(crate) mod console;
 mod revocations;
 mod roles;
+mod sessions;
 mod tcp;
 mod tls;
 pub(crate) mod tokens;
@@ -97,6 +99,8 @@ pub(crate) struct Access {
     tls: Option<Arc<ApiTls>>,
     connections: Places,
     calls: Places,
+    console_calls: console::ConsoleCalls,
+    restricted: Mutex<sessions::Restricted>,
     /// Limits the log lines about unauthenticated clients.
     unauthenticated: PerSecondLimit,
     /// Limits the audit entries about roles that are too low, for each caller.
@@ -110,14 +114,11 @@ impl Access {
             tls,
             connections: Places::new(MAX_CONNECTIONS),
             calls: Places::new(MAX_CALLS),
+            console_calls: console::ConsoleCalls::new(),
+            restricted: Mutex::default(),
             unauthenticated: PerSecondLimit::new(REFUSALS_PER_SECOND),
             denials: Mutex::default(),
         })
-    }
-
-    /// The caller that a token stands for now.
-    fn bearer(&self, digest: &tokens::Digest) -> Result<Caller, AdminError> {
-        tokens::bearer(&self.node, self.tls.as_deref(), digest)
     }
 
     /// Logs that a connection or a call was refused.
@@ -139,7 +140,8 @@ impl Access {
         own.pass(Instant::now())
     }
 
-    /// Admits or denies a call. A call over TCP gets a slot, which it must hold until it ends.
+    /// Admits or denies a call. A call over TCP or from a console gets a slot, which it must hold
+    /// until it ends.
     fn admit(
         &self,
         request: &Request<Body>,
@@ -147,23 +149,26 @@ impl Access {
     ) -> Result<(Call, Option<OwnedSemaphorePermit>), AdminError> {
         let client = request.extensions().get::<Arc<ApiClient>>();
         let client = client.ok_or_else(|| AdminError::Internal("the client is unknown".into()))?;
-        let caller = client.caller(self, request.headers().get(AUTHORIZATION));
-        if let (Err(error), Some(from)) = (&caller, client.from) {
+        let (path, headers) = (request.uri().path(), request.headers());
+        let from = match client.is_console() {
+            true => Some(console::client_address(headers)),
+            false => client.from,
+        };
+        let caller = match client.is_console() && console::is_anonymous(path) {
+            true => Ok(console::anonymous()),
+            false => client.caller(self, headers.get(AUTHORIZATION)),
+        };
+        if let (Err(error), Some(from)) = (&caller, from) {
             self.log_refusal(from, error);
         }
-        let path = request.uri().path();
         let call = Call {
             caller: caller?,
-            from: client.from,
+            from,
             request_id: request_id.to_owned(),
             method: crate::error::clipped(&path.rsplit('/').next().unwrap_or_default()),
         };
-        let (Caller { name, role, .. }, needed) = (&call.caller, roles::needed_for(path));
-        if *role < needed {
-            let method = &call.method;
-            let error = AdminError::Denied(format!(
-                "{method} needs the role {needed}, and {name} has the role {role}"
-            ));
+        let Caller { name, role, .. } = &call.caller;
+        if let Some(error) = denial(&call, path, client.is_console()) {
             if let Some(suppressed) = self.pass_denial(name) {
                 let why = match suppressed {
                     0 => error.to_string(),
@@ -174,9 +179,27 @@ impl Access {
             return Err(error);
         }
         log!(ApiCall, caller = name, "{} is called", call.method);
-        let place = call.from.map(|_| self.calls.take(*role, "calls"));
+        let place = match client.is_console() {
+            true => Some(self.console_calls.take(path, *role)),
+            false => call.from.map(|_| self.calls.take(*role, "calls")),
+        };
         Ok((call, place.transpose()?))
     }
+}
+
+/// The reason why an authenticated caller may not make a call.
+fn denial(call: &Call, path: &str, is_console: bool) -> Option<AdminError> {
+    let (Caller { name, role, .. }, method) = (&call.caller, &call.method);
+    if path == console::WATCH_CERTIFICATE {
+        let elsewhere = format!("{method} is served on the console socket only");
+        return (!is_console).then_some(AdminError::Denied(elsewhere));
+    }
+    let needed = roles::needed_for(path);
+    (*role < needed).then(|| {
+        AdminError::Denied(format!(
+            "{method} needs the role {needed}, and {name} has the role {role}"
+        ))
+    })
 }
 
 /// The services behind the access check.
@@ -199,11 +222,18 @@ impl Guarded {
             request =
                 request.map(|body| Body::new(Limited::new(body, MAX_REQUEST).map_err(too_long)));
         }
+        let client = request.extensions().get::<Arc<ApiClient>>();
+        let is_shared = client.is_some_and(|client| client.is_console());
+        let token = call.caller.session_digest().or(call.caller.token);
         request.extensions_mut().insert(call);
         let called = self.routes.call(request).in_current_span();
         let response = match AbortOnDropHandle::new(self.member.spawn(called)).await {
             Ok(Ok(response)) => response.map(|body| background::spawning_on(self.member, body)),
             Err(error) => return Status::internal(error.to_string()).into_http(),
+        };
+        let response = match token.filter(|_| is_shared) {
+            Some(token) => response.map(|body| console::while_valid(self.access, token, body)),
+            None => response,
         };
         // A stream holds its slot until it ends or its reader goes away.
         let holding = move |error| {
@@ -252,6 +282,22 @@ fn request_id(headers: &HeaderMap) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_key_of_the_console_is_for_the_console_socket_only() {
+        let call = |role| Call {
+            caller: Caller::named("somebody".into(), role),
+            from: None,
+            request_id: String::new(),
+            method: String::new(),
+        };
+        for role in ApiRole::ALL {
+            assert!(denial(&call(role), console::WATCH_CERTIFICATE, false).is_some());
+            assert!(denial(&call(role), console::WATCH_CERTIFICATE, true).is_none());
+            let denied = denial(&call(role), "/evergate.admin.v1.Admin/Backup", true);
+            assert_eq!(denied.is_none(), role == ApiRole::Administrator);
+        }
+    }
 
     #[test]
     fn a_request_id_cannot_forge_fields_of_the_log() {

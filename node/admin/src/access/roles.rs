@@ -29,6 +29,8 @@ const READING: &[&str] = &[
     "ListSas",
     "ListTraffic",
     "ListUsers",
+    "SignIn",
+    "SignOut",
     "WatchEvents",
     "WatchGateways",
 ];
@@ -94,6 +96,9 @@ mod tests {
         for path in [
             "/evergate.admin.v1.Admin/Capture",
             "/evergate.admin.v1.Admin/ApplyConfig",
+            "/evergate.admin.v1.Admin/CreateSignInCode",
+            "/evergate.admin.v1.Admin/ListSessions",
+            "/evergate.admin.v1.Admin/RevokeSessions",
             "/evergate.admin.v1.Admin/NotInventedYet",
             "/evergate.admin.v1.Admin/Capture/ListSas",
             "/grpc.health.v1.Health/../evergate.admin.v1.Admin/Capture",

@@ -265,6 +265,7 @@ fn certified(
         expires_at_ms: Some(certificate.not_after.0),
         chain: Vec::new(),
         token: None,
+        session: None,
     })
 }
 

@@ -28,7 +28,13 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// SHA-256 of a token. A token has 256 random bits, so it needs neither salt nor a slow hash.
 pub(super) type Digest = [u8; 32];
 
-fn digest_of(token: &str) -> Digest {
+/// A new token, code or session token.
+pub(super) fn new_secret(prefix: &str) -> String {
+    let random = base16ct::lower::encode_string(&random::<32>());
+    format!("{prefix}{random}")
+}
+
+pub(super) fn digest_of(token: &str) -> Digest {
     let mut bytes = Digest::default();
     bytes.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
     bytes
@@ -67,12 +73,17 @@ pub(super) fn bearer(
         expires_at_ms: Some(node.gateways.parts.local.clock.shown(token.until)),
         chain: token.chain,
         token: Some(token.digest),
+        session: None,
     })
 }
 
 /// The reason why a token is not valid. A token that was created with a certificate is valid only
 /// while that certificate could create it again.
-fn refusal(node: &RunningMember, tls: Option<&ApiTls>, token: &ApiToken) -> Option<String> {
+pub(super) fn refusal(
+    node: &RunningMember,
+    tls: Option<&ApiTls>,
+    token: &ApiToken,
+) -> Option<String> {
     if token.until <= node.gateways.parts.local.clock.now() {
         return Some("has expired".into());
     }
@@ -111,21 +122,11 @@ pub(crate) async fn create(
     };
     let clock = &node.gateways.parts.local.clock;
     let mut until = clock.now() + Duration::from_secs(seconds);
-    if let Some(end) = creator.expires_at_ms {
-        until.0 = (until.0).saturating_sub(clock.shown(until).saturating_sub(end));
+    if let Some(end) = creator.credential_until(node) {
+        until = until.min(end);
     }
-    let secret = format!(
-        "{PREFIX}{}",
-        base16ct::lower::encode_string(&random::<32>())
-    );
-    let token = ApiToken {
-        digest: digest_of(&secret),
-        role: role_from_proto(request.role())?,
-        until,
-        creator: creator.name,
-        parent: creator.token,
-        chain: creator.chain,
-    };
+    let secret = new_secret(PREFIX);
+    let token = creator.child(digest_of(&secret), role_from_proto(request.role())?, until);
     let name = request.name;
     commit(node, Command::AddApiToken { name, token }).await?;
     Ok(CreateTokenResponse {

@@ -1,0 +1,498 @@
+//! Sign-in codes and sessions of the console.
+//!
+//! They are replicated. While nothing can be committed, a member keeps *restricted* ones in its
+//! memory instead, which are valid at this member only, and only for reading.
+
+use super::{
+    Access, Call, Caller, role_from_proto, role_to_proto,
+    tokens::{self, Digest},
+};
+use crate::{AdminError, audit};
+use evergate_member::running::RunningMember;
+use evergate_model::UnixMillis;
+use evergate_proto::admin::{
+    CreateSignInCodeRequest, CreateSignInCodeResponse, ListSessionsResponse, RevokeSessionsRequest,
+    RevokeSessionsResponse, Session, SignInResponse, SignOutResponse,
+};
+use evergate_state::{
+    ApiRole, Command, ConsoleOrder, ConsoleSession, ConsoleSessionKind, ConsoleSessions,
+    FormatVersion, Outcome, Refusal, State,
+};
+use std::{collections::BTreeMap, time::Duration};
+
+const CODE_PREFIX: &str = "evergate-code-";
+const SESSION_PREFIX: &str = "evergate-session-";
+
+evergate_catalog::limits! {
+    /// Lifetime of a session of the console.
+    const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+
+    /// Lifetime of a session or sign-in code that could not be committed. A revocation at another
+    /// member does not reach it.
+    const RESTRICTED_LIFETIME: Duration = Duration::from_secs(3600);
+
+    /// Longest lifetime of a sign-in code.
+    const MAX_CODE_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
+
+    /// Time that a sign-in waits for the majority. After that the session is only for reading.
+    const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(3);
+}
+
+/// Lifetime of a code, unless the request names one.
+const CODE_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// The codes and sessions in this member's memory.
+#[derive(Default)]
+pub(super) struct Restricted {
+    sessions: ConsoleSessions,
+    /// The committed codes that were used here without a commit, and the session of each. Such a
+    /// session ends when its code leaves the replicated state, because this member cannot know
+    /// whether the code had been used or revoked before.
+    spent: BTreeMap<Digest, Digest>,
+}
+
+impl Restricted {
+    /// Ends the sessions whose codes have left the replicated state.
+    fn follow(&mut self, committed: &ConsoleSessions, now: UnixMillis) {
+        let is_gone = |code: &Digest, _: &mut Digest| committed.get(code).is_none();
+        for (_, session) in self.spent.extract_if(.., is_gone) {
+            // Only additions are refused.
+            let _ = self.sessions.apply(&ConsoleOrder::End(session), now);
+        }
+    }
+
+    /// Adds a session for a committed code, once.
+    fn spend(&mut self, code: Digest, new: ConsoleSession, now: UnixMillis) -> Result<(), Refusal> {
+        if self.spent.contains_key(&code) {
+            return Err(Refusal::ConsoleSessionEnded);
+        }
+        let (session, source) = (new.token.digest, None);
+        self.sessions
+            .apply(&ConsoleOrder::Add { new, source }, now)?;
+        self.spent.insert(code, session);
+        Ok(())
+    }
+}
+
+/// A session or code that was found.
+#[derive(Clone, Debug)]
+pub(super) struct Found {
+    pub(super) session: ConsoleSession,
+    is_restricted: bool,
+}
+
+fn now(node: &RunningMember) -> UnixMillis {
+    node.gateways.parts.local.clock.now()
+}
+
+fn shown(node: &RunningMember, at: UnixMillis) -> u64 {
+    node.gateways.parts.local.clock.shown(at)
+}
+
+fn has_format(node: &RunningMember) -> bool {
+    node.replica.read(State::format_version) >= FormatVersion::SECOND
+}
+
+fn can_commit(node: &RunningMember) -> bool {
+    has_format(node) && !node.health.has_failed() && node.coordinator.quorum.lost_for().is_none()
+}
+
+/// Explains a restricted session or code.
+fn restriction(node: &RunningMember) -> String {
+    let why = match has_format(node) {
+        true => "the cluster could not record it; sign in anew when this member has a majority",
+        false => "the cluster records no sessions until `evergate ctl upgrade --finalize`",
+    };
+    format!("valid at {} only, and only for reading: {why}", node.name)
+}
+
+fn refused(why: &Refusal) -> AdminError {
+    match why {
+        Refusal::Limit(_) => AdminError::Exhausted(why.to_string()),
+        _ => AdminError::Unauthenticated(why.to_string()),
+    }
+}
+
+fn command(order: ConsoleOrder) -> Command {
+    Command::OrderConsole(Box::new(order))
+}
+
+/// Commits an order if that is possible soon, and returns whether it is known to be committed.
+async fn try_commit(node: &RunningMember, order: ConsoleOrder) -> Result<bool, AdminError> {
+    if !can_commit(node) {
+        return Ok(false);
+    }
+    let proposed = node.gateways.parts.log.propose(command(order));
+    match tokio::time::timeout(SIGN_IN_TIMEOUT, proposed).await {
+        Ok(Ok(Outcome::Refused(why))) => Err(refused(&why)),
+        Ok(Ok(_)) => Ok(true),
+        Ok(Err(_)) | Err(_) => Ok(false),
+    }
+}
+
+/// Has a session or code removed when the majority returns.
+fn end_later(node: &RunningMember, digest: Digest) -> Result<(), AdminError> {
+    let end = command(ConsoleOrder::End(digest));
+    let proposed = node.replica.propose_lazy(vec![end]);
+    proposed.map_err(|error| AdminError::Unavailable(error.to_string()))
+}
+
+/// Gives a session or code a new secret and lifetime, and returns the secret.
+fn issue(session: &mut ConsoleSession, now: UnixMillis, lifetime: Duration) -> String {
+    let secret = tokens::new_secret(match session.kind {
+        ConsoleSessionKind::Code => CODE_PREFIX,
+        ConsoleSessionKind::Person | ConsoleSessionKind::Token => SESSION_PREFIX,
+    });
+    let until = now + lifetime;
+    session.created = now;
+    session.token.digest = tokens::digest_of(&secret);
+    session.token.until = session.credential_until.map_or(until, |end| end.min(until));
+    secret
+}
+
+/// Like [`issue`], for a restricted session or code. An attempt to commit it may still succeed, so
+/// the secret of that attempt must never be shown.
+fn issue_restricted(session: &mut ConsoleSession, now: UnixMillis, lifetime: Duration) -> String {
+    session.token.role = ApiRole::Reader;
+    issue(session, now, lifetime.min(RESTRICTED_LIFETIME))
+}
+
+/// A session or code that depends on a caller's credential, and has yet to be issued.
+fn derived(
+    node: &RunningMember,
+    from: &Caller,
+    (kind, name, role): (ConsoleSessionKind, &str, ApiRole),
+) -> ConsoleSession {
+    let inviter = from.session.as_ref().map(|found| &found.session);
+    let inviters = inviter.into_iter();
+    let inviters = inviters.flat_map(|s| s.inviters.iter().chain([&s.name]).cloned());
+    ConsoleSession {
+        kind,
+        name: name.to_owned(),
+        created: now(node),
+        token: from.child(Digest::default(), role, now(node)),
+        credential_until: from.credential_until(node),
+        inviters: inviters.collect(),
+    }
+}
+
+/// The holder's name in the audit log.
+fn holder(session: &ConsoleSession) -> String {
+    match session.kind {
+        ConsoleSessionKind::Token => format!("token {}", session.name),
+        ConsoleSessionKind::Code | ConsoleSessionKind::Person => format!("person {}", session.name),
+    }
+}
+
+fn check_name(name: &str) -> Result<(), AdminError> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._@".contains(c);
+    match (1..=63).contains(&name.len()) && name.chars().all(is_plain) {
+        true => Ok(()),
+        false => Err(AdminError::field(
+            "name",
+            "expected up to 63 letters, digits and \"-._@\"",
+        )),
+    }
+}
+
+impl Access {
+    /// Reads the committed sessions, and reads or changes the restricted ones.
+    fn with_sessions<R>(&self, work: impl FnOnce(&ConsoleSessions, &mut Restricted) -> R) -> R {
+        let (now, mut restricted) = (now(&self.node), self.restricted.lock());
+        self.node.replica.read(|state| {
+            restricted.follow(state.console_sessions(), now);
+            work(state.console_sessions(), &mut restricted)
+        })
+    }
+
+    fn order_restricted(&self, order: &ConsoleOrder) -> Result<(), AdminError> {
+        let now = now(&self.node);
+        let applied = self.restricted.lock().sessions.apply(order, now);
+        applied.map_err(|why| refused(&why))
+    }
+
+    fn find(&self, digest: &Digest) -> Option<Found> {
+        self.with_sessions(|committed, restricted| {
+            let local = restricted.sessions.get(digest);
+            Some(Found {
+                session: local.or(committed.get(digest))?.clone(),
+                is_restricted: local.is_some(),
+            })
+        })
+    }
+
+    /// The reason why a session or code is not valid.
+    fn session_refusal(&self, session: &ConsoleSession) -> Option<String> {
+        match self.node.replica.read(|s| s.has_parent_of(&session.token)) {
+            true => tokens::refusal(&self.node, self.tls.as_deref(), &session.token),
+            false => Some("has ended with its token".into()),
+        }
+    }
+
+    fn session_caller(&self, found: Found) -> Caller {
+        let session = &found.session;
+        let named = Caller::named(holder(session), session.token.role);
+        Caller {
+            expires_at_ms: Some(shown(&self.node, session.token.until)),
+            chain: session.token.chain.clone(),
+            token: session.token.parent,
+            session: Some(found),
+            ..named
+        }
+    }
+
+    /// The caller that the token of a session, or an API token, stands for now.
+    pub(super) fn bearer(&self, digest: &Digest) -> Result<Caller, AdminError> {
+        let found = self.find(digest);
+        let Some(found) = found.filter(|f| f.session.kind != ConsoleSessionKind::Code) else {
+            return tokens::bearer(&self.node, self.tls.as_deref(), digest);
+        };
+        match self.session_refusal(&found.session) {
+            Some(why) => Err(AdminError::Unauthenticated(format!("the session {why}"))),
+            None => Ok(self.session_caller(found)),
+        }
+    }
+
+    /// Why a caller's session is restricted; empty if it is not.
+    pub(crate) fn restriction_of(&self, caller: &Caller) -> String {
+        let restricted = caller.session.as_ref().filter(|found| found.is_restricted);
+        restricted.map_or_else(String::new, |_| restriction(&self.node))
+    }
+
+    pub(crate) async fn create_code(
+        &self,
+        request: CreateSignInCodeRequest,
+        creator: Caller,
+    ) -> Result<CreateSignInCodeResponse, AdminError> {
+        let node = &*self.node;
+        check_name(&request.name)?;
+        let lifetime = match request.valid_for {
+            0 => CODE_LIFETIME,
+            seconds => Duration::from_secs(seconds),
+        };
+        if lifetime > MAX_CODE_LIFETIME {
+            return Err(AdminError::field("valid_for", "expected at most a week"));
+        }
+        let role = role_from_proto(request.role())?;
+        let wanted = (ConsoleSessionKind::Code, request.name.as_str(), role);
+        let mut code = derived(node, &creator, wanted);
+        let mut secret = issue(&mut code, now(node), lifetime);
+        let (new, source) = (code.clone(), creator.session_digest());
+        let mut restricted = String::new();
+        if !try_commit(node, ConsoleOrder::Add { new, source }).await? {
+            secret = issue_restricted(&mut code, now(node), lifetime);
+            let (new, source) = (code.clone(), None);
+            self.order_restricted(&ConsoleOrder::Add { new, source })?;
+            restricted = restriction(node);
+        }
+        Ok(CreateSignInCodeResponse {
+            code: secret,
+            expires_at_ms: shown(node, code.token.until),
+            restriction: restricted,
+        })
+    }
+
+    /// Exchanges a code or an API token for a session. An unknown credential causes no commit.
+    pub(crate) async fn sign_in(
+        &self,
+        mut call: Call,
+        credential: &str,
+    ) -> Result<SignInResponse, AdminError> {
+        let digest = tokens::digest_of(credential.trim());
+        let started = self.start_session(digest).await;
+        if let (Err(error), Some(from)) = (&started, call.from) {
+            self.log_refusal(from, &format_args!("sign-in: {error}"));
+        }
+        let (token, found) = started?;
+        let expires_at_ms = shown(&self.node, found.session.token.until);
+        let result = match found.is_restricted {
+            true => restriction(&self.node),
+            false => "done".to_owned(),
+        };
+        call.caller = self.session_caller(found);
+        audit::signed_in_or_out(&self.node, &call, &result);
+        Ok(SignInResponse {
+            token,
+            expires_at_ms,
+        })
+    }
+
+    /// The session that a credential gives, not yet issued, and the code that it comes from.
+    fn session_for(&self, digest: &Digest) -> Result<(ConsoleSession, Option<Found>), AdminError> {
+        let refuse = |why: &str| Err(AdminError::Unauthenticated(why.to_owned()));
+        let Some(code) = self.find(digest) else {
+            let is_token = |state: &State| state.api_tokens().any(|(_, t)| t.digest == *digest);
+            if !self.node.replica.read(is_token) {
+                return refuse("the code or token is unknown, was used already, or was revoked");
+            }
+            let token = tokens::bearer(&self.node, self.tls.as_deref(), digest)?;
+            let name = token.name.strip_prefix("token ").unwrap_or(&token.name);
+            let wanted = (ConsoleSessionKind::Token, name, token.role);
+            return Ok((derived(&self.node, &token, wanted), None));
+        };
+        if code.session.kind != ConsoleSessionKind::Code {
+            return refuse("a session cannot sign in: use a sign-in code or an API token");
+        }
+        if self.restricted.lock().spent.contains_key(digest) {
+            return refuse("the code was used already");
+        }
+        if let Some(why) = self.session_refusal(&code.session) {
+            return refuse(&format!("the code {why}"));
+        }
+        let session = ConsoleSession {
+            kind: ConsoleSessionKind::Person,
+            ..code.session.clone()
+        };
+        Ok((session, Some(code)))
+    }
+
+    async fn start_session(&self, credential: Digest) -> Result<(String, Found), AdminError> {
+        let node = &*self.node;
+        let (mut session, code) = self.session_for(&credential)?;
+        let source = code.as_ref().map(|_| credential);
+        let is_local_code = code.is_some_and(|code| code.is_restricted);
+        let mut secret = issue(&mut session, now(node), SESSION_LIFETIME);
+        let new = session.clone();
+        let is_restricted =
+            is_local_code || !try_commit(node, ConsoleOrder::Add { new, source }).await?;
+        if is_restricted {
+            let now = now(node);
+            secret = issue_restricted(&mut session, now, SESSION_LIFETIME);
+            let new = session.clone();
+            if source.is_some() && !is_local_code {
+                let spent = self.restricted.lock().spend(credential, new, now);
+                spent.map_err(|why| refused(&why))?;
+                // If this is lost, the code can still be committed only once.
+                let _ = end_later(node, credential);
+            } else {
+                self.order_restricted(&ConsoleOrder::Add { new, source })?;
+            }
+        }
+        let found = Found {
+            session,
+            is_restricted,
+        };
+        Ok((secret, found))
+    }
+
+    pub(crate) async fn sign_out(&self, call: &Call) -> Result<SignOutResponse, AdminError> {
+        let none = || AdminError::Refused("the caller has no session".into());
+        let found = call.caller.session.as_ref().ok_or_else(none)?;
+        let (node, digest) = (&*self.node, found.session.token.digest);
+        if found.is_restricted {
+            self.order_restricted(&ConsoleOrder::End(digest))?;
+        } else if !try_commit(node, ConsoleOrder::End(digest)).await? {
+            end_later(node, digest)?;
+            let late = "no quorum: the session ends if the quorum returns";
+            audit::signed_in_or_out(node, call, late);
+            return Err(AdminError::TimedOut(late.into()));
+        }
+        audit::signed_in_or_out(node, call, "done");
+        Ok(SignOutResponse {})
+    }
+
+    /// The committed and the restricted sessions and codes that have not expired.
+    fn unexpired(&self) -> Vec<ConsoleSession> {
+        let now = now(&self.node);
+        self.with_sessions(|committed, restricted| {
+            let all = committed.valid(now).chain(restricted.sessions.valid(now));
+            all.cloned().collect()
+        })
+    }
+
+    pub(crate) fn list_sessions(&self) -> ListSessionsResponse {
+        let mut all = self.unexpired();
+        all.sort_by(|a, b| (&a.name, a.created).cmp(&(&b.name, b.created)));
+        let sessions = all.into_iter().map(|session| Session {
+            role: role_to_proto(session.token.role).into(),
+            created_ms: shown(&self.node, session.created),
+            expires_at_ms: shown(&self.node, session.token.until),
+            unused_code: session.kind == ConsoleSessionKind::Code,
+            name: session.name,
+            creator: session.token.creator,
+        });
+        ListSessionsResponse {
+            sessions: sessions.collect(),
+        }
+    }
+
+    pub(crate) async fn revoke_sessions(
+        &self,
+        RevokeSessionsRequest { name }: RevokeSessionsRequest,
+    ) -> Result<RevokeSessionsResponse, AdminError> {
+        check_name(&name)?;
+        let ending = |session: &ConsoleSession| session.depends_on(&name);
+        let count = self.unexpired().into_iter().filter(ending).count();
+        if count == 0 {
+            let none = format!("{name} has no session and no sign-in code");
+            return Err(AdminError::NotFound(none));
+        }
+        let (node, order) = (&*self.node, ConsoleOrder::Revoke(name.clone()));
+        self.order_restricted(&order)?;
+        let now = now(node);
+        if self.with_sessions(|committed, _| committed.valid(now).any(ending)) {
+            tokens::commit(node, command(order)).await?;
+        }
+        Ok(RevokeSessionsResponse {
+            count: count.try_into().unwrap_or(u32::MAX),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: UnixMillis = UnixMillis(1000);
+
+    fn session(kind: ConsoleSessionKind) -> ConsoleSession {
+        let root = Caller::named("uid 0".into(), ApiRole::Administrator);
+        ConsoleSession {
+            kind,
+            name: "alice".into(),
+            created: NOW,
+            token: root.child([1; 32], ApiRole::Administrator, NOW + CODE_LIFETIME),
+            credential_until: None,
+            inviters: Default::default(),
+        }
+    }
+
+    #[test]
+    fn a_session_never_outlasts_its_credential() {
+        let mut new = session(ConsoleSessionKind::Person);
+        let secret = issue(&mut new, NOW, SESSION_LIFETIME);
+        assert!(secret.starts_with(SESSION_PREFIX));
+        assert_eq!(new.token.digest, tokens::digest_of(&secret));
+        assert_eq!(new.token.until, NOW + SESSION_LIFETIME);
+        new.credential_until = Some(UnixMillis(2000));
+        issue(&mut new, NOW, SESSION_LIFETIME);
+        assert_eq!(new.token.until, UnixMillis(2000));
+    }
+
+    #[test]
+    fn without_a_commit_a_code_gives_one_reader_until_the_code_is_gone() {
+        let (mut committed, mut restricted) = (ConsoleSessions::default(), Restricted::default());
+        let (new, source) = (session(ConsoleSessionKind::Code), None);
+        let (code, order) = (new.token.digest, ConsoleOrder::Add { new, source });
+        committed.apply(&order, NOW).unwrap();
+        let mut new = session(ConsoleSessionKind::Person);
+        let digest = tokens::digest_of(&issue_restricted(&mut new, NOW, SESSION_LIFETIME));
+        assert_eq!(new.token.role, ApiRole::Reader);
+        assert_eq!(new.token.until, NOW + RESTRICTED_LIFETIME);
+        restricted.spend(code, new.clone(), NOW).unwrap();
+        assert!(restricted.spend(code, new, NOW).is_err());
+        restricted.follow(&committed, NOW);
+        assert!(restricted.sessions.get(&digest).is_some());
+        committed.apply(&ConsoleOrder::End(code), NOW).unwrap();
+        restricted.follow(&committed, NOW);
+        assert!(restricted.sessions.get(&digest).is_none() && restricted.spent.is_empty());
+    }
+
+    #[test]
+    fn a_name_cannot_pose_as_another_caller() {
+        assert!(check_name("alice_b@example.org").is_ok());
+        for name in ["", "uid 0", "<b>", &"a".repeat(64)] {
+            assert!(check_name(name).is_err(), "{name}");
+        }
+    }
+}
