@@ -61,7 +61,7 @@ pub(super) enum TokenCommand {
     },
 }
 
-fn role_name(role: Role) -> String {
+pub(super) fn role_name(role: Role) -> String {
     role.as_str_name()
         .trim_start_matches("ROLE_")
         .to_lowercase()

@@ -8,6 +8,7 @@ mod commits;
 mod config;
 mod connect;
 mod connections;
+mod console;
 mod draft;
 mod error;
 mod events;
@@ -116,6 +117,9 @@ enum CtlCommand {
     User(users::UserCommand),
     /// Write the profile with which a user's device connects
     Profile(profile::ProfileArgs),
+    /// Sign in to the web console, and manage its sessions
+    #[command(subcommand)]
+    Console(console::ConsoleCommand),
     /// List the members of the cluster
     Members,
     /// Add, promote, replace or remove members
@@ -308,6 +312,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Events(wanted) => return events::run(client, arguments, wanted).await,
         CtlCommand::Inventory(command) => inventory::run(&mut client, arguments, command).await,
         CtlCommand::Access(command) => access::run(&mut client, arguments, command).await,
+        CtlCommand::Console(command) => console::run(&mut client, arguments, command).await,
         CtlCommand::Initiate { connection, child } => {
             initiate(&mut client, arguments, connection, child.as_deref()).await
         }

@@ -52,6 +52,7 @@ fn is_listing(command: &CtlCommand) -> bool {
             | CtlCommand::Gateways
             | CtlCommand::Doctor
             | CtlCommand::Keys
+            | CtlCommand::Console(super::console::ConsoleCommand::Sessions)
             | CtlCommand::Upgrade { finalize: false }
             | CtlCommand::User(super::users::UserCommand::List { .. })
             | CtlCommand::Config(ConfigCommand::History | ConfigCommand::Show { .. })
