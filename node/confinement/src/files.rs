@@ -42,6 +42,17 @@ impl Rules {
         added.map(drop).map_err(io::Error::other)
     }
 
+    /// Grants rights to those of `paths` that exist.
+    fn grant_existing(&mut self, paths: &[PathBuf], rights: Rights) -> io::Result<()> {
+        for file in paths.iter().filter_map(|path| locate(path, 0).ok()) {
+            self.grant(&file, rights)?;
+            // A rule is tied to an inode. `/proc`, 9p and FUSE create a new inode for a name that
+            // has left the kernel's cache. An open descriptor keeps the name in the cache.
+            mem::forget(file);
+        }
+        Ok(())
+    }
+
     /// Puts the rules in force.
     pub(crate) fn enforce(self) -> io::Result<()> {
         match self.0.restrict_self().map_err(io::Error::other)?.ruleset {
@@ -69,14 +80,21 @@ pub(crate) fn locate(path: &Path, flags: libc::c_int) -> io::Result<File> {
 pub fn write_only(writable: &[PathBuf], sockets: &[PathBuf]) -> io::Result<()> {
     let mut rules = Rules::denying(changes())?;
     let for_sockets = AccessFs::MakeSock | AccessFs::RemoveFile;
-    for (paths, rights) in [(writable, changes()), (sockets, for_sockets)] {
-        for file in paths.iter().filter_map(|path| locate(path, 0).ok()) {
-            rules.grant(&file, rights)?;
-            // A rule is tied to an inode. `/proc`, 9p and FUSE create a new inode for a name that
-            // has left the kernel's cache. An open descriptor keeps the name in the cache.
-            mem::forget(file);
-        }
-    }
+    rules.grant_existing(writable, changes())?;
+    rules.grant_existing(sockets, for_sockets)?;
+    rules.enforce()
+}
+
+/// Denies all file access, except reading in `readable` and anything in `writable`. Paths that do
+/// not exist are left out.
+///
+/// # Errors
+/// If the kernel has no Landlock.
+pub fn use_only(readable: &[PathBuf], writable: &[PathBuf]) -> io::Result<()> {
+    let all = AccessFs::from_all(VERSION);
+    let mut rules = Rules::denying(all)?;
+    rules.grant_existing(readable, AccessFs::ReadFile.into())?;
+    rules.grant_existing(writable, all)?;
     rules.enforce()
 }
 
@@ -92,6 +110,29 @@ pub fn read_nothing() -> io::Result<()> {
 mod tests {
     use super::*;
     use std::{fs, os::unix::net::UnixListener, thread};
+
+    #[test]
+    fn only_the_named_places_can_be_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        for name in ["state", "tls", "other"] {
+            fs::create_dir(path(name)).unwrap();
+            fs::write(path(name).join("key"), "").unwrap();
+        }
+        let confined = || {
+            use_only(&[path("tls")], &[path("state")]).unwrap();
+            let keys = ["state/key", "tls/key", "other/key"].map(path);
+            assert_eq!(
+                keys.each_ref().map(|key| fs::read(key).is_ok()),
+                [true, true, false]
+            );
+            assert_eq!(
+                keys.map(|key| fs::write(key, "").is_ok()),
+                [true, false, false]
+            );
+        };
+        thread::scope(|scope| scope.spawn(confined).join().unwrap());
+    }
 
     #[test]
     fn only_the_named_places_can_be_changed() {
