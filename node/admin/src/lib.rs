@@ -15,6 +15,7 @@ mod client_settings;
 mod cluster;
 mod config;
 mod connections;
+mod console_certificate;
 mod doctor;
 pub mod enrolment;
 mod environment;

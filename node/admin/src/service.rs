@@ -11,7 +11,7 @@ use crate::{
         self, PolicyCall,
         resources::{self, ResourceChange},
     },
-    connections,
+    connections, console_certificate,
     doctor::{self, Doctor},
     events, forward, health, listing, log_filter, members, pools, redirect,
     reload::{self, Reloader},
@@ -506,6 +506,15 @@ impl Admin for AdminService {
         request: Request<RenewCertificateRequest>,
     ) -> Reply<RenewCertificateResponse> {
         self.audited(request, |node, r| acme::renew(node, r)).await
+    }
+
+    type WatchConsoleCertificateStream = Items<ConsoleCertificate>;
+
+    async fn watch_console_certificate(
+        &self,
+        _: Request<WatchConsoleCertificateRequest>,
+    ) -> Reply<Self::WatchConsoleCertificateStream> {
+        Ok(items(console_certificate::watch(&self.node)))
     }
 
     async fn list_authorities(

@@ -5,7 +5,7 @@ use crate::Severity;
 use evergate_ike::{
     certificate::Certificate,
     identity::Identity,
-    policy::{Authority, Connection, Policy, PublicCredential, RemoteAuth},
+    policy::{Authority, CONSOLE_CERTIFICATE, Connection, Policy, PublicCredential, RemoteAuth},
 };
 use evergate_model::UnixMillis;
 use std::net::Ipv4Addr;
@@ -42,7 +42,25 @@ pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
             all.push(Concern::new(severity, "connection", &connection.name, text));
         }
     }
+    all.extend(of_console(policy));
     all
+}
+
+/// Finds an ACME certificate for the console that the members will not hand to the console.
+fn of_console(policy: &Policy) -> Option<Concern> {
+    let wanted = policy.acme_certificate(CONSOLE_CERTIFICATE)?;
+    let reason = policy.console_conflict(&wanted.names)?;
+    let text = format!(
+        "the web console does not get ACME certificate {CONSOLE_CERTIFICATE:?}, with which it \
+         could pose as the gateway: {reason}; give the console a certificate and a host name of \
+         its own"
+    );
+    Some(Concern::new(
+        Severity::Warning,
+        "acme",
+        CONSOLE_CERTIFICATE,
+        text,
+    ))
 }
 
 /// Severity and description of a problem with a certificate's validity period; none if it stays
@@ -257,6 +275,40 @@ mod tests {
             this,
             "does not name vpn.test",
         );
+    }
+
+    #[test]
+    fn the_console_gets_no_certificate_of_the_gateway() {
+        let said = |local: &str| {
+            let text = format!(
+                "acme.console = {{ names = ['console.example'], accept_terms = true }}\n\
+                 acme.gw = {{ names = ['vpn.example'], accept_terms = true }}\n\
+                 acme.both = {{ names = ['vpn.example', 'console.example'], \
+                 accept_terms = true }}\n\
+                 [connections.c]\nlocal = {{ {local} }}\n\
+                 remote = {{ auth = 'psk', id = 'peer.test' }}\n[connections.c.children.x]\n\
+                 [secrets.s]\nsecret = 'a long and random key for this test'\n"
+            );
+            let policy = parse(&text, std::path::Path::new(".")).unwrap().policy;
+            of_console(&policy).map(|concern| concern.text)
+        };
+        assert_eq!(
+            said("auth = 'pubkey', acme = 'gw', id = 'vpn.example'"),
+            None
+        );
+        for (local, part) in [
+            (
+                "auth = 'pubkey', acme = 'console', id = 'console.example'",
+                "uses it",
+            ),
+            (
+                "auth = 'pubkey', acme = 'both', id = 'vpn.example'",
+                "a name of ours",
+            ),
+            ("auth = 'psk', id = 'Console.example'", "a name of ours"),
+        ] {
+            assert!(said(local).unwrap().contains(part), "{local}");
+        }
     }
 
     #[test]

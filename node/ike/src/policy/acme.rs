@@ -7,6 +7,10 @@ use super::{Credential, LocalAuth, Policy, PrivateKey, PublicCredential};
 use crate::{certificate::Certificate, identity::Identity};
 use evergate_model::Secret;
 use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+/// The name of the [`AcmeCertificate`] that the web console gets, with its private key.
+pub const CONSOLE_CERTIFICATE: &str = "console";
 
 /// The settings for a certificate that is ordered by ACME.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +47,44 @@ impl Policy {
     /// The settings for the ACME certificate of this name.
     pub fn acme_certificate(&self, name: &str) -> Option<&AcmeCertificate> {
         self.acme.iter().find(|wanted| wanted.name == name)
+    }
+
+    /// The reason why the console must not have its certificate for these names: with the key, the
+    /// console could pose as a gateway.
+    pub fn console_conflict(&self, names: &[Identity]) -> Option<String> {
+        let shared = |ours: &[Identity]| {
+            let is_ours = |name: &&Identity| ours.iter().any(|id| id.is_equivalent(name));
+            names.iter().find(is_ours)
+        };
+        let mut checked = BTreeSet::new();
+        for connection in &self.connections {
+            for round in 0..connection.rounds().0 {
+                let (user, auth) = (&connection.name, connection.local_auth(round));
+                if auth.acme() == Some(CONSOLE_CERTIFICATE) {
+                    return Some(format!("connection {user:?} uses it"));
+                }
+                let mut ours = vec![connection.own_identity(round, Ipv4Addr::UNSPECIFIED.into())];
+                for credential in auth.credentials() {
+                    if let PublicCredential::Chain(chain) = &credential.shown
+                        && let Some(der) = chain.first()
+                        && checked.insert(der)
+                        && let Ok(own) = Certificate::parse(der)
+                    {
+                        ours.extend(own.names);
+                    }
+                }
+                if let Some(wanted) = auth.acme().and_then(|name| self.acme_certificate(name)) {
+                    ours.extend_from_slice(&wanted.names);
+                }
+                if let Some(name) = shared(&ours) {
+                    return Some(format!("{name} is a name of ours in connection {user:?}"));
+                }
+            }
+        }
+        // Without a configured identity, the address is the identity.
+        let outer = self.gateways.iter().flat_map(|gateway| &gateway.outer);
+        let addresses = Vec::from_iter(outer.map(|net| Identity::Address(net.addr())));
+        shared(&addresses).map(|name| format!("{name} is an address of a gateway"))
     }
 
     /// Makes an issued certificate the preferred credential of each connection that names it.
