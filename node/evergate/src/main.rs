@@ -3,6 +3,7 @@
 mod arbiter;
 mod check;
 mod cleanup;
+mod console;
 mod ctl;
 mod exit;
 mod fencer;
@@ -52,6 +53,8 @@ enum CliCommand {
     /// Watch a member from another container or service, and fence it and notify its cluster when
     /// it dies
     Fencer(fencer::FencerArgs),
+    /// Serve the web console and the JSON API of a member
+    Console(console::ConsoleArgs),
     /// Remove the addresses, routes, rules and firewall tables that a stopped member has left;
     /// packets to protected networks are then no longer blocked
     Cleanup(cleanup::CleanupArgs),
@@ -91,6 +94,7 @@ fn main() -> ExitCode {
         CliCommand::Reset(arguments) => finish(setup::reset::reset(&arguments)),
         CliCommand::Run(arguments) => run::run(&arguments),
         CliCommand::Fencer(arguments) => fencer::run(&arguments),
+        CliCommand::Console(arguments) => console::run(&arguments),
         CliCommand::Cleanup(arguments) => finish(cleanup::run(&arguments)),
         CliCommand::Check(arguments) => check::run(&arguments),
         CliCommand::Schema => finish(manual::print_schema()),

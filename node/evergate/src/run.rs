@@ -22,7 +22,7 @@ pub(crate) const DEFAULT_CONFIG: &str = "/etc/evergate/evergate.toml";
 /// A configuration, or a file that it names, with which no start can succeed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub(crate) struct UnusableFile(anyhow::Error);
+pub(crate) struct UnusableFile(pub(crate) anyhow::Error);
 
 impl UnusableFile {
     /// The exit status (`EX_CONFIG`), after which systemd does not start the member again.

@@ -1,0 +1,328 @@
+//! Chooses the certificate for a TLS handshake: the one from ACME if the client asks for one of its
+//! names, else the one in the console's files.
+
+use super::{CertificateSource, ConsoleError, self_signed};
+use crate::member::{Member, OnBehalf};
+use aws_lc_rs::digest::{SHA256, digest};
+use evergate_catalog::log;
+use evergate_proto::admin::{ConsoleCertificate, WatchConsoleCertificateRequest};
+use evergate_sync::Mutex;
+use rustls::{
+    ServerConfig,
+    client::verify_server_name,
+    crypto::aws_lc_rs::default_provider,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+    server::{ClientHello, ParsedCertificate, ResolvesServerCert},
+    sign::CertifiedKey,
+};
+use std::{
+    fmt::{self, Display},
+    fs,
+    net::IpAddr,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
+use tonic::Status;
+use x509_cert::der::Decode;
+
+evergate_catalog::limits! {
+    /// Longest pause between a console's requests for its ACME certificate while the member does
+    /// not answer. The pause starts at 1 s and doubles.
+    const MAX_PAUSE: Duration = Duration::from_secs(30);
+}
+
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+
+/// The pause before another attempt to renew the self-signed certificate.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(3600);
+
+/// The inode, size and change time of both files.
+type Stamp = [Option<(u64, u64, i64, i64)>; 2];
+
+/// The certificates of a console.
+pub(super) struct Certificates {
+    files: Files,
+    loaded: Mutex<Loaded>,
+    acme: Mutex<Option<Arc<CertifiedKey>>>,
+}
+
+struct Files {
+    cert: PathBuf,
+    key: PathBuf,
+    /// The address to certify, if the console makes the files itself.
+    self_signed: Option<IpAddr>,
+}
+
+struct Loaded {
+    certified: Arc<CertifiedKey>,
+    stamp: Stamp,
+    /// The time at which a self-signed certificate is replaced.
+    renewal: Option<SystemTime>,
+}
+
+pub(super) fn unusable(path: &Path, reason: impl Display) -> ConsoleError {
+    ConsoleError::Certificate {
+        path: path.to_owned(),
+        reason: reason.to_string(),
+    }
+}
+
+impl Files {
+    fn stamp(&self) -> Stamp {
+        [&self.cert, &self.key].map(|path| {
+            let file = fs::metadata(path).ok()?;
+            Some((file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
+        })
+    }
+
+    /// Reads the files. A self-signed certificate that is unusable or has expired is replaced.
+    fn load(&self) -> Result<Loaded, ConsoleError> {
+        let mut loaded = self.read();
+        if let Some(address) = self.self_signed
+            && !loaded.as_ref().is_ok_and(|loaded| !loaded.is_due())
+        {
+            self_signed::write(&self.cert, &self.key, address)?;
+            loaded = self.read();
+        }
+        loaded.inspect(|loaded| announce(&loaded.certified, &self.cert.display()))
+    }
+
+    fn read(&self) -> Result<Loaded, ConsoleError> {
+        let (cert, key, stamp) = (self.cert.as_path(), self.key.as_path(), self.stamp());
+        let text = |path: &Path| fs::read(path).map_err(|e| unusable(path, e));
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text(cert)?).collect();
+        let chain = chain.unwrap_or_default();
+        let Some(end) = chain.first().and_then(|own| expiry(own)) else {
+            return Err(unusable(cert, "expected a certificate in PEM"));
+        };
+        // The parser's errors may quote the key.
+        let secret = PrivateKeyDer::from_pem_slice(&text(key)?)
+            .map_err(|_| unusable(key, "expected a private key in PEM, without a password"))?;
+        let certified =
+            CertifiedKey::from_der(chain, secret, &default_provider()).map_err(|e| {
+                let cert = cert.display();
+                unusable(key, format_args!("cannot use this key with {cert}: {e}"))
+            })?;
+        Ok(Loaded {
+            certified: Arc::new(certified),
+            stamp,
+            renewal: self.self_signed.map(|_| end),
+        })
+    }
+}
+
+impl Loaded {
+    fn is_due(&self) -> bool {
+        self.renewal.is_some_and(|at| at <= SystemTime::now())
+    }
+}
+
+fn expiry(der: &[u8]) -> Option<SystemTime> {
+    let certificate = x509_cert::Certificate::from_der(der).ok()?;
+    let end = certificate.tbs_certificate().validity().not_after;
+    Some(SystemTime::UNIX_EPOCH + end.to_unix_duration())
+}
+
+fn announce(certified: &CertifiedKey, origin: &dyn Display) {
+    if let Some(own) = certified.cert.first() {
+        let sha256 = base16ct::lower::encode_string(digest(&SHA256, own).as_ref());
+        log!(ConsoleCertificate, %sha256, "using the certificate from {origin}");
+    }
+}
+
+fn has_name(certified: &CertifiedKey, name: &str) -> bool {
+    let own = certified.end_entity_cert();
+    match (
+        own.and_then(ParsedCertificate::try_from),
+        ServerName::try_from(name),
+    ) {
+        (Ok(own), Ok(name)) => verify_server_name(&own, &name).is_ok(),
+        _ => false,
+    }
+}
+
+impl Certificates {
+    /// Loads or makes the certificate of a console that listens at `address`.
+    pub(super) fn open(source: CertificateSource, address: IpAddr) -> Result<Self, ConsoleError> {
+        let (cert, key, self_signed) = match source {
+            CertificateSource::Files { cert, key } => (cert, key, None),
+            CertificateSource::SelfSigned(state) => (
+                state.join("certificate.pem"),
+                state.join("key.pem"),
+                Some(address),
+            ),
+        };
+        let files = Files {
+            cert,
+            key,
+            self_signed,
+        };
+        Ok(Self {
+            loaded: Mutex::new(files.load()?),
+            files,
+            acme: Mutex::new(None),
+        })
+    }
+
+    /// Accepts TLS 1.2 and 1.3 with these certificates.
+    pub(super) fn acceptor(self: Arc<Self>) -> TlsAcceptor {
+        let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the default provider supports the default versions")
+            .with_no_client_auth()
+            .with_cert_resolver(self);
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        TlsAcceptor::from(Arc::new(config))
+    }
+
+    /// The certificate for a client that asks for this name. Each call looks for changed files.
+    fn choose(&self, name: Option<&str>) -> Arc<CertifiedKey> {
+        let acme = self.acme.lock().clone();
+        if let Some(acme) = acme.filter(|acme| name.is_some_and(|name| has_name(acme, name))) {
+            return acme;
+        }
+        let (mut loaded, stamp) = (self.loaded.lock(), self.files.stamp());
+        if loaded.stamp != stamp || loaded.is_due() {
+            match self.files.load() {
+                Ok(new) => *loaded = new,
+                Err(error) => {
+                    log!(ConsoleCertificateUnusable, "{error}");
+                    loaded.stamp = stamp;
+                    loaded.renewal = loaded.renewal.map(|_| SystemTime::now() + RENEWAL_PAUSE);
+                }
+            }
+        }
+        Arc::clone(&loaded.certified)
+    }
+
+    /// Follows the member's ACME certificate. The last one stays in use while the member is away.
+    pub(super) async fn follow(self: Arc<Self>, member: Member) {
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let ended = self.watch(&member, &mut pause).await;
+            // The first failure may be a restart of the member.
+            if let (Err(status), true) = (ended, pause == FIRST_PAUSE * 2) {
+                log!(
+                    ConsoleMemberLost,
+                    "cannot reach the member: {}",
+                    status.message()
+                );
+            }
+            sleep(pause).await;
+            pause = MAX_PAUSE.min(pause * 2);
+        }
+    }
+
+    async fn watch(&self, member: &Member, pause: &mut Duration) -> Result<(), Status> {
+        let mut api = member.api(OnBehalf::default());
+        let call = api.watch_console_certificate(WatchConsoleCertificateRequest {});
+        let mut changes = call.await?.into_inner();
+        while let Some(issued) = changes.message().await? {
+            *pause = FIRST_PAUSE;
+            self.set_acme(issued);
+        }
+        Ok(())
+    }
+
+    fn set_acme(&self, issued: ConsoleCertificate) {
+        if issued.chain.is_empty() {
+            *self.acme.lock() = None;
+            return;
+        }
+        let chain = issued.chain.into_iter().map(CertificateDer::from).collect();
+        let key = PrivateKeyDer::Pkcs8(issued.key.into());
+        match CertifiedKey::from_der(chain, key, &default_provider()) {
+            Ok(certified) => {
+                announce(&certified, &"ACME");
+                *self.acme.lock() = Some(Arc::new(certified));
+            }
+            Err(error) => log!(
+                ConsoleCertificateUnusable,
+                "the certificate from ACME: {error}"
+            ),
+        }
+    }
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.choose(hello.server_name()))
+    }
+}
+
+impl fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certificates").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    fn open(source: CertificateSource) -> Result<Certificates, ConsoleError> {
+        Certificates::open(source, IpAddr::from([192, 0, 2, 1]))
+    }
+
+    /// Writes a certificate for `name` that expires in `year`, and returns it.
+    fn write(directory: &Path, name: &str, year: i32) -> ConsoleCertificate {
+        let key = KeyPair::generate().unwrap();
+        let mut parameters = CertificateParams::new([name.to_owned()]).unwrap();
+        parameters.not_after = date_time_ymd(year, 1, 1);
+        let signed = parameters.self_signed(&key).unwrap();
+        fs::write(directory.join("certificate.pem"), signed.pem()).unwrap();
+        fs::write(directory.join("key.pem"), key.serialize_pem()).unwrap();
+        ConsoleCertificate {
+            chain: vec![signed.der().to_vec()],
+            key: key.serialize_der(),
+        }
+    }
+
+    #[test]
+    fn a_self_signed_certificate_is_kept_until_it_expires() {
+        let state = tempfile::tempdir().unwrap();
+        let start = || open(CertificateSource::SelfSigned(state.path().into())).unwrap();
+        let first = start().choose(None);
+        assert!(has_name(&first, "localhost") && has_name(&first, "192.0.2.1"));
+        let key = fs::metadata(state.path().join("key.pem")).unwrap();
+        assert_eq!(key.mode() & 0o777, 0o600);
+        assert_eq!(start().choose(None).cert, first.cert);
+        write(state.path(), "old.test", 2020);
+        assert!(has_name(&start().choose(None), "localhost"));
+    }
+
+    #[test]
+    fn changed_files_are_read_again_unless_they_are_unusable() {
+        let directory = tempfile::tempdir().unwrap();
+        let [cert, key] = ["certificate.pem", "key.pem"].map(|name| directory.path().join(name));
+        let source = CertificateSource::Files {
+            cert,
+            key: key.clone(),
+        };
+        write(directory.path(), "a.test", 2090);
+        let certificates = open(source.clone()).unwrap();
+        write(directory.path(), "a-longer-name.test", 2090);
+        assert!(has_name(&certificates.choose(None), "a-longer-name.test"));
+        fs::write(key, KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        assert!(has_name(&certificates.choose(None), "a-longer-name.test"));
+        let error = open(source).unwrap_err().to_string();
+        assert!(error.contains("key.pem: cannot use this key"), "{error}");
+    }
+
+    #[test]
+    fn the_acme_certificate_is_for_clients_that_name_it() {
+        let [state, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let certificates = open(CertificateSource::SelfSigned(state.path().into())).unwrap();
+        let is_acme = |name| has_name(&certificates.choose(name), "console.test");
+        certificates.set_acme(write(other.path(), "console.test", 2090));
+        assert!(is_acme(Some("console.test")));
+        assert!(!is_acme(Some("other.test")) && !is_acme(None));
+        certificates.set_acme(ConsoleCertificate::default());
+        assert!(!is_acme(Some("console.test")));
+    }
+}

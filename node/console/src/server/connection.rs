@@ -1,0 +1,136 @@
+//! One connection: the TLS handshake, HTTP/1.1 or HTTP/2, and the time that each may take.
+
+use super::{request, sources::ConnectionSlot};
+use axum::Router;
+use futures::FutureExt;
+use hyper::{Request, body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+};
+use socket2::{SockRef, TcpKeepalive};
+use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    sync::watch,
+    time::timeout,
+};
+use tokio_rustls::TlsAcceptor;
+
+evergate_catalog::limits! {
+    /// Time for a TLS handshake with a console. Anybody can connect.
+    const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+
+    /// Time for the headers of the next request to a console in HTTP/1.1. Slow clients cannot keep
+    /// connections.
+    const HEADER_TIME: Duration = Duration::from_secs(30);
+
+    /// Time for which a console keeps a connection without a request in progress, or to a host that
+    /// does not answer. A stream is a request in progress.
+    const IDLE_TIME: Duration = Duration::from_secs(60);
+
+    /// Size of the headers of a request to a console, in bytes. Browsers also send the cookies of
+    /// other services on the same host.
+    const MAX_HEADERS: u16 = 32 << 10;
+
+    /// Requests in progress on one HTTP/2 connection to a console. Further ones wait in the client.
+    const MAX_STREAMS: u32 = 100;
+}
+
+/// The first byte that a TLS client sends (RFC 8446 §5.1).
+const TLS_HANDSHAKE: u8 = 22;
+
+/// What all connections share.
+pub(super) struct Server {
+    pub(super) tls: Option<TlsAcceptor>,
+    pub(super) routes: Router,
+}
+
+impl Server {
+    /// Serves a connection until it ends.
+    pub(super) async fn serve(self: Arc<Self>, stream: TcpStream, slot: Arc<ConnectionSlot>) {
+        let client = slot.client;
+        if let Err(error) = self.try_serve(stream, slot).await {
+            tracing::debug!(%client, %error, "a connection to the console has failed");
+        }
+    }
+
+    async fn try_serve(&self, stream: TcpStream, slot: Arc<ConnectionSlot>) -> io::Result<()> {
+        set_options(&stream)?;
+        let Some(tls) = &self.tls else {
+            return http(stream, self.routes.clone(), slot).await;
+        };
+        let mut first = [0];
+        timeout(HANDSHAKE_TIME, stream.peek(&mut first)).await??;
+        if first != [TLS_HANDSHAKE] {
+            return http(stream, Router::new().fallback(request::to_https), slot).await;
+        }
+        let stream = timeout(HANDSHAKE_TIME, tls.accept(stream)).await??;
+        http(stream, self.routes.clone(), slot).await
+    }
+}
+
+/// Makes the kernel end a connection whose client has vanished, even if its stream is silent.
+fn set_options(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(IDLE_TIME))?;
+    socket.set_tcp_user_timeout(Some(IDLE_TIME))?;
+    stream.set_nodelay(true)
+}
+
+async fn http<S>(stream: S, routes: Router, slot: Arc<ConnectionSlot>) -> io::Result<()>
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let mut builder = Builder::new(TokioExecutor::new());
+    (builder.http1().timer(TokioTimer::new()))
+        .header_read_timeout(HEADER_TIME)
+        .max_buf_size(MAX_HEADERS.into());
+    (builder.http2().timer(TokioTimer::new()))
+        .max_concurrent_streams(MAX_STREAMS)
+        .max_header_list_size(MAX_HEADERS.into());
+    let (activity, in_progress) = watch::channel(0);
+    let service = service_fn(move |request: Request<Incoming>| {
+        let busy = Busy::new(activity.clone());
+        let response = request::answer(request, routes.clone(), Arc::clone(&slot), busy);
+        response.map(Ok::<_, Infallible>).boxed()
+    });
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    tokio::select! {
+        ended = connection.as_mut() => return ended.map_err(io::Error::other),
+        () = idle(in_progress) => {}
+    }
+    // A request may be on its way.
+    connection.as_mut().graceful_shutdown();
+    let ended = timeout(HEADER_TIME, connection).await?;
+    ended.map_err(io::Error::other)
+}
+
+/// Ends when no request has been in progress for [`IDLE_TIME`].
+async fn idle(mut in_progress: watch::Receiver<usize>) {
+    loop {
+        let is_idle = *in_progress.borrow_and_update() == 0;
+        match timeout(IDLE_TIME, in_progress.changed()).await {
+            Ok(Err(_)) => return,
+            Err(_) if is_idle => return,
+            _ => {}
+        }
+    }
+}
+
+/// Keeps a connection from being idle.
+pub(super) struct Busy(watch::Sender<usize>);
+
+impl Busy {
+    fn new(activity: watch::Sender<usize>) -> Self {
+        activity.send_modify(|count| *count += 1);
+        Self(activity)
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}

@@ -1,0 +1,150 @@
+//! What happens to every request before it is routed, and to every response.
+
+use super::{
+    connection::Busy,
+    sources::{ConnectionSlot, Refusal},
+};
+use crate::{ClientAddress, json};
+use axum::{
+    Router,
+    body::Body,
+    http::{HeaderValue, Method, Request, StatusCode, header, uri::Authority},
+    response::{IntoResponse, Redirect, Response},
+};
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::{Frame, Incoming, SizeHint};
+use std::{
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+use tokio::time::{Sleep, sleep};
+use tonic::Status;
+use tower::ServiceExt;
+
+evergate_catalog::limits! {
+    /// Time for the body of a request to a console. The largest policy needs 2 Mbit/s.
+    const BODY_TIME: Duration = Duration::from_secs(90);
+}
+
+/// The headers of every response. There is no HSTS, under which browsers would not let anybody
+/// accept a self-signed certificate.
+const SECURITY_HEADERS: [(&str, &str); 5] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+         connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+];
+
+/// Answers a request within the limits of its source.
+pub(super) async fn answer(
+    mut request: Request<Incoming>,
+    routes: Router,
+    slot: Arc<ConnectionSlot>,
+    busy: Busy,
+) -> Response {
+    let is_attempt = request.headers().contains_key(header::AUTHORIZATION)
+        || (request.method() == Method::POST && request.uri().path() == "/sign-in");
+    let counted = match slot.request(is_attempt) {
+        Ok(counted) => counted,
+        Err(refusal) => return secured(too_many(&request, &refusal)),
+    };
+    request.extensions_mut().insert(ClientAddress(slot.client));
+    // HTTP/2 has the host in the URI (RFC 9113 §8.3.1).
+    let host = request.uri().authority().map(Authority::as_str);
+    if let Some(host) = host.and_then(|host| HeaderValue::from_str(host).ok()) {
+        request.headers_mut().insert(header::HOST, host);
+    }
+    let deadline = Box::pin(sleep(BODY_TIME));
+    let request = request.map(|body| TimedBody { body, deadline });
+    let response = routes.oneshot(request).await.into_response();
+    if is_attempt && response.status() == StatusCode::UNAUTHORIZED {
+        slot.count_failure();
+    }
+    // The request is in progress for as long as the body of its response exists.
+    let held = (counted, busy);
+    secured(response).map(|body| {
+        Body::new(body.map_err(move |error| {
+            let _held = &held;
+            error
+        }))
+    })
+}
+
+fn secured(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    for (name, value) in SECURITY_HEADERS {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    let caching = headers.entry(header::CACHE_CONTROL);
+    caching.or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
+fn too_many(request: &Request<Incoming>, refusal: &Refusal) -> Response {
+    let (reason, seconds) = (refusal.reason, refusal.retry_after.as_secs() + 1);
+    let text = format!("{reason} from this address: try again in {seconds} s");
+    let mut response = match request.uri().path().starts_with("/api/") {
+        true => json::refuse(request.headers(), &Status::resource_exhausted(text)),
+        false => (StatusCode::TOO_MANY_REQUESTS, text).into_response(),
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::RETRY_AFTER, seconds.into());
+    response
+}
+
+/// Answers plain HTTP on the port for HTTPS. A program that sends a token is not redirected,
+/// because nobody would notice that it sends the token in the clear.
+pub(super) async fn to_https(request: Request<Body>) -> Response {
+    let host = request.headers().get(header::HOST);
+    let host = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let has_token = request.headers().contains_key(header::AUTHORIZATION);
+    match (host, request.uri().path_and_query()) {
+        (Some(host), Some(path)) if request.method() == Method::GET && !has_token => {
+            let location = format!("https://{host}{path}");
+            Redirect::temporary(&location).into_response()
+        }
+        _ => {
+            let text = "This port serves HTTPS: use https:// in place of http://.\n";
+            (StatusCode::BAD_REQUEST, text).into_response()
+        }
+    }
+}
+
+/// The body of a request, which fails if it is not complete in time.
+struct TimedBody {
+    body: Incoming,
+    deadline: Pin<Box<Sleep>>,
+}
+
+impl hyper::body::Body for TimedBody {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        if self.deadline.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())));
+        }
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        frame.map_err(io::Error::other)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
