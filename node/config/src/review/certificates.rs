@@ -57,7 +57,7 @@ fn of_console(policy: &Policy) -> Option<Concern> {
     );
     Some(Concern::new(
         Severity::Warning,
-        "acme",
+        "certificate",
         CONSOLE_CERTIFICATE,
         text,
     ))
