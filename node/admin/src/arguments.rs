@@ -1,14 +1,14 @@
 //! The arguments of calls, as the audit log shows them.
 
 use evergate_proto::admin::{
-    AddMemberRequest, AddUserRequest, ApplyConfigRequest, BackupRequest, CaptureRequest,
-    ChangeOptions, ConfirmConfigRequest, CreateResourceRequest, CreateTokenRequest,
+    AddMemberRequest, AddSiteRequest, AddUserRequest, ApplyConfigRequest, BackupRequest,
+    CaptureRequest, ChangeOptions, ConfirmConfigRequest, CreateResourceRequest, CreateTokenRequest,
     DeleteResourceRequest, DrainGatewaysRequest, DrainMemberRequest, FinalizeUpgradeRequest,
     InitiateRequest, MoveGatewayRequest, PromoteMemberRequest, RedirectRequest, RekeyRequest,
-    ReloadCredentialsRequest, RemoveMemberRequest, RemoveUserRequest, RenewCertificateRequest,
-    Replacement, RevokeTokenRequest, RollBackConfigRequest, SetLogFilterRequest, TerminateRequest,
-    UnblockRequest, UpdateResourceRequest, UpdateUserRequest, capture_request, rekey_request,
-    terminate_request,
+    ReloadCredentialsRequest, RemoveMemberRequest, RemoveSiteRequest, RemoveUserRequest,
+    RenewCertificateRequest, Replacement, RevokeTokenRequest, RollBackConfigRequest,
+    SetLogFilterRequest, TerminateRequest, UnblockRequest, UpdateResourceRequest,
+    UpdateUserRequest, capture_request, rekey_request, terminate_request,
 };
 use evergate_proto::admin::{CreateSignInCodeRequest, RevokeSessionsRequest};
 
@@ -89,6 +89,7 @@ macro_rules! arguments {
 arguments! {
     AddMemberRequest: name, address, learner, valid_for, replaces, arbiter;
     ApplyConfigRequest: expected_version, force, confirm_within_seconds;
+    AddSiteRequest: name, peer, remote_networks, local_networks, address, peer_id, vendor, options;
     AddUserRequest: name, groups, addresses;
     BackupRequest: ;
     CaptureRequest: target, keys, packets, seconds;
@@ -106,6 +107,7 @@ arguments! {
     RekeyRequest: target, reauth;
     ReloadCredentialsRequest: ;
     RemoveMemberRequest: name, force;
+    RemoveSiteRequest: name, options;
     RemoveUserRequest: name, forget;
     RenewCertificateRequest: name;
     RevokeSessionsRequest: name;

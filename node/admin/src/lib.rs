@@ -33,6 +33,7 @@ mod lookup;
 mod losses;
 mod members;
 mod operations;
+pub mod peer_settings;
 mod pools;
 mod redirect;
 mod reload;

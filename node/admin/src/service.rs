@@ -13,7 +13,9 @@ use crate::{
     },
     connections, console_certificate,
     doctor::{self, Doctor},
-    events, forward, health, listing, log_filter, members, pools, redirect,
+    events, forward, health, listing, log_filter, members,
+    peer_settings::{self, VENDORS},
+    pools, redirect,
     reload::{self, Reloader},
     sas, served,
     upgrade::{self, Upgrade},
@@ -297,6 +299,48 @@ impl Admin for AdminService {
     ) -> Reply<ConfirmConfigResponse> {
         self.audited(request, |node, r| config::trial::confirm(node, r))
             .await
+    }
+
+    async fn get_schema(&self, _: Request<GetSchemaRequest>) -> Reply<GetSchemaResponse> {
+        let json =
+            blocking(|| serde_json::to_string_pretty(&evergate_config::json_schema())).await?;
+        let json = json.map_err(|error| AdminError::Internal(error.to_string()))?;
+        Ok(Response::new(GetSchemaResponse { json }))
+    }
+
+    async fn add_site(&self, request: Request<AddSiteRequest>) -> Reply<AddSiteResponse> {
+        let (call, request) = (self.policy_call(&request)?, request.into_inner());
+        let is_dry_run = request.options.is_some_and(|options| options.dry_run);
+        let _turn = self.edits.lock().await;
+        let mut added = call.add_site(request).await?;
+        let applied = self.conclude_change(added.applied.take().unwrap_or_default(), is_dry_run);
+        added.applied = Some(applied.await?.into_inner());
+        Ok(Response::new(added))
+    }
+
+    async fn remove_site(&self, request: Request<RemoveSiteRequest>) -> Reply<ApplyConfigResponse> {
+        let (call, request) = (self.policy_call(&request)?, request.into_inner());
+        let is_dry_run = request.options.is_some_and(|options| options.dry_run);
+        let _turn = self.edits.lock().await;
+        let done = call.remove_site(request).await?;
+        self.conclude_change(done, is_dry_run).await
+    }
+
+    async fn list_vendors(&self, _: Request<ListVendorsRequest>) -> Reply<ListVendorsResponse> {
+        let vendors = VENDORS
+            .iter()
+            .map(peer_settings::Vendor::to_proto)
+            .collect();
+        Ok(Response::new(ListVendorsResponse { vendors }))
+    }
+
+    async fn get_peer_settings(
+        &self,
+        request: Request<GetPeerSettingsRequest>,
+    ) -> Reply<PeerSettings> {
+        let policy = config::current(&self.node);
+        let written = blocking(move || peer_settings::get(&policy, request.get_ref()));
+        Ok(Response::new(written.await??))
     }
 
     type ListResourcesStream = Items<Resource>;

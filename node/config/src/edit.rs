@@ -93,8 +93,24 @@ impl EntryEdit {
     /// # Errors
     /// See [`EditError`].
     pub fn apply(&self, present: &Policy, now: UnixMillis) -> Result<Edited, EditError> {
+        self.apply_with(&[], present, now)
+    }
+
+    /// Like [`Self::apply`], together with edits of other entries, which name no files. Only the
+    /// result of all edits is validated.
+    ///
+    /// # Errors
+    /// See [`EditError`].
+    pub fn apply_with(
+        &self,
+        others: &[Self],
+        present: &Policy,
+        now: UnixMillis,
+    ) -> Result<Edited, EditError> {
         let mut document = Exporter::new(present, Defaults::Omitted).document();
-        self.change(&mut document)?;
+        for edit in [self].into_iter().chain(others) {
+            edit.change(&mut document)?;
+        }
         // With inline tables, a position in the text tells all keys that lead to it.
         let sources = Sources::from(inline(&document));
         let parsed = parse_sent(&sources, Path::new(""), &self.files, present);

@@ -10,7 +10,9 @@ const READING: &[&str] = &[
     "GetCaller",
     "GetClientSettings",
     "GetClusterHealth",
+    "GetPeerSettings",
     "GetResource",
+    "GetSchema",
     "GetStatus",
     "GetUpgradeStatus",
     "ListAlerts",
@@ -31,6 +33,7 @@ const READING: &[&str] = &[
     "ListUsers",
     "SignIn",
     "SignOut",
+    "ListVendors",
     "WatchEvents",
     "WatchGateways",
 ];

@@ -2,6 +2,7 @@
 //! no audit entry, so a controller may apply the same document over and over.
 
 pub(crate) mod resources;
+mod sites;
 pub(crate) mod trial;
 
 use crate::{

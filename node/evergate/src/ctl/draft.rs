@@ -24,7 +24,7 @@ impl Draft {
     }
 
     /// The entries of a table, with their names.
-    pub(super) fn entries(&self, table: PolicyTable) -> impl Iterator<Item = (&String, &Value)> {
+    fn entries(&self, table: PolicyTable) -> impl Iterator<Item = (&String, &Value)> {
         let all = self.document.get(table.key()).and_then(Value::as_table);
         all.into_iter().flatten()
     }
@@ -50,29 +50,13 @@ impl Draft {
         Ok(())
     }
 
-    /// Removes an entry, and says whether there was one.
-    pub(super) fn remove(&mut self, table: PolicyTable, name: &str) -> bool {
-        let all = self
-            .document
-            .get_mut(table.key())
-            .and_then(Value::as_table_mut);
-        all.and_then(|all| all.remove(name)).is_some()
-    }
-
     /// Applies the draft unless an SA would end, and returns the warnings about the new policy.
     pub(super) async fn apply_harmless(
         &self,
         client: &mut Client,
         arguments: &CtlArgs,
     ) -> Result<Vec<String>, CtlError> {
-        let trial = self.apply(client, arguments, true).await?;
-        if trial.loss_count > 0 {
-            let losses = losses::text(&trial, true);
-            return Err(CtlError::Refused(format!(
-                "nothing was changed: {}",
-                losses.trim_end()
-            )));
-        }
+        losses::refuse_any(&self.apply(client, arguments, true).await?)?;
         let done = self.apply(client, arguments, false).await?;
         Ok(done
             .warnings
@@ -82,7 +66,7 @@ impl Draft {
     }
 
     /// Applies the draft, unless the policy has changed since it was read.
-    pub(super) async fn apply(
+    async fn apply(
         &self,
         client: &mut Client,
         arguments: &CtlArgs,
@@ -111,7 +95,7 @@ impl Draft {
 }
 
 /// The message of a problem. The operator never sees the document, so its lines would mean nothing.
-fn without_place(line: &str) -> String {
+pub(super) fn without_place(line: &str) -> String {
     let begins = ["error: ", "warning: "].map(|word| line.find(word).map(|at| at + word.len()));
     line[begins.into_iter().flatten().min().unwrap_or(0)..].to_owned()
 }

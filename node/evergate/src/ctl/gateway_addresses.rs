@@ -1,4 +1,4 @@
-//! The addresses of the first virtual gateway, which are the defaults of `ctl site` and
+//! The addresses of the first virtual gateway, which are the defaults of
 //! `ctl remote-access`.
 
 use super::{Client, CtlArgs, error::CtlError, error_message, timed};

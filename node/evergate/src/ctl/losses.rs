@@ -1,5 +1,6 @@
 //! The output of `ctl config` on the SAs that lose their access under a new policy.
 
+use super::error::CtlError;
 use evergate_proto::admin::{ApplyConfigResponse, LostAccess};
 use serde_json::{Value, json};
 
@@ -16,6 +17,14 @@ pub(super) fn text(done: &ApplyConfigResponse, is_trial: bool) -> String {
         text += &format!("  and {} more\n", count - listed);
     }
     text
+}
+
+/// Refuses a change whose dry run has shown that an SA would end.
+pub(super) fn refuse_any(trial: &ApplyConfigResponse) -> Result<(), CtlError> {
+    match text(trial, true).trim_end() {
+        "" => Ok(()),
+        losses => Err(CtlError::Refused(format!("nothing was changed: {losses}"))),
+    }
 }
 
 fn line(lost: &LostAccess) -> String {

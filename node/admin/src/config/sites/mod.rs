@@ -1,0 +1,135 @@
+//! Sites: a connection with its pre-shared key, and for a cloud its interface, all of one name.
+
+mod site;
+#[cfg(test)]
+mod tests;
+
+use super::{DocumentError, PolicyCall, options, versioned};
+use crate::{AdminError, blocking, peer_settings};
+use evergate_config::{
+    NamedFiles, PolicyTable, PresentTables,
+    edit::{Edit, EditError, Edited, EntryEdit},
+};
+use evergate_gateway::clock::calendar;
+use evergate_ike::policy::{Connection, Policy};
+use evergate_proto::admin::{
+    AddSiteRequest, AddSiteResponse, ApplyConfigResponse, ChangeOptions, RemoveSiteRequest,
+};
+use site::Site;
+use tonic::Code;
+
+impl PolicyCall<'_> {
+    /// Adds a site, and writes the settings for its other end.
+    pub(crate) async fn add_site(
+        &self,
+        request: AddSiteRequest,
+    ) -> Result<AddSiteResponse, DocumentError> {
+        let given = request.options.unwrap_or_default();
+        let plan = move |present: &Policy| added(present, &request);
+        let (applied, response) = self.change_site(given, plan).await?;
+        Ok(AddSiteResponse {
+            applied: Some(applied),
+            ..response
+        })
+    }
+
+    /// Removes a site.
+    pub(crate) async fn remove_site(
+        &self,
+        request: RemoveSiteRequest,
+    ) -> Result<ApplyConfigResponse, DocumentError> {
+        let given = request.options.unwrap_or_default();
+        let plan =
+            move |present: &Policy| removed(present, &request.name).map(|edited| (edited, ()));
+        Ok(self.change_site(given, plan).await?.0)
+    }
+
+    /// Applies the policy that `plan` makes of the present one, unless that changes meanwhile.
+    async fn change_site<T: Send + 'static>(
+        &self,
+        given: ChangeOptions,
+        plan: impl FnOnce(&Policy) -> Result<(Edited, T), DocumentError> + Send + 'static,
+    ) -> Result<(ApplyConfigResponse, T), DocumentError> {
+        let (version, present) = versioned(self.node);
+        let terms = options(
+            Some(version),
+            given.dry_run,
+            given.force,
+            given.confirm_within_seconds,
+        )?;
+        let planned = match given
+            .expected_version
+            .filter(|expected| *expected != version)
+        {
+            Some(expected) => Err(DocumentError::Other(AdminError::Superseded(format!(
+                "the policy has changed since version {expected}, and is at version {version}"
+            )))),
+            None => blocking(move || plan(&present)).await?,
+        };
+        let (Edited { policy, warnings }, rest) = planned.inspect_err(|error| match error {
+            DocumentError::Other(error) => self.note_refusal(terms, error.code(), error),
+            _ => self.note_refusal(terms, Code::InvalidArgument, error),
+        })?;
+        let mut warnings = Vec::from_iter(warnings.iter().map(|text| format!("warning: {text}")));
+        warnings.extend(self.review(&policy, &policy, terms)?);
+        let applied = self
+            .change((&PresentTables::all(), &policy), terms, warnings)
+            .await?;
+        Ok((applied, rest))
+    }
+}
+
+fn entry(table: PolicyTable, name: &str, edit: Edit) -> EntryEdit {
+    EntryEdit {
+        table,
+        name: name.to_owned(),
+        edit,
+        before: None,
+        files: NamedFiles::new(),
+    }
+}
+
+/// The policy with a new site, and the response but for the change itself.
+fn added(
+    present: &Policy,
+    request: &AddSiteRequest,
+) -> Result<(Edited, AddSiteResponse), DocumentError> {
+    let site = Site::read(present, request).map_err(DocumentError::Fields)?;
+    let key = match request.secret.is_empty() {
+        true => peer_settings::random_key().map_err(|e| AdminError::Internal(e.to_string()))?,
+        false => request.secret.clone().into(),
+    };
+    let (edited, mut response) = site.add_to(present, &key).map_err(DocumentError::Fields)?;
+    if request.secret.is_empty()
+        && !request.options.is_some_and(|options| options.dry_run)
+        && let Some(settings) = &mut response.peer_settings
+        && let Some(text) = peer_settings::with_key(settings, &key)
+    {
+        settings.text = text;
+        response.secret = key.as_str().to_owned();
+    }
+    Ok((edited, response))
+}
+
+/// The policy without a site. An interface stays if another connection has it too.
+fn removed(present: &Policy, name: &str) -> Result<Edited, DocumentError> {
+    let has_interface = |c: &&Connection| {
+        c.children
+            .iter()
+            .any(|child| child.interface.as_deref() == Some(name))
+    };
+    let users = present.connections.iter().filter(has_interface);
+    let mut others = Vec::new();
+    if users.map(|c| c.name.as_str()).eq([name]) {
+        others.push(entry(PolicyTable::Interfaces, name, Edit::Delete));
+    }
+    if present.secrets.iter().any(|secret| secret.name == name) {
+        others.push(entry(PolicyTable::Secrets, name, Edit::Delete));
+    }
+    let own = entry(PolicyTable::Connections, name, Edit::Delete);
+    own.apply_with(&others, present, calendar())
+        .map_err(|error| match error {
+            EditError::Invalid(errors) => DocumentError::Fields(errors),
+            other => AdminError::NotFound(other.to_string()).into(),
+        })
+}

@@ -1,0 +1,94 @@
+use super::*;
+use crate::peer_settings::VENDORS;
+use evergate_proto::admin::GetPeerSettingsRequest;
+
+fn parsed(text: &str) -> Policy {
+    evergate_config::parse(text, ".".as_ref()).unwrap().policy
+}
+
+fn request(vendor: &str) -> AddSiteRequest {
+    AddSiteRequest {
+        name: "branch".into(),
+        peer: "192.0.2.1".into(),
+        address: "192.0.2.2".into(),
+        local_networks: vec!["10.10.2.0/24".into()],
+        remote_networks: vec!["10.10.1.7/24".into()],
+        vendor: vendor.into(),
+        ..AddSiteRequest::default()
+    }
+}
+
+fn wrong_fields(policy: &Policy, request: &AddSiteRequest) -> Vec<String> {
+    match added(policy, request) {
+        Err(DocumentError::Fields(all)) => all.into_iter().map(|error| error.key).collect(),
+        _ => Vec::new(),
+    }
+}
+
+#[test]
+fn a_site_of_every_vendor_is_added_shown_without_its_key_and_removed() {
+    for vendor in VENDORS {
+        let (edited, response) = added(&parsed(""), &request(vendor.id)).unwrap();
+        let text = response.peer_settings.unwrap().text;
+        assert_eq!(response.secret.len(), 40);
+        assert!(
+            text.contains(&response.secret) && text.contains("192.0.2.2"),
+            "{text}"
+        );
+        let request = GetPeerSettingsRequest {
+            connection: "branch".into(),
+            vendor: vendor.id.into(),
+        };
+        let later = peer_settings::get(&edited.policy, &request).unwrap().text;
+        assert!(later.contains("<THE-KEY>") && !later.contains(&response.secret));
+        let left = removed(&edited.policy, "branch").unwrap().policy;
+        assert!(
+            left.connections.is_empty() && left.secrets.is_empty() && left.interfaces.is_empty()
+        );
+    }
+}
+
+#[test]
+fn the_settings_for_another_evergate_mirror_ours() {
+    let mut request = request("evergate");
+    request.local_networks.push("2001:db8:2::/64".into());
+    request.remote_networks.push("2001:db8:1::/64".into());
+    let (edited, response) = added(&parsed(""), &request).unwrap();
+    let other = parsed(&response.peer_settings.unwrap().text);
+    let (ours, theirs) = (&edited.policy.connections[0], &other.connections[0]);
+    assert_eq!(ours.proposals, theirs.proposals);
+    assert_eq!(ours.children[0].local_ts, theirs.children[0].remote_ts);
+    assert_eq!(ours.children[0].remote_ts, theirs.children[0].local_ts);
+    assert_eq!(edited.policy.secrets[0].secret, other.secrets[0].secret);
+}
+
+#[test]
+fn all_wrong_fields_are_named_at_once() {
+    let (edited, _) = added(&parsed(""), &request("")).unwrap();
+    let again = wrong_fields(&edited.policy, &request("acme"));
+    assert_eq!(again, ["vendor", "name", "peer", "remote_networks"]);
+    let hexadecimal = AddSiteRequest {
+        secret: "0xabc".into(),
+        ..request("")
+    };
+    assert_eq!(wrong_fields(&parsed(""), &hexadecimal), ["secret"]);
+}
+
+#[test]
+fn nothing_is_injected_into_the_other_end() {
+    let peer = AddSiteRequest {
+        peer: "a;reboot".into(),
+        ..request("")
+    };
+    assert_eq!(wrong_fields(&parsed(""), &peer), ["peer"]);
+    let id = AddSiteRequest {
+        peer_id: "keyid:a\";reboot".into(),
+        ..request("mikrotik")
+    };
+    assert_eq!(wrong_fields(&parsed(""), &id), ["vendor"]);
+    let (_, response) = added(&parsed(""), &request("azure")).unwrap();
+    assert_eq!(
+        peer_settings::with_key(&response.peer_settings.unwrap(), "a';reboot"),
+        None
+    );
+}

@@ -1,0 +1,264 @@
+//! The files of IKE daemons.
+
+use super::{PLACEHOLDER, Tunnel, Vendor, Written, escaped, joined};
+use evergate_ike::identity::Identity;
+
+pub(super) const STRONGSWAN: Vendor = Vendor {
+    id: "strongswan",
+    title: "strongSwan",
+    cloud_address: None,
+    is_tried: true,
+    instructions: "Save this as a file ending in .conf in /etc/swanctl/conf.d, which only root may \
+        read, and run `swanctl --load-all`.",
+    write: strongswan,
+};
+
+pub(super) const EVERGATE: Vendor = Vendor {
+    id: "evergate",
+    title: "Evergate",
+    cloud_address: None,
+    is_tried: true,
+    instructions: "Add these tables to the other gateway's policy: write it to a file with \
+        `evergate ctl config show`, append them, and run `evergate ctl config apply`.",
+    write: evergate,
+};
+
+pub(super) const LIBRESWAN: Vendor = Vendor {
+    id: "libreswan",
+    title: "Libreswan",
+    cloud_address: None,
+    is_tried: true,
+    instructions: "Save this as a file ending in .conf in /etc/ipsec.d, move the line with the key \
+        to a file ending in .secrets there, without its #, and run `ipsec restart`. Libreswan is \
+        tested as a peer, but not with this very text.",
+    write: libreswan,
+};
+
+pub(super) const OPENIKED: Vendor = Vendor {
+    id: "openiked",
+    title: "OpenIKED",
+    cloud_address: None,
+    is_tried: false,
+    instructions: "Add this to /etc/iked.conf, which only root may read, and run `ikectl reload`.",
+    write: openiked,
+};
+
+/// The proposals for IKE and ESP in strongSwan's keywords: the common algorithms, or else ours.
+fn proposals(t: &Tunnel) -> (Vec<String>, Vec<String>) {
+    let ike = t.connection.proposals.iter().map(ToString::to_string);
+    let esp = t.child.esp_proposals.iter().map(ToString::to_string);
+    (
+        t.ike
+            .map_or_else(|| ike.collect(), |suite| vec![suite.text()]),
+        t.esp
+            .map_or_else(|| esp.collect(), |suite| vec![suite.text()]),
+    )
+}
+
+/// A comment with the settings in the terms of other makers.
+fn summary(t: &Tunnel) -> String {
+    let Tunnel {
+        address,
+        our_id,
+        their_id,
+        ..
+    } = t;
+    let mut text = format!(
+        "# The other end, as a file for strongSwan's /etc/swanctl/conf.d. On any other gateway, set:
+#   IKEv2 to {address}, with the pre-shared key below
+#   identities  its own {their_id}, remote {our_id}\n"
+    );
+    for child in &t.children {
+        let (theirs, ours) = (joined(&child.theirs, ","), joined(&child.ours, ","));
+        text += &format!("#   networks    its own {theirs}, remote {ours}\n");
+    }
+    if let Ok((ike, esp)) = t.suite() {
+        let (bits, hash, group) = (ike.bits, ike.hash, ike.group.1);
+        text += &format!("#   phase 1     AES-{bits}-CBC, SHA-{hash}, DH group {group}\n");
+        let mode = if esp.is_gcm { "GCM" } else { "CBC, SHA-256" };
+        let pfs = esp
+            .group
+            .map_or("no PFS".into(), |(_, n)| format!("PFS with DH group {n}"));
+        text += &format!("#   phase 2     AES-{}-{mode}, {pfs}\n", esp.bits);
+    }
+    text
+}
+
+/// What follows "net" in the name of a child.
+fn suffix(index: usize) -> String {
+    match index {
+        0 => String::new(),
+        _ => (index + 1).to_string(),
+    }
+}
+
+fn strongswan(t: &Tunnel) -> Written {
+    let (name, address, (ike, esp)) = (t.name(), t.address, proposals(t));
+    let (ike, esp) = (ike.join(","), esp.join(","));
+    let their_id = escaped(&t.their_id.to_string());
+    let our_id = match &t.our_id {
+        Identity::Address(address) => address.to_string(),
+        other => format!("\"{}\"", escaped(&other.to_string())),
+    };
+    let (ike_time, esp_time) = (
+        t.connection.rekey_time.as_secs(),
+        t.child.rekey_time.as_secs(),
+    );
+    let mut children = String::new();
+    for (index, child) in t.children.iter().enumerate() {
+        let (n, theirs, ours) = (
+            suffix(index),
+            joined(&child.theirs, ","),
+            joined(&child.ours, ","),
+        );
+        children += &format!(
+            "            net{n} {{
+                local_ts = {theirs}
+                remote_ts = {ours}
+                esp_proposals = {esp}
+                rekey_time = {esp_time}s
+                start_action = start
+                dpd_action = restart
+            }}\n"
+        );
+    }
+    let summary = summary(t);
+    Ok(format!(
+        r#"{summary}connections {{
+    {name} {{
+        version = 2
+        remote_addrs = {address}
+        proposals = {ike}
+        rekey_time = {ike_time}s
+        dpd_delay = 30s
+        keyingtries = 0
+        local {{
+            auth = psk
+            id = "{their_id}"
+        }}
+        remote {{
+            auth = psk
+            id = {our_id}
+        }}
+        children {{
+{children}        }}
+    }}
+}}
+secrets {{
+    ike-{name} {{
+        id = {our_id}
+        secret = "{PLACEHOLDER}"
+    }}
+}}
+"#
+    ))
+}
+
+fn evergate(t: &Tunnel) -> Written {
+    let (name, address, (ike, esp)) = (t.name(), t.address, proposals(t));
+    let (our_id, their_id) = (
+        escaped(&t.our_id.to_string()),
+        escaped(&t.their_id.to_string()),
+    );
+    let (ike_time, esp_time) = (
+        t.connection.rekey_time.as_secs(),
+        t.child.rekey_time.as_secs(),
+    );
+    let mut text = format!(
+        r#"[secrets.{name}]
+ids = ["{our_id}"]
+secret = "{PLACEHOLDER}"
+
+[connections.{name}]
+remote_addrs = ["{address}"]
+proposals = {ike:?}
+rekey_time = "{ike_time}s"
+dpd_delay = "30s"
+local.id = "{their_id}"
+remote.id = "{our_id}"
+"#
+    );
+    for (index, child) in t.children.iter().enumerate() {
+        let (theirs, ours) = (
+            joined(&child.theirs, "\", \""),
+            joined(&child.ours, "\", \""),
+        );
+        let n = suffix(index);
+        text += &format!(
+            r#"
+[connections.{name}.children.net{n}]
+local_ts = ["{theirs}"]
+remote_ts = ["{ours}"]
+esp_proposals = {esp:?}
+rekey_time = "{esp_time}s"
+start_action = "start"
+"#
+        );
+    }
+    Ok(text)
+}
+
+fn libreswan(t: &Tunnel) -> Written {
+    // Without the @, a name would be resolved to an address.
+    let id = |id: &Identity| match id {
+        Identity::Fqdn(_) => format!("@{id}"),
+        _ => id.to_string(),
+    };
+    let ((ike, esp), (our_id, their_id)) = (t.suite()?, t.plain_ids()?);
+    let (name, address, our_id, their_id) = (t.name(), t.address, id(our_id), id(their_id));
+    let (bits, hash, group, (ike_time, esp_time)) =
+        (ike.bits, ike.hash, ike.group.1, t.lifetimes());
+    let cipher = match esp.is_gcm {
+        true => format!("aes_gcm{}", esp.bits),
+        false => format!("aes{}-sha2_256", esp.bits),
+    };
+    let pfs = esp.group.map_or("\n    pfs=no".into(), |(_, n)| {
+        format!(";dh{n}\n    pfs=yes")
+    });
+    let mut text = format!("# {their_id} {our_id} : PSK \"{PLACEHOLDER}\"\n");
+    for (index, (theirs, ours)) in t.pairs()?.into_iter().enumerate() {
+        text += &format!(
+            "
+conn {name}-{index}
+    left=%defaultroute
+    leftid={their_id}
+    leftsubnet={theirs}
+    right={address}
+    rightid={our_id}
+    rightsubnet={ours}
+    authby=secret
+    ike=aes{bits}-sha2_{hash};dh{group}
+    esp={cipher}{pfs}
+    ikelifetime={ike_time}s
+    salifetime={esp_time}s
+    auto=start
+"
+        );
+    }
+    Ok(text)
+}
+
+fn openiked(t: &Tunnel) -> Written {
+    let ((ike, esp), (our_id, their_id)) = (t.suite()?, t.plain_ids()?);
+    let (name, address, (ike_time, esp_time)) = (t.name(), t.address, t.lifetimes());
+    let (bits, hash, group) = (ike.bits, ike.hash, ike.group.0);
+    let mut flows = String::new();
+    for (theirs, ours) in t.pairs()? {
+        flows += &format!("    from {theirs} to {ours} \\\n");
+    }
+    let cipher = match esp.is_gcm {
+        true => format!("enc aes-{}-gcm", esp.bits),
+        false => format!("auth hmac-sha2-256 enc aes-{}", esp.bits),
+    };
+    let pfs = esp.group.map_or("none", |(name, _)| name);
+    Ok(format!(
+        r#"ikev2 "{name}" active esp \
+{flows}    peer {address} \
+    ikesa auth hmac-sha2-{hash} enc aes-{bits} prf hmac-sha2-{hash} group {group} \
+    childsa {cipher} group {pfs} \
+    srcid "{their_id}" dstid "{our_id}" \
+    ikelifetime {ike_time} lifetime {esp_time} \
+    psk "{PLACEHOLDER}"
+"#
+    ))
+}
