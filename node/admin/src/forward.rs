@@ -9,6 +9,7 @@ use evergate_gateway::operations::OPERATION_TIMEOUT;
 use evergate_ike::record::Record;
 use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId};
+use evergate_ownership::paths::PathStatus;
 use evergate_proto::{
     admin::{
         ChildStats, InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse, rekey_request,
@@ -20,9 +21,11 @@ use evergate_proto::{
 use futures::future::join_all;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
+use tokio::time::timeout;
 
 /// Timeout for a forwarded request. Slightly longer than the other member's own, so that its error
 /// gets through.
@@ -30,7 +33,14 @@ const REPLY_TIMEOUT: Duration = OPERATION_TIMEOUT.saturating_add(Duration::from_
 evergate_catalog::limits! {
     /// Wait for another member's counters. A listing must not hang.
     const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
+
+    /// Silence on all paths to a member after which a listing does not wait for the member. The
+    /// member is still asked, because it may just have returned.
+    const UNREACHABLE_AFTER: Duration = Duration::from_millis(500);
 }
+
+/// Interval at which a listing that waits for a member looks at the paths to the member.
+const PATIENCE: Duration = Duration::from_millis(50);
 
 /// The member that serves a gateway.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -147,8 +157,27 @@ pub(super) async fn probe(
 ) -> Result<Option<Answer>, ClusterError> {
     let request = CallRequest { call: Some(call) };
     let cluster = &node.coordinator.cluster;
-    let reply = cluster.forward(member, request, COUNTERS_TIMEOUT).await?;
-    Ok(reply.result)
+    let mut reply = pin!(cluster.forward(member, request, COUNTERS_TIMEOUT));
+    loop {
+        if let Ok(reply) = timeout(PATIENCE, &mut reply).await {
+            return Ok(reply?.result);
+        }
+        if is_unreachable(node, member) {
+            return Err(ClusterError::Failed("no path to the member works".into()));
+        }
+    }
+}
+
+/// Whether a path has been silent for so long that listings do not wait for it.
+pub(super) fn is_silent(path: &PathStatus) -> bool {
+    path.down_for.is_some_and(|time| time >= UNREACHABLE_AFTER)
+}
+
+fn is_unreachable(node: &RunningMember, member: &str) -> bool {
+    let paths = node.replica.cluster().paths();
+    paths
+        .get(member)
+        .is_some_and(|all| all.iter().all(is_silent))
 }
 
 /// Returns the member that serves a gateway, or an error if there is none.
