@@ -21,7 +21,7 @@ use evergate_state::{Command, Outcome, Owner, State};
 use evergate_sync::{Mutex, MutexGuard};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
 };
 use tokio::{
@@ -62,6 +62,8 @@ struct LeaderState {
     /// The time when this member became leader, and the time when the previous leader last answered
     /// it.
     elected: (Instant, Option<std::time::Instant>),
+    /// The previous leader, if it is known.
+    former: Option<String>,
     /// Time of each gateway's last lease renewal in this term.
     renewed: BTreeMap<GatewayId, Instant>,
 }
@@ -313,6 +315,7 @@ async fn elected(
         coordinator.me.clone(),
         replica.read(State::longest_lease_terms),
     );
+    let former_name = former.as_ref().map(|f| f.member.clone());
     let grantor = Grantor::new(coordinator.timing, term, me, former, owners, since);
     let settings = LeaderSettings {
         // A member's first request only shows that the member can reach this leader.
@@ -323,6 +326,7 @@ async fn elected(
         term,
         leadership: Leadership::new(grantor, settings, now()),
         elected: (Instant::now(), coordinator.quorum.last_heard()),
+        former: former_name,
         renewed: BTreeMap::new(),
     });
     coordinator.leader.elected.notify_waiters();
@@ -346,12 +350,14 @@ fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<A
         // ended.
         let at = Some(now()).filter(|at| *at < quorum_until)?;
         let fenced = coordinator.deaths.all();
-        let actions = leading.leadership.decide(state, members, fenced, at);
+        let actions = leading
+            .leadership
+            .decide(state, members, fenced.clone(), at);
         let chosen = actions
             .into_iter()
             .filter_map(|action| announce(state, action));
         let chosen: Vec<_> = chosen.collect();
-        let timed = chosen.iter().map(|one| leading.timed(state, one));
+        let timed = chosen.iter().map(|one| leading.timed(state, &fenced, one));
         let assignments: Vec<Assignment> = timed.collect();
         (!chosen.is_empty()).then_some((leading.term, chosen, assignments))
     })?;
@@ -425,13 +431,23 @@ fn announce(state: &State, action: PlacementAction) -> Option<(GatewayId, u32, O
 
 impl LeaderState {
     /// Notes the times of an assignment that is about to be proposed.
-    fn timed(&self, state: &State, (gateway, epoch, to): &(GatewayId, u32, Owner)) -> Assignment {
+    fn timed(
+        &self,
+        state: &State,
+        fenced: &BTreeSet<Owner>,
+        (gateway, epoch, to): &(GatewayId, u32, Owner),
+    ) -> Assignment {
         let (elected, heard) = (self.elected.0.into_std(), self.elected.1);
         // Without a renewal in this term, the last one came from the former leader.
         let renewed = self.renewed.get(gateway).map(|at| at.into_std());
         let renewed = renewed.or(heard).unwrap_or(elected);
         let owner = state.gateway(*gateway).and_then(|g| g.owner.as_ref());
+        // The last answer of the former leader says nothing about another member.
+        let has_led = |owner: &Owner| self.former.as_ref().is_none_or(|f| *f == owner.member);
         Assignment {
+            is_renewal_known: self.renewed.contains_key(gateway)
+                || (heard.is_some() && owner.is_some_and(has_led)),
+            is_fenced: owner.is_some_and(|owner| fenced.contains(owner)),
             transition: (*gateway, epoch + 1),
             gateway_name: state.gateway_name(*gateway).to_owned(),
             from: owner.map(|owner| (owner.member.clone(), renewed)),

@@ -59,7 +59,7 @@ use std::{
     time::{Duration, Instant},
 };
 use supervisor::SupervisorMessage;
-pub use timeline::{TakeoverPhase, Timeline};
+pub use timeline::{TakeoverCause, TakeoverPhase, Timeline, TimelineEntry};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

@@ -8,8 +8,48 @@ use evergate_cluster::raft::Cluster;
 use evergate_gateway::events::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT, TARGET, micros};
 use evergate_model::GatewayId;
 use evergate_store::{Histogram, Latencies};
-use std::{ops::Range, time::Instant};
+use evergate_sync::Mutex;
+use std::{collections::VecDeque, ops::Range, time::Instant};
 use tracing::info_span;
+
+evergate_catalog::limits! {
+    /// Measurements of takeovers that wait to enter the history. The oldest are dropped.
+    const MAX_ENTRIES: usize = 2_048;
+}
+
+/// Something that this process has observed of a change of owner.
+#[derive(Clone, Debug)]
+pub enum TimelineEntry {
+    /// This process has performed a phase.
+    Phase(TakeoverPhase, Range<Instant>),
+    /// This process has committed the assignment of a gateway that had an owner.
+    Assigned {
+        /// The former owner.
+        from: String,
+        /// The successor.
+        to: String,
+        /// Why the former owner lost the gateway.
+        cause: TakeoverCause,
+        /// The last time at which the former owner is known to have carried the traffic.
+        carried_until: Option<Instant>,
+    },
+    /// This process is the successor.
+    Acquired {
+        /// The gateway's established IKE SAs.
+        ike_sas: u32,
+    },
+}
+
+/// Why an owner lost a gateway.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TakeoverCause {
+    /// The owner handed the gateway over.
+    Handover,
+    /// The owner's fencer proved that the process had died.
+    Fenced,
+    /// The owner's lease expired.
+    LeaseExpired,
+}
 
 /// A phase of a takeover or a handover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,12 +106,30 @@ pub(super) type Transition = (GatewayId, u32);
 pub struct Timeline {
     cluster: Cluster,
     phases: Box<[Histogram; TakeoverPhase::ALL.len()]>,
+    entries: Mutex<VecDeque<(Transition, TimelineEntry)>>,
 }
 
 impl Timeline {
     pub(super) fn new(cluster: Cluster) -> Self {
-        let phases = Box::default();
-        Self { cluster, phases }
+        Self {
+            cluster,
+            phases: Box::default(),
+            entries: Mutex::default(),
+        }
+    }
+
+    /// Removes and returns the entries since the last call, each with its gateway and new epoch.
+    pub fn take_entries(&self) -> VecDeque<((GatewayId, u32), TimelineEntry)> {
+        std::mem::take(&mut *self.entries.lock())
+    }
+
+    /// Keeps an entry for [`Self::take_entries`].
+    pub(super) fn note(&self, of: Transition, entry: TimelineEntry) {
+        let mut entries = self.entries.lock();
+        if entries.len() >= MAX_ENTRIES {
+            entries.pop_front();
+        }
+        entries.push_back((of, entry));
     }
 
     /// The durations of each phase so far.
@@ -83,6 +141,7 @@ impl Timeline {
     /// Records a phase that is over.
     pub(super) fn phase(&self, of: Transition, phase: TakeoverPhase, took: Range<Instant>) {
         self.phases[phase as usize].count(took.end.duration_since(took.start));
+        self.note(of, TimelineEntry::Phase(phase, took.clone()));
         // A sole member takes its gateways as it registers, so their traces would have no root.
         if !self.cluster.is_alone() {
             let now = Instant::now();
@@ -138,6 +197,10 @@ pub(super) struct Assignment {
     /// The unresponsive owner, if there is one, and when its lease was last renewed, as far as
     /// known.
     pub(super) from: Option<(String, Instant)>,
+    /// Whether that time is a sign of life of the owner itself.
+    pub(super) is_renewal_known: bool,
+    /// Whether the owner is proven dead.
+    pub(super) is_fenced: bool,
     pub(super) to: String,
     /// The time when this member began to lead.
     pub(super) elected: Instant,
@@ -158,6 +221,16 @@ impl Assignment {
                 self.proposed,
             );
         };
+        let assigned = TimelineEntry::Assigned {
+            from: from.clone(),
+            to: self.to.clone(),
+            cause: match self.is_fenced {
+                true => TakeoverCause::Fenced,
+                false => TakeoverCause::LeaseExpired,
+            },
+            carried_until: self.is_renewal_known.then_some(*renewed),
+        };
+        timeline.note(of, assigned);
         if *renewed < self.elected {
             timeline.phase(of, TakeoverPhase::Election, *renewed..self.elected);
         }

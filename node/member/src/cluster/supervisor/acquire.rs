@@ -1,7 +1,7 @@
 //! Starts to serve a gateway: installs its SAs, and takes its addresses once the lease is granted.
 
 use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
-use crate::cluster::{TakeoverPhase, handover::HeldGateway};
+use crate::cluster::{TakeoverPhase, TimelineEntry, handover::HeldGateway};
 use evergate_catalog::log;
 use evergate_gateway::{
     serve::{PreparedGateway, prepare},
@@ -33,6 +33,9 @@ impl GatewaySupervisor {
     pub(super) async fn prepare(&mut self, gateway: GatewayId, epoch: u32) {
         self.begun.insert(gateway, epoch);
         let started = Instant::now();
+        let ike_sas = self.replica.read(|state| state.established(gateway));
+        let acquired = TimelineEntry::Acquired { ike_sas };
+        self.coordinator.timeline.note((gateway, epoch), acquired);
         // A packet that came before its flow's entry would be refused, or translated anew.
         let streamed = self.streams.acquire(gateway, epoch).shared();
         let preinstalled = self.standby.take(gateway);

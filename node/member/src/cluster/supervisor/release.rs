@@ -2,7 +2,7 @@
 
 use super::{AssignedGateway, GatewayStage, GatewaySupervisor, micros};
 use crate::cluster::{
-    TakeoverPhase,
+    TakeoverCause, TakeoverPhase, TimelineEntry,
     handover::{HandedOver, HeldGateway, spis},
     message::LeaderRequest,
 };
@@ -114,6 +114,13 @@ impl GatewaySupervisor {
             timeline.phase(of, TakeoverPhase::Release, drained..Instant::now());
             let from = Some(self.coordinator.me.member.as_str());
             timeline.root(of, &name, "handover", (from, &to), began);
+            let assigned = TimelineEntry::Assigned {
+                from: self.coordinator.me.member.clone(),
+                to,
+                cause: TakeoverCause::Handover,
+                carried_until: Some(drained),
+            };
+            timeline.note(of, assigned);
         }
         if !(lingers && is_committed) {
             self.remove_addresses(gateway);
