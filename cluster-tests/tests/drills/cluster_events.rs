@@ -156,6 +156,26 @@ fn top_shows_the_traffic_of_another_member_and_a_takeover() -> Result<()> {
     let successor = trio.active(G)?;
     shows_line(&[&format!("gateway-served g1 {}", name(successor))])?;
     shows_line(&[&row(successor), "kbit/s"])?;
+    for survivor in [1, 2].map(|n| &trio.members[(owner + n) % MEMBERS]) {
+        let list = |command: &str| -> Result<Value> {
+            Ok(serde_json::from_str(&survivor.ctl(&[command, "--json"])?)?)
+        };
+        until(secs(60), "the listings show the takeover", || {
+            let takeovers = list("takeovers")?;
+            let (last, topology) = (&takeovers[0], list("topology")?);
+            let is_it = last["from"] == name(owner) && last["to"] == name(successor);
+            ensure!(is_it && last["gap_us"].is_u64(), "{takeovers}");
+            let points = &topology["single_points_of_failure"];
+            let has_point = points[0]["kind"] == "member";
+            ensure!(
+                topology["silent"][0] == name(owner) && has_point,
+                "{topology}"
+            );
+            let history = list("history")?;
+            let mut steps = history.as_array().into_iter().flatten();
+            Ok(steps.any(|step| step["bits_in_per_second"].as_u64() > Some(0)))
+        })?;
+    }
     tmux(&["send-keys", "q"])?;
     until(secs(30), "top ends", || Ok(tmux(&["has-session"]).is_err()))?;
     drop((server, flow));

@@ -33,6 +33,9 @@ pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
                 Some(node) if matches!(request.call, Some(Call::Examine(_))) => {
                     Ok(Answer::Examination(doctor::examine(&node, &doctor).await))
                 }
+                Some(node) if matches!(request.call, Some(Call::Survey(_))) => {
+                    Ok(Answer::Survey(doctor::topology::survey(&node)))
+                }
                 Some(node) if !node.health.has_failed() => {
                     answer(&node, &doctor, &from, request).await
                 }
@@ -83,6 +86,8 @@ async fn answer(
             failures::here(node, &request).await,
         )),
         Some(Call::Traffic(_)) => Ok(Answer::Traffic(listing::traffic_here(node))),
+        Some(Call::History(request)) => Ok(Answer::History(doctor.history.answer(node, request))),
+        Some(Call::Survey(_)) => Ok(Answer::Survey(doctor::topology::survey(node))),
         Some(Call::Members(_)) => Ok(Answer::Members(cluster::members_here(node))),
         Some(Call::Readiness(_)) => Ok(Answer::Readiness(health::cluster::readiness(node))),
         Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),

@@ -25,6 +25,7 @@ mod failures;
 mod forward;
 mod forwarded;
 pub mod health;
+mod history;
 mod host;
 mod listing;
 mod log_events;

@@ -384,6 +384,22 @@ impl Admin for AdminService {
         Ok(Response::new(listing::traffic(&self.node).await))
     }
 
+    async fn get_history(&self, _: Request<GetHistoryRequest>) -> Reply<GetHistoryResponse> {
+        Ok(Response::new(self.doctor.history.traffic(&self.node).await))
+    }
+
+    async fn get_topology(&self, _: Request<GetTopologyRequest>) -> Reply<GetTopologyResponse> {
+        Ok(Response::new(doctor::topology::get(&self.node).await))
+    }
+
+    async fn list_takeovers(
+        &self,
+        request: Request<ListTakeoversRequest>,
+    ) -> Reply<ListTakeoversResponse> {
+        let (history, limit) = (&self.doctor.history, request.into_inner().page_size);
+        Ok(Response::new(history.takeovers(&self.node, limit).await))
+    }
+
     async fn diff_revisions(
         &self,
         request: Request<DiffRevisionsRequest>,

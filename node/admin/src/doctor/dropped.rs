@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
 
 /// Sampling interval of the counters. A report covers up to twice this time.
-pub(super) const PERIOD: Duration = Duration::from_secs(5);
+pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 
 /// Minimum number of drops worth reporting.
 const MANY: u64 = 5;
@@ -64,7 +64,7 @@ fn counts(drops: &Drops) -> DropCounts {
     drops.iter().map(|(r, count)| (r.label(), count)).collect()
 }
 
-/// Samples the counters of dropped and relayed packets until cancelled.
+/// Samples the counters of dropped and relayed packets, and the history, until cancelled.
 pub(crate) async fn remember(doctor: Arc<Doctor>, node: Arc<RunningMember>) {
     let mut period = interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -74,6 +74,8 @@ pub(crate) async fn remember(doctor: Arc<Doctor>, node: Arc<RunningMember>) {
         doctor.dropped.note(counts(&totals.drops));
         let received = node.gateways.relay_counts().received;
         doctor.relayed.note(received, &totals);
+        (doctor.history).sample(&node, totals.bytes_in, totals.bytes_out);
+        doctor.history.exchange(&node).await;
     }
 }
 

@@ -10,9 +10,10 @@ mod progress;
 mod relayed;
 mod replicated;
 mod rules;
+pub(crate) mod topology;
 mod waiting;
 
-pub(crate) use dropped::{Dropped, remember};
+pub(crate) use dropped::{Dropped, PERIOD as SAMPLING_PERIOD, remember};
 pub(crate) use relayed::Relayed;
 pub(crate) use waiting::diagnose_start;
 
@@ -32,7 +33,13 @@ use evergate_proto::{
 use futures::future::{join_all, join4};
 use nix::{ifaddrs::getifaddrs, sys::statvfs::statvfs};
 use rules::{ClusterFacts, MemberReport};
-use std::{collections::BTreeSet, net::IpAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::task::spawn_blocking;
 
 /// Timeout for another member's reply.
@@ -49,6 +56,8 @@ pub(crate) struct Doctor {
     pub(crate) dropped: Dropped,
     /// For how long many packets have been relayed to this member.
     pub(crate) relayed: Relayed,
+    /// The cluster's recent traffic and takeovers.
+    pub(crate) history: crate::history::History,
 }
 
 /// Runs this member's self-checks.
@@ -121,9 +130,7 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     let (seen, shared, commit, upgrade) =
         join4(join_all(asked), shared(node), commit, upgrade).await;
     let seen = seen.into_iter().chain(silent_arbiters(node)).collect();
-    let mut facts = node
-        .replica
-        .read(|state| ClusterFacts::new(&node.name, state, &members, seen));
+    let mut facts = cluster_facts(node, &members, seen);
     facts.shared = [
         shared,
         commit,
@@ -131,7 +138,24 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         upgrade.findings(),
     ]
     .concat();
-    facts.is_detached = is_detached;
+    let members = facts.answered();
+    DiagnoseResponse {
+        findings: rules::judge(&facts),
+        lease: lease::advice(&facts.examined().collect::<Vec<_>>()),
+        members,
+    }
+}
+
+/// Combines the members' reports with what this member knows of the cluster.
+fn cluster_facts(
+    node: &RunningMember,
+    members: &[MemberStatus],
+    seen: BTreeMap<String, MemberReport>,
+) -> ClusterFacts {
+    let mut facts = node
+        .replica
+        .read(|state| ClusterFacts::new(&node.name, state, members, seen));
+    facts.is_detached = is_detached(node);
     facts.on_two_paths = progress::on_two_paths(node);
     let policy = node.gateways.parts.policy.load_full();
     let watches_for_successor = policy
@@ -140,12 +164,7 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         .filter(|g| node.coordinator.watches_for_successor(g));
     facts.watches_for_successor = watches_for_successor.map(|g| g.name.clone()).collect();
     facts.relies_on_promises = node.coordinator.holds_over();
-    let members = facts.answered();
-    DiagnoseResponse {
-        findings: rules::judge(&facts),
-        lease: lease::advice(&facts.examined().collect::<Vec<_>>()),
-        members,
-    }
+    facts
 }
 
 /// An arbiter answers no diagnosis call, so it has a report only if no path to it answers.

@@ -4,6 +4,8 @@ mod redundancy;
 #[cfg(test)]
 mod tests;
 
+pub(super) use redundancy::single_points_of_failure;
+
 use super::own::truncated;
 use crate::AdminError;
 use crate::subject::Subject;
@@ -54,6 +56,8 @@ pub(super) struct ClusterFacts {
     members: BTreeMap<String, MemberReport>,
     gateways: Vec<OwnedGateway>,
     draining: Vec<String>,
+    /// The members of each zone.
+    zones: BTreeMap<String, BTreeSet<String>>,
     abilities: BTreeMap<String, MemberCapabilities>,
     first_keys: BTreeMap<String, KeyId>,
     /// Whether the queried member has no connections to the others, because its log has failed.
@@ -93,7 +97,15 @@ impl ClusterFacts {
                 .map(|(name, member)| (name.to_owned(), member))
         };
         let first = |name: &str| state.keys_of(name)?.has.first().copied();
+        let mut zones: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for member in members {
+            let zone = state.placement(&member.name).zone;
+            if !zone.is_empty() {
+                zones.entry(zone).or_default().insert(member.name.clone());
+            }
+        }
         Self {
+            zones,
             asked: asked.to_owned(),
             voters: members
                 .iter()
@@ -469,6 +481,8 @@ fn reported(facts: &ClusterFacts, found: &mut FindingList) {
     for (name, report) in facts.examined() {
         found.0.extend(report.findings.iter().map(|f| Finding {
             member: name.to_owned(),
+            // A member of release 0.1.0 sends no remedy.
+            remedy: Subject::remedy_of(&f.subject).to_owned(),
             ..f.clone()
         }));
     }

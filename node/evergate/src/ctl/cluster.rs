@@ -307,7 +307,10 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
         .findings
         .iter()
         .map(|f| {
-            json!({ "severity": severity(f.severity()), "member": f.member, "subject": f.subject, "text": f.text })
+            json!({
+                "severity": severity(f.severity()), "member": f.member, "subject": f.subject,
+                "text": f.text, "remedy": f.remedy,
+            })
         })
         .collect();
     let lease = told.lease.as_ref().map(|l| {

@@ -17,6 +17,7 @@ mod inventory;
 mod listed;
 mod log_level;
 mod losses;
+mod overview;
 mod profile;
 mod redirect;
 mod relaying;
@@ -93,6 +94,8 @@ enum CtlCommand {
     Events(events::EventsArgs),
     #[command(flatten)]
     Inventory(inventory::InventoryCommand),
+    #[command(flatten)]
+    Overview(overview::OverviewCommand),
     /// Set up a Child SA, and its IKE SA if there is none; wait until it is up
     Initiate {
         /// The connection
@@ -311,6 +314,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Sas(wanted) => sas(&mut client, arguments, wanted).await,
         CtlCommand::Events(wanted) => return events::run(client, arguments, wanted).await,
         CtlCommand::Inventory(command) => inventory::run(&mut client, arguments, command).await,
+        CtlCommand::Overview(command) => overview::run(&mut client, arguments, command).await,
         CtlCommand::Access(command) => access::run(&mut client, arguments, command).await,
         CtlCommand::Console(command) => console::run(&mut client, arguments, command).await,
         CtlCommand::Initiate { connection, child } => {

@@ -49,6 +49,7 @@ fn is_listing(command: &CtlCommand) -> bool {
             | CtlCommand::Sas(_)
             | CtlCommand::Members
             | CtlCommand::Load
+            | CtlCommand::Overview(_)
             | CtlCommand::Gateways
             | CtlCommand::Doctor
             | CtlCommand::Keys

@@ -37,6 +37,7 @@ fn cluster() -> ClusterFacts {
             shared: vec![],
         }],
         draining: vec![],
+        zones: BTreeMap::new(),
         abilities: names()
             .into_iter()
             .map(|n| (n, MemberCapabilities::ALL))
@@ -307,6 +308,23 @@ fn the_loss_of_the_majority_stops_only_gateways_without_holdover() {
     assert_eq!(single_failures(&facts), ["m1", "m2"]);
     facts.watches_for_successor.insert("east".into());
     assert_eq!(single_failures(&facts), ["m1"]);
+}
+
+#[test]
+fn a_zone_with_the_majority_stops_its_own_gateways_and_those_without_holdover() {
+    let mut facts = cluster();
+    let zone = |names: [&str; 2]| BTreeMap::from([("a".into(), names.map(String::from).into())]);
+    facts.on_two_paths.insert("m2".into());
+    facts.zones = zone(["m1", "m2"]);
+    assert_eq!(single_failures(&facts), ["zone a"]);
+    let points = single_points_of_failure(&facts);
+    assert_eq!([&points[0].kind, &points[0].name], ["zone", "a"]);
+    facts.zones = zone(["m2", "m3"]);
+    assert_eq!(single_failures(&facts), [""; 0]);
+    assert_eq!(judge(&facts)[0].remedy, "");
+    facts.watches_for_successor.clear();
+    assert_eq!(single_failures(&facts), ["zone a"]);
+    assert!(judge(&facts)[0].remedy.contains("zones"));
 }
 
 #[test]
