@@ -2,7 +2,7 @@
 
 use crate::{AdminError, forward, walk};
 use evergate_cluster::raft::MemberStatus;
-use evergate_ike::{policy::GatewayConfig, record::Phase};
+use evergate_ike::policy::GatewayConfig;
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
 use evergate_proto::admin::{
@@ -141,21 +141,13 @@ fn stage(state: &State, member: &MemberStatus) -> MemberStage {
 
 /// The virtual gateways.
 pub(super) async fn gateways(node: &RunningMember) -> ListGatewaysResponse {
-    let mut gateways: Vec<ClusterGateway> = node.replica.read(|state| {
+    let gateways: Vec<ClusterGateway> = walk::piece(&node.replica, |state| {
         let policy = state.policy();
         if policy.gateways.is_empty() {
             return vec![gateway(state, GatewayId(0), None)];
         }
         let all = policy.gateways.iter();
         all.map(|g| gateway(state, g.id, Some(g))).collect()
-    });
-    walk::each_sa(node, |record| {
-        if !matches!(record.phase, Phase::Closed(_))
-            && let Some(listed) = gateways.iter_mut().find(|g| g.id == record.gateway.0)
-        {
-            listed.ike_sas += 1;
-            listed.children += count(record.children().len());
-        }
     })
     .await;
     ListGatewaysResponse { gateways }
@@ -163,7 +155,10 @@ pub(super) async fn gateways(node: &RunningMember) -> ListGatewaysResponse {
 
 fn gateway(state: &State, id: GatewayId, config: Option<&GatewayConfig>) -> ClusterGateway {
     let owner = state.gateway(id).and_then(|g| g.owner.as_ref());
+    let sas = state.sa_counts_of(id);
     let mut listed = ClusterGateway {
+        ike_sas: sas.open(),
+        children: sas.children,
         id: id.0,
         epoch: state.epoch(id),
         member: owner.map(|o| o.member.clone()).unwrap_or_default(),

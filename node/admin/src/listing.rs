@@ -13,6 +13,7 @@ use evergate_proto::{
     admin::{self, ChildSaState, GetStatusResponse, IkePhase, IkeSa},
     forward::{call_reply::Result as Answer, call_request::Call},
 };
+use evergate_state::State;
 use evergate_store::Latencies;
 use std::{collections::HashMap, time::Duration};
 
@@ -58,18 +59,12 @@ pub(super) async fn status(node: &RunningMember) -> GetStatusResponse {
         status.leases = count(state.leases().len());
         status.last_event = state.last_event();
     });
-    walk::each_sa(node, |record| {
-        match phase(record) {
-            IkePhase::Connecting => status.ike_connecting += 1,
-            IkePhase::HalfOpen => status.ike_half_open += 1,
-            IkePhase::Closed => status.ike_closed += 1,
-            IkePhase::Unspecified | IkePhase::Established | IkePhase::Replaced => {
-                status.ike_established += 1
-            }
-        }
-        status.children += count(record.children().len());
-    })
-    .await;
+    let sas = walk::piece(&node.replica, State::sa_counts).await;
+    status.ike_connecting = sas.connecting;
+    status.ike_half_open = sas.half_open;
+    status.ike_established = sas.established + sas.replaced;
+    status.ike_closed = sas.closed;
+    status.children = sas.children;
     status
 }
 

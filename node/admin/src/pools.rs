@@ -4,39 +4,26 @@ use crate::{AdminError, sas::pattern, walk};
 use evergate_ike::policy::Pool;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::{self, ListLeasesRequest};
-use evergate_state::State;
 use futures::{
     StreamExt, future,
     stream::{self, BoxStream},
 };
-use std::{net::IpAddr, pin::pin, sync::Arc};
+use std::{net::IpAddr, sync::Arc};
 
 /// The pools, with the number of their leases. An address that waits for its owner is of no use to
 /// others, so it does not count for the size.
 pub(crate) async fn list(node: &RunningMember) -> Vec<admin::Pool> {
-    let policy = node.replica.read(|state| Arc::clone(state.policy()));
-    let mut leased = vec![0; policy.pools.len()];
-    let mut pieces = pin!(walk::leased(node));
-    while let Some(piece) = pieces.next().await {
-        for (pool, leased) in policy.pools.iter().zip(&mut leased) {
-            let before = piece.partition_point(|address| *address < pool.first);
-            *leased += piece[before..].partition_point(|address| *address <= pool.last) as u64;
-        }
-    }
+    let (policy, leased) = walk::piece(&node.replica, |state| {
+        let pools = state.policy().pools.iter();
+        let leased = pools.map(|pool| u64::from(state.leased_from(pool)));
+        (Arc::clone(state.policy()), Vec::from_iter(leased))
+    })
+    .await;
     let withheld: Vec<IpAddr> = node.replica.read(|s| s.withheld_addresses().collect());
     let usable = |pool: &Pool| {
         let lacking = withheld.iter().filter(|address| pool.spans(**address));
         pool.size().saturating_sub(lacking.count() as u128)
     };
-    for (pool, leased) in policy
-        .pools
-        .iter()
-        .zip(&mut leased)
-        .filter(|(pool, _)| pool.dhcp.is_some())
-    {
-        let of_pool = |state: &State| state.dhcp_leases().filter(|l| l.pool == pool.name).count();
-        *leased = node.replica.read(of_pool) as u64;
-    }
     let end = |pool: &Pool, address: IpAddr| match pool.dhcp {
         None => address.to_string(),
         Some(_) => String::new(),

@@ -86,15 +86,6 @@ pub(crate) fn leases(
     pieces(node.replica.clone(), after, read, |(address, _)| *address)
 }
 
-/// The leased addresses, in order.
-pub(crate) fn leased(node: &RunningMember) -> impl Stream<Item = Vec<IpAddr>> + Send + use<> {
-    let read = |state: &State, after| {
-        let piece = state.leases_after(after).take(PIECE);
-        piece.map(|(address, _)| address).collect()
-    };
-    pieces(node.replica.clone(), None, read, |address| *address)
-}
-
 /// Calls `look` for every IKE SA.
 pub(crate) async fn each_sa(node: &RunningMember, mut look: impl FnMut(&Record) + Send) {
     let mut pieces = pin!(sas(node, None));

@@ -1,6 +1,6 @@
 //! Indexes of IKE SAs by virtual gateway, connection, peer and address, to avoid full scans.
 
-use crate::{devices::DeviceIndex, peers::PeerIndex, state::State};
+use crate::{census::Census, devices::DeviceIndex, peers::PeerIndex, state::State};
 use evergate_ike::{
     identity::Identity,
     record::{AnyPhase, Record},
@@ -10,6 +10,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher},
     net::{IpAddr, SocketAddr},
+    ops::Bound,
     sync::Arc,
 };
 
@@ -31,6 +32,7 @@ pub(crate) struct SaIndex {
     paths: BTreeSet<(u64, SaId)>,
     /// The number of established SAs of each gateway that has any.
     established: BTreeMap<GatewayId, u32>,
+    pub(crate) census: Census,
 }
 
 /// A hash that is stable for the life of the process. It only narrows a search, so matches must be
@@ -74,6 +76,16 @@ impl<'a> IndexKeys<'a> {
 
 impl SaIndex {
     pub(crate) fn add(&mut self, record: &Record) {
+        self.census.count(record, 1);
+        self.add_keys(record);
+    }
+
+    pub(crate) fn remove(&mut self, record: &Record) {
+        self.census.count(record, -1);
+        self.remove_keys(record);
+    }
+
+    fn add_keys(&mut self, record: &Record) {
         let (keys, id) = (IndexKeys::of(record), record.id);
         self.gateways.insert((keys.gateway, id));
         self.connections.insert((digest(&keys.connection), id));
@@ -91,7 +103,7 @@ impl SaIndex {
         }
     }
 
-    pub(crate) fn remove(&mut self, record: &Record) {
+    fn remove_keys(&mut self, record: &Record) {
         let (keys, id) = (IndexKeys::of(record), record.id);
         self.gateways.remove(&(keys.gateway, id));
         self.connections.remove(&(digest(&keys.connection), id));
@@ -116,13 +128,17 @@ impl SaIndex {
 
     /// Updates the index for a new revision of a record.
     pub(crate) fn replace(&mut self, before: Option<&Record>, after: &Record) {
+        self.census.count(after, 1);
+        if let Some(before) = before {
+            self.census.count(before, -1);
+        }
         if before.map(IndexKeys::of) == Some(IndexKeys::of(after)) {
             return;
         }
         if let Some(before) = before {
-            self.remove(before);
+            self.remove_keys(before);
         }
-        self.add(after);
+        self.add_keys(after);
     }
 }
 
@@ -164,8 +180,20 @@ impl State {
 
     /// The records of a connection across all gateways, ordered by ID.
     pub fn sas_for(&self, connection: &str) -> impl Iterator<Item = &Arc<Record>> {
-        let all = found(&self.index.connections, digest(&connection));
-        let all = all.filter_map(|id| self.sa(id));
+        self.sas_for_after(connection, None)
+    }
+
+    /// The records of a connection after an ID, or all, ordered by ID.
+    pub fn sas_for_after(
+        &self,
+        connection: &str,
+        id: Option<SaId>,
+    ) -> impl Iterator<Item = &Arc<Record>> {
+        let key = digest(&connection);
+        let start = id.map_or(Bound::Included((key, SaId(0))), |id| Bound::Excluded((key, id)));
+        let end = Bound::Included((key, SaId(u64::MAX)));
+        let all = self.index.connections.range((start, end));
+        let all = all.filter_map(|(_, id)| self.sa(*id));
         all.filter(move |record| record.connection == connection)
     }
 

@@ -4,6 +4,7 @@ mod choice;
 mod contest;
 mod dhcp;
 mod fixed;
+mod occupancy;
 mod vacancies;
 
 use crate::{
@@ -17,6 +18,7 @@ use evergate_ike::{
     record::SavedSession,
 };
 use evergate_model::{SaId, UnixMillis};
+use occupancy::Occupancy;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -139,6 +141,8 @@ pub(crate) struct AddressLeases {
     dhcp: BTreeMap<IpAddr, DhcpLease>,
     #[serde(skip)]
     index: LeaseIndex,
+    #[serde(skip)]
+    occupancy: Occupancy,
 }
 
 /// Derived indexes for fast lookups.
@@ -218,9 +222,9 @@ impl AddressLeases {
                 "{address} is leased twice (invariant 6)"
             );
             self.make_pending(request, address, now + PENDING_LEASE);
-            let granted = request.terms.dhcp.iter().filter(|l| l.address == address);
-            self.dhcp
-                .extend(granted.map(|lease| (address, lease.clone())));
+            if let Some(granted) = request.terms.dhcp.iter().find(|l| l.address == address) {
+                self.set_dhcp(address, Some(granted));
+            }
         }
         Ok(chosen)
     }
@@ -300,6 +304,7 @@ impl AddressLeases {
     ) -> &mut AddressLease {
         self.by_address.entry(address).or_insert_with(|| {
             self.vacancies.occupy(address);
+            self.occupancy.count(address, 1);
             self.index.by_identity.insert((digest(identity), address));
             AddressLease {
                 identity: identity.clone(),
@@ -314,7 +319,8 @@ impl AddressLeases {
     fn close(&mut self, address: IpAddr) {
         if let Some(lease) = self.by_address.remove(&address) {
             let key = digest(&lease.identity);
-            self.dhcp.remove(&address);
+            self.set_dhcp(address, None);
+            self.occupancy.count(address, -1);
             self.index.by_identity.remove(&(key, address));
             self.vacancies.vacate(address, lease.identity, lease.device);
         }
@@ -382,6 +388,10 @@ impl AddressLeases {
     fn reindex(&mut self) {
         self.index = LeaseIndex::default();
         self.vacancies.reindex();
+        self.occupancy = Occupancy::default();
+        for lease in self.dhcp.values() {
+            self.occupancy.count_dhcp(lease, 1);
+        }
         for (&address, lease) in &self.by_address {
             self.vacancies.occupy(address);
             let key = digest(&lease.identity);

@@ -29,6 +29,7 @@ mod apply;
 mod assertions;
 mod audit;
 mod capabilities;
+mod census;
 mod changes;
 mod command;
 mod console;
@@ -68,6 +69,7 @@ pub use acme::{Acme, AcmeAccount, AcmeAttempt, AcmeEntry, AcmeOrder, AcmeStep, I
 pub use api_tokens::{ApiRole, ApiToken, CertificateTag};
 pub use audit::{AuditEntry, AuditResult};
 pub use capabilities::MemberCapabilities;
+pub use census::{ConnectionCounts, SaCounts};
 pub use command::*;
 pub use console::{ConsoleOrder, ConsoleSession, ConsoleSessionKind, ConsoleSessions};
 pub use endings::SaKey;

@@ -61,11 +61,9 @@ impl State {
     pub(crate) fn update_dhcp_lease(&mut self, identity: &Identity, new: &DhcpLease) -> Outcome {
         let (leases, address) = (&mut self.body.leases, new.address.into());
         let is_same = leases.of(address).is_some_and(|l| l.identity == *identity);
-        let old = leases.dhcp.get_mut(&address);
-        if let Some(old) =
-            old.filter(|old| is_same && old.slot == new.slot && old.renew_at.is_some())
-        {
-            old.clone_from(new);
+        let is_renewed = |old: &DhcpLease| old.slot == new.slot && old.renew_at.is_some();
+        if is_same && leases.dhcp.get(&address).is_some_and(is_renewed) {
+            leases.set_dhcp(address, Some(new));
         }
         Outcome::Applied
     }

@@ -17,6 +17,7 @@ impl AddressLeases {
     /// Follows a change of the policy.
     pub(crate) fn change_policy(&mut self, before: &Policy, after: &Policy) {
         self.vacancies.set_pools(&after.pools);
+        self.count_pools(&after.pools);
         self.refix(fixed_by(before), fixed_by(after));
     }
 

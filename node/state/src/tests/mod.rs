@@ -5,6 +5,7 @@ mod acme;
 mod administration;
 mod assignments;
 mod console;
+mod census;
 mod devices;
 mod endings;
 mod enrolments;
