@@ -153,6 +153,19 @@ pub(crate) fn refused(
 pub(crate) fn signed_in_or_out(node: &RunningMember, call: &Call, result: &str) {
     let is_reader = call.caller.role == evergate_state::ApiRole::Reader;
     Audited::new(node, call, "").end(Code::Ok, &result, is_reader);
+/// Selects a page from entries that are in the order of their numbers.
+fn page<T>(
+    all: impl DoubleEndedIterator<Item = (u64, T)>,
+    request: &ListAuditEntriesRequest,
+) -> Vec<(u64, T)> {
+    let wanted = all.filter(|(number, _)| {
+        *number > request.after && request.before.is_none_or(|before| *number < before)
+    });
+    let size = crate::walk::page(request.page_size);
+    match request.newest_first {
+        true => wanted.rev().take(size).collect(),
+        false => wanted.take(size).collect(),
+    }
 }
 
 /// The entries that a request asks for.
@@ -161,11 +174,9 @@ pub(crate) fn list(
     request: &ListAuditEntriesRequest,
 ) -> impl Stream<Item = admin::AuditEntry> + use<> {
     let entries: Vec<_> = node.replica.read(|state| {
-        let later = state
-            .audit_log()
-            .filter(|(number, _)| *number > request.after);
-        let page = later.take(crate::walk::page(request.page_size));
-        page.map(|(number, entry)| (number, Arc::clone(entry)))
+        let listed = page(state.audit_log(), request).into_iter();
+        listed
+            .map(|(number, entry)| (number, Arc::clone(entry)))
             .collect()
     });
     let clock = Arc::clone(&node.gateways.parts.local.clock);
@@ -185,4 +196,27 @@ pub(crate) fn list(
             result: entry.result.map(|result| result.text).unwrap_or_default(),
         }
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_go_in_both_directions() {
+        let numbers = |newest_first, after, before| {
+            let request = ListAuditEntriesRequest {
+                after,
+                page_size: 2,
+                newest_first,
+                before,
+            };
+            let listed = page((1..=9_u64).map(|number| (number, ())), &request);
+            Vec::from_iter(listed.into_iter().map(|(number, ())| number))
+        };
+        assert_eq!(numbers(false, 3, None), [4, 5]);
+        assert_eq!(numbers(true, 0, None), [9, 8]);
+        assert_eq!(numbers(true, 0, Some(8)), [7, 6]);
+        assert_eq!(numbers(true, 6, Some(8)), [7]);
+    }
 }

@@ -1,13 +1,11 @@
 //! The configured connections and children, with their state in the cluster.
 
-use crate::{AdminError, events, failures::ClusterFailures, listing, walk};
+use crate::{AdminError, events, failures::ClusterFailures, search::Search, walk};
 use evergate_config::{changes::flatten, export_connection, schema::Defaults};
-use evergate_ike::{policy, record::ChildState};
+use evergate_ike::policy;
 use evergate_member::running::RunningMember;
-use evergate_proto::admin::{
-    Connection, ConnectionChild, IkePhase, ListConnectionsRequest, TunnelState,
-};
-use evergate_state::{Event, EventKind};
+use evergate_proto::admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState};
+use evergate_state::{ConnectionCounts, Event, EventKind, PackedEvent, State};
 use futures::{
     StreamExt,
     stream::{self, BoxStream},
@@ -15,24 +13,48 @@ use futures::{
 use std::{collections::HashMap, sync::Arc};
 
 /// The activity of one connection, as recorded in the state.
-#[derive(Default)]
 struct Activity {
-    established: u32,
-    connecting: bool,
-    /// Live Child SAs, by name.
-    children: HashMap<String, u32>,
-    last_failure: Option<(u64, Event)>,
+    /// The connection's position in the policy.
+    position: usize,
+    counts: ConnectionCounts,
 }
 
 impl Activity {
     fn state(&self, sas: u32, unresponsive: u32) -> TunnelState {
-        match (sas, self.connecting) {
+        match (sas, self.counts.sas.connecting > 0) {
             (1.., _) if sas <= unresponsive => TunnelState::Unresponsive,
             (1.., _) => TunnelState::Up,
             (0, true) => TunnelState::Connecting,
             (0, false) => TunnelState::Down,
         }
     }
+
+    /// The state of the connection as a whole.
+    fn overall(&self, name: &str, reported: &ClusterFailures) -> TunnelState {
+        let silent = reported.unresponsive.get(name);
+        self.state(
+            self.counts.sas.established,
+            silent.map_or(0, |sas| sas.ike_sas),
+        )
+    }
+}
+
+/// The positions of the connections that a request's page can have, as far as the policy decides.
+pub(crate) fn candidates(
+    policy: &policy::Policy,
+    request: &ListConnectionsRequest,
+) -> Result<Vec<usize>, AdminError> {
+    let names = Vec::from_iter(policy.connections.iter().map(|c| c.name.as_str()));
+    let search = Search::new(&request.search)?;
+    let mut positions = search.positions(&names, request.after.as_deref())?;
+    if let Some(name) = &request.name {
+        crate::lookup::connection(policy, name)?;
+        positions.retain(|at| names[*at] == name.as_str());
+    }
+    if request.state() == TunnelState::Unspecified {
+        positions.truncate(walk::page(request.page_size));
+    }
+    Ok(positions)
 }
 
 /// The connections that a request asks for.
@@ -40,50 +62,50 @@ pub(crate) async fn list(
     node: &Arc<RunningMember>,
     request: ListConnectionsRequest,
 ) -> Result<BoxStream<'static, Connection>, AdminError> {
+    let wanted = TunnelState::try_from(request.state);
+    let wanted = wanted.map_err(|error| AdminError::field("state", error))?;
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
-    if let Some(name) = &request.name
-        && policy.connection(name).is_none()
-    {
-        return Err(AdminError::NotFound(format!(
-            "there is no connection {name:?}"
-        )));
-    }
-    let names = policy.connections.iter().map(|c| &c.name);
-    let names = names.filter(|name| request.name.as_ref().is_none_or(|only| only == *name));
-    let mut all: HashMap<_, _> = names
-        .map(|name| (name.clone(), Activity::default()))
-        .collect();
-    count(node, &mut all).await;
+    let positions = candidates(&policy, &request)?;
     let reported = ClusterFailures::gather(node, &request).await;
-    let node = Arc::clone(node);
-    let described = (0..policy.connections.len()).filter_map(move |at| {
-        let connection = &policy.connections[at];
-        let activity = all.remove(&connection.name)?;
-        Some(describe(&node, &policy, connection, &activity, &reported))
+    let (mut page, size) = (Vec::new(), walk::page(request.page_size));
+    for piece in positions.chunks(walk::PIECE) {
+        let (piece, known) = (piece.to_vec(), Arc::clone(&policy));
+        let read = move |state: &State| activities(state, &known, &piece);
+        for activity in walk::piece(&node.replica, read).await {
+            let name = &policy.connections[activity.position].name;
+            if wanted == TunnelState::Unspecified || wanted == activity.overall(name, &reported) {
+                page.push(activity);
+            }
+        }
+        if page.len() >= size {
+            break;
+        }
+    }
+    page.truncate(size);
+    let (node, failures) = (Arc::clone(node), last_failures(node));
+    let described = page.into_iter().map(move |activity| {
+        let connection = &policy.connections[activity.position];
+        let failure = failures.get(&connection.name);
+        Connection {
+            last_failure: failure.map(|(number, event)| events::to_proto(&node, *number, event)),
+            ..describe(&policy, connection, &activity, &reported)
+        }
     });
     Ok(stream::iter(described).boxed())
 }
 
-async fn count(node: &RunningMember, all: &mut HashMap<String, Activity>) {
-    walk::each_sa(node, |record| {
-        let Some(activity) = all.get_mut(&record.connection) else {
-            return;
-        };
-        match listing::phase(record) {
-            IkePhase::Established => activity.established += 1,
-            IkePhase::Connecting => activity.connecting = true,
-            _ => {}
-        }
-        for child in record
-            .children()
-            .iter()
-            .filter(|c| c.state == ChildState::Live)
-        {
-            *activity.children.entry(child.name.clone()).or_default() += 1;
-        }
-    })
-    .await;
-    let failures: Vec<_> = node.replica.read_piece(|state| {
+fn activities(state: &State, policy: &policy::Policy, positions: &[usize]) -> Vec<Activity> {
+    let all = positions.iter().map(|&position| {
+        let counts = state.sa_counts_for(&policy.connections[position].name);
+        let counts = counts.cloned().unwrap_or_default();
+        Activity { position, counts }
+    });
+    all.collect()
+}
+
+/// The latest failure among the kept events, with its number, by connection.
+fn last_failures(node: &RunningMember) -> HashMap<String, (u64, Event)> {
+    let failures: Vec<(u64, PackedEvent)> = node.replica.read_piece(|state| {
         let failed = |kind| {
             matches!(
                 kind,
@@ -97,16 +119,15 @@ async fn count(node: &RunningMember, all: &mut HashMap<String, Activity>) {
             .map(|(number, event)| (number, event.clone()))
             .collect()
     });
-    for (number, event) in failures {
+    let keyed = failures.into_iter().filter_map(|(number, event)| {
         let event = event.unpack();
-        if let Some(activity) = event.sa.as_ref().and_then(|sa| all.get_mut(&sa.connection)) {
-            activity.last_failure = Some((number, event));
-        }
-    }
+        let connection = event.sa.as_ref()?.connection.clone();
+        Some((connection, (number, event)))
+    });
+    keyed.collect()
 }
 
 fn describe(
-    node: &RunningMember,
     policy: &policy::Policy,
     connection: &policy::Connection,
     activity: &Activity,
@@ -117,7 +138,8 @@ fn describe(
     let silent = reported.unresponsive.get(&connection.name);
     let child = |child: &policy::ChildConfig| {
         let silent = silent.and_then(|sas| sas.child_sas.get(&child.name));
-        let child_sas = activity.children.get(&child.name).copied().unwrap_or(0);
+        let live = activity.counts.live_children.get(&child.name);
+        let child_sas = live.copied().unwrap_or(0);
         let target = (connection.name.clone(), child.name.clone());
         let attempts = reported.missing.get(&target).filter(|_| child_sas == 0);
         let starts = child.start_action == policy::StartAction::Start;
@@ -135,17 +157,14 @@ fn describe(
             settings: own.map(in_words).unwrap_or_default(),
         }
     };
-    let failure = activity.last_failure.as_ref();
     Connection {
         name: connection.name.clone(),
-        state: activity
-            .state(activity.established, silent.map_or(0, |sas| sas.ike_sas))
-            .into(),
-        ike_sas: activity.established,
+        state: activity.overall(&connection.name, reported).into(),
+        ike_sas: activity.counts.sas.established,
         settings: in_words(&settings),
         children: connection.children.iter().map(child).collect(),
         explanation: reported.failures.get(&connection.name).cloned(),
-        last_failure: failure.map(|(number, event)| events::to_proto(node, *number, event)),
+        last_failure: None,
     }
 }
 
@@ -160,4 +179,33 @@ fn in_words(settings: &toml::Table) -> HashMap<String, String> {
     }
     let all = flatten(settings).into_iter();
     all.map(|(key, value)| (key, text(&value))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use evergate_ike::samples;
+
+    #[test]
+    fn a_page_is_cut_from_the_policy_unless_the_state_decides() {
+        let connections = ["a1", "b", "a2", "a3"].map(|name| policy::Connection {
+            name: name.into(),
+            ..samples::connection()
+        });
+        let policy = policy::Policy {
+            connections: connections.into_iter().collect(),
+            ..policy::Policy::default()
+        };
+        let mut request = ListConnectionsRequest {
+            search: "A".into(),
+            page_size: 1,
+            after: Some("a1".into()),
+            ..ListConnectionsRequest::default()
+        };
+        assert_eq!(candidates(&policy, &request), Ok(vec![2]));
+        request.set_state(TunnelState::Down);
+        assert_eq!(candidates(&policy, &request), Ok(vec![2, 3]));
+        request.name = Some("c".into());
+        assert!(candidates(&policy, &request).is_err());
+    }
 }

@@ -1,7 +1,7 @@
 //! Connection failures: their causes and the recovery in progress. Only the member that serves a
 //! connection knows its failures, so the other members are queried.
 
-use crate::forward::ask_others;
+use crate::{connections, forward::ask_others};
 use evergate_gateway::clock::calendar;
 use evergate_ike::record::ChildState;
 use evergate_member::running::RunningMember;
@@ -12,7 +12,11 @@ use evergate_proto::{
         call_request::Call,
     },
 };
-use std::{collections::HashMap, time::Instant};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Instant,
+};
 
 evergate_catalog::limits! {
     /// Failures, and missing children, that a member explains in one list. Name a connection to see
@@ -75,7 +79,13 @@ pub(crate) async fn here(
 ) -> ConnectionFailures {
     let unresponsive = unresponsive(node).await;
     let (parts, services) = (&node.gateways.parts, node.gateways.all());
-    let is_asked = |name: &str| request.name.as_deref().is_none_or(|only| only == name);
+    let policy = node.replica.read(|state| Arc::clone(state.policy()));
+    let asked = connections::candidates(&policy, request).unwrap_or_default();
+    let asked = asked
+        .into_iter()
+        .map(|at| policy.connections[at].name.as_str());
+    let asked: HashSet<&str> = asked.collect();
+    let is_asked = |name: &str| asked.contains(name);
     let failures = parts.events.failures.connections.all().into_iter();
     let failures = failures.filter(|(name, _)| is_asked(name) && !services.is_empty());
     let failures = failures.take(MAX_EXPLAINED).map(|(name, last)| {

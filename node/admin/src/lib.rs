@@ -39,6 +39,7 @@ mod pools;
 mod redirect;
 mod reload;
 mod sas;
+mod search;
 mod served;
 mod server;
 mod service;

@@ -1,9 +1,14 @@
 //! Lists of IKE SAs: filters, pages and field masks. A list is made as fast as it is read, and
 //! holds one piece of the state at a time.
 
-use crate::{AdminError, forward, listing, walk};
+use crate::{
+    AdminError, forward, listing,
+    search::{self, Search},
+    walk,
+};
 use evergate_ike::{
     identity::IdPattern,
+    policy::{barred_user, user_name},
     record::{Phase, Record},
 };
 use evergate_member::running::RunningMember;
@@ -44,12 +49,19 @@ struct Filter {
     identity: Option<IdPattern>,
     address: Option<IpNet>,
     gateways: Option<BTreeSet<GatewayId>>,
+    search: Search,
+    /// The name by which the cluster knows the user.
+    user: Option<String>,
 }
 
 impl Filter {
     fn new(node: &RunningMember, request: ListSasRequest) -> Result<Self, AdminError> {
         let address = request.address.as_deref();
+        let user = request.user.as_deref();
+        search::check_length("user", user.unwrap_or_default())?;
         Ok(Self {
+            search: Search::new(&request.search)?,
+            user: user.map(|name| user_name(name).unwrap_or_else(|| name.to_owned())),
             identity: pattern(request.identity.as_deref())?,
             address: address.map(|text| network("address", text)).transpose()?,
             gateways: gateways(node, &request)?,
@@ -57,7 +69,7 @@ impl Filter {
         })
     }
 
-    fn admits(&self, record: &Record) -> bool {
+    fn admits(&self, record: &Record, buffer: &mut String) -> bool {
         let request = &self.request;
         let of_phase = match &record.phase {
             Phase::Established(_) => true,
@@ -79,7 +91,19 @@ impl Filter {
             && (self.gateways.as_ref()).is_none_or(|all| all.contains(&record.gateway))
             && self.identity.as_ref().is_none_or(is_peer)
             && self.address.is_none_or(is_in)
+            && (self.user.as_deref()).is_none_or(|name| is_of_user(record, name))
+            && self.search.finds_sa(record, buffer)
     }
+}
+
+/// Whether an SA has a login under this name, or would end if this user were disabled.
+fn is_of_user(record: &Record, name: &str) -> bool {
+    let Phase::Established(e) = &record.phase else {
+        return false;
+    };
+    let login = e.login.as_deref();
+    login.is_some_and(|login| login.user == name)
+        || barred_user(&e.remote_id, login, &e.proof, |n| n == name).is_some()
 }
 
 /// The gateways that a request is limited to, by their name and by their owner.
@@ -220,7 +244,11 @@ impl Listing {
             return None;
         }
         let mut records = self.pieces.next().await?;
-        records.retain(|record| self.filter.admits(record));
+        let mut buffer = String::new();
+        records.retain(|record| self.filter.admits(record, &mut buffer));
+        if records.is_empty() {
+            return Some(Vec::new());
+        }
         records.truncate(self.left);
         self.left -= records.len();
         let mut counters = match self.filter.request.count_everywhere && self.mask.has_stats {
@@ -255,12 +283,14 @@ pub(crate) fn list(
     node: &Arc<RunningMember>,
     request: ListSasRequest,
 ) -> Result<BoxStream<'static, IkeSa>, AdminError> {
-    let pieces = match request.ike {
-        Some(id) => {
+    let after = request.after.map(SaId);
+    let pieces = match (request.ike, request.connection.clone()) {
+        (Some(id), _) => {
             let only = node.replica.read(|state| state.sa(SaId(id)).cloned());
             stream::iter([Vec::from_iter(only)]).boxed()
         }
-        None => walk::sas(node, request.after.map(SaId)).boxed(),
+        (None, Some(connection)) => walk::sas_for(node, connection, after).boxed(),
+        (None, None) => walk::sas(node, after).boxed(),
     };
     let listing = Listing {
         node: Arc::clone(node),
@@ -299,6 +329,18 @@ mod tests {
         let sa = Mask::new(Some(&FieldMask { paths }))?.apply(sa);
         let children = sa.children.into_iter().map(|c| (c.name, c.spi_in));
         Ok((sa.id, sa.remote, children.collect()))
+    }
+
+    #[test]
+    fn an_sa_belongs_to_the_user_whose_name_is_its_identity() {
+        use evergate_ike::{identity::Identity, record::Established, samples};
+        let phase = Phase::Established(Box::new(Established {
+            remote_id: Identity::Email("ada@example.org".into()),
+            ..samples::established(vec![])
+        }));
+        let record = samples::record(1, phase);
+        assert!(is_of_user(&record, "ada@example.org"));
+        assert!(!is_of_user(&record, "da@example.org"));
     }
 
     #[test]

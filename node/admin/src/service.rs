@@ -493,7 +493,7 @@ impl Admin for AdminService {
     type ListUsersStream = Items<User>;
 
     async fn list_users(&self, request: Request<ListUsersRequest>) -> Reply<Self::ListUsersStream> {
-        Ok(items(crate::users::list(&self.node, request.into_inner())))
+        Ok(items(crate::users::list(&self.node, request.into_inner())?))
     }
 
     async fn get_client_settings(

@@ -1,7 +1,7 @@
 //! The users of the cluster. Users of the policy are listed here too, but can be changed only in
 //! the policy.
 
-use crate::{AdminError, access::tokens::commit, walk};
+use crate::{AdminError, access::tokens::commit, search::Search, walk};
 use evergate_config::{review, unknown_group};
 use evergate_ike::policy::{AccessShift, Policy, User, groups_in, user_name};
 use evergate_member::running::RunningMember;
@@ -179,18 +179,21 @@ pub(crate) fn review_policy(state: &State, policy: &Policy) -> Result<Vec<String
 pub(crate) fn list(
     node: &RunningMember,
     request: ListUsersRequest,
-) -> impl Stream<Item = admin::User> + Send + use<> {
-    let read = |state: &State, after: Option<String>| {
+) -> Result<impl Stream<Item = admin::User> + Send + use<>, AdminError> {
+    let search = Search::new(&request.search)?;
+    let read = |state: &State, after: Option<String>| -> Vec<admin::User> {
         let piece = state.users_after(after.as_deref()).take(walk::PIECE);
         piece.map(|(name, user)| shown(state, name, user)).collect()
     };
     let name = |user: &admin::User| user.name.clone();
     let (group, page) = (request.group, walk::page(request.page_size));
     let after = request.after.map(|after| after.to_lowercase());
-    walk::pieces(node.replica.clone(), after, read, name)
-        .flat_map(stream::iter)
-        .filter(move |user| ready(group.as_ref().is_none_or(|g| user.groups.contains(g))))
-        .take(page)
+    let is_wanted = move |user: &admin::User| {
+        group.as_ref().is_none_or(|g| user.groups.contains(g))
+            && (search.finds(&user.name) || user.groups.iter().any(|g| search.finds(g)))
+    };
+    let all = walk::pieces(node.replica.clone(), after, read, name).flat_map(stream::iter);
+    Ok(all.filter(move |user| ready(is_wanted(user))).take(page))
 }
 
 /// A user whom this call has changed.
@@ -301,7 +304,7 @@ async fn addresses(
         return Ok(all);
     }
     let wanted: Vec<String> = all.iter().map(ToString::to_string).collect();
-    let mut users = pin!(list(node, ListUsersRequest::default()));
+    let mut users = pin!(list(node, ListUsersRequest::default())?);
     while let Some(other) = users.next().await {
         let taken = wanted.iter().find(|a| other.addresses.contains(a));
         if let (Some(address), true) = (taken, other.name != name) {

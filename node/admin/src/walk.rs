@@ -42,17 +42,25 @@ pub(crate) async fn piece<T: Send + 'static>(
 }
 
 /// The pieces that `read` returns for the position after the previous one, up to a short one.
-pub(crate) fn pieces<K: Send + 'static, T: Send + 'static>(
+pub(crate) fn pieces<K, T, R>(
     replica: Replica,
     after: Option<K>,
-    read: fn(&State, Option<K>) -> Vec<T>,
+    read: R,
     key: fn(&T) -> K,
-) -> impl Stream<Item = Vec<T>> + Send + use<K, T> {
-    stream::unfold(Some((replica, after)), move |position| async move {
-        let (replica, after) = position?;
-        let piece = piece(&replica, move |state| read(state, after)).await;
-        let next = piece.get(PIECE - 1).map(|last| (replica, Some(key(last))));
-        Some((piece, next))
+) -> impl Stream<Item = Vec<T>> + Send + use<K, T, R>
+where
+    K: Send + 'static,
+    T: Send + 'static,
+    R: FnOnce(&State, Option<K>) -> Vec<T> + Clone + Send + 'static,
+{
+    stream::unfold(Some((replica, after)), move |position| {
+        let read = read.clone();
+        async move {
+            let (replica, after) = position?;
+            let piece = piece(&replica, move |state| read(state, after)).await;
+            let next = piece.get(PIECE - 1).map(|last| (replica, Some(key(last))));
+            Some((piece, next))
+        }
     })
 }
 
@@ -61,7 +69,24 @@ pub(crate) fn sas(
     node: &RunningMember,
     after: Option<SaId>,
 ) -> impl Stream<Item = Vec<Arc<Record>>> + Send + use<> {
-    let read = |state: &State, after| state.sas_after(after).take(PIECE).cloned().collect();
+    let read = |state: &State, after: Option<SaId>| -> Vec<Arc<Record>> {
+        state.sas_after(after).take(PIECE).cloned().collect()
+    };
+    pieces(node.replica.clone(), after, read, |record: &Arc<Record>| {
+        record.id
+    })
+}
+
+/// The IKE SAs of a connection after an ID, in order.
+pub(crate) fn sas_for(
+    node: &RunningMember,
+    connection: String,
+    after: Option<SaId>,
+) -> impl Stream<Item = Vec<Arc<Record>>> + Send + use<> {
+    let read = move |state: &State, after: Option<SaId>| -> Vec<Arc<Record>> {
+        let later = state.sas_for_after(&connection, after);
+        later.take(PIECE).cloned().collect()
+    };
     pieces(node.replica.clone(), after, read, |record: &Arc<Record>| {
         record.id
     })
@@ -77,7 +102,7 @@ pub(crate) fn leases(
     node: &RunningMember,
     after: Option<IpAddr>,
 ) -> impl Stream<Item = Vec<(IpAddr, AddressLease)>> + Send + use<> {
-    let read = |state: &State, after| {
+    let read = |state: &State, after: Option<IpAddr>| -> Vec<(IpAddr, AddressLease)> {
         let piece = state.leases_after(after).take(PIECE);
         piece
             .map(|(address, lease)| (address, lease.clone()))

@@ -156,11 +156,30 @@ impl PolicyTable {
         only: Option<&str>,
         defaults: Defaults,
     ) -> Vec<(String, toml::Table)> {
-        let mut exporter = Exporter::new(policy, defaults);
+        let names = self.names(policy);
+        let wanted = (0..names.len()).filter(|at| only.is_none_or(|only| only == names[*at]));
+        self.export_at(policy, &Vec::from_iter(wanted), defaults)
+    }
+
+    /// The names of this table's entries, in the order of the policy.
+    pub fn names(self, policy: &Policy) -> Vec<&str> {
         let entries = self.entries(policy).into_iter();
-        let wanted = entries.filter(|(name, _)| only.is_none_or(|only| only == *name));
+        entries.map(|(name, _)| name).collect()
+    }
+
+    /// Like [`PolicyTable::export`], for the entries at these ascending positions among the
+    /// [names](PolicyTable::names).
+    pub fn export_at(
+        self,
+        policy: &Policy,
+        positions: &[usize],
+        defaults: Defaults,
+    ) -> Vec<(String, toml::Table)> {
+        let mut exporter = Exporter::new(policy, defaults);
+        let entries = self.entries(policy).into_iter().enumerate();
+        let wanted = entries.filter(|(at, _)| positions.binary_search(at).is_ok());
         wanted
-            .map(|(name, entry)| (name.to_owned(), exporter.entry(entry)))
+            .map(|(_, (name, entry))| (name.to_owned(), exporter.entry(entry)))
             .collect()
     }
 

@@ -67,14 +67,22 @@ impl Census {
     /// Counts a record that is added (`by` 1) or removed (`by` -1).
     pub(crate) fn count(&mut self, record: &Record, by: i32) {
         self.all.count(record, by);
-        update(&mut self.gateways, &record.gateway, |sas| sas.count(record, by));
-        update(&mut self.connections, record.connection.as_str(), |counts| {
-            counts.sas.count(record, by);
-            let children = record.children().iter();
-            for child in children.filter(|child| child.state == ChildState::Live) {
-                update(&mut counts.live_children, child.name.as_str(), |n| step(n, by));
-            }
+        update(&mut self.gateways, &record.gateway, |sas| {
+            sas.count(record, by)
         });
+        update(
+            &mut self.connections,
+            record.connection.as_str(),
+            |counts| {
+                counts.sas.count(record, by);
+                let children = record.children().iter();
+                for child in children.filter(|child| child.state == ChildState::Live) {
+                    update(&mut counts.live_children, child.name.as_str(), |n| {
+                        step(n, by)
+                    });
+                }
+            },
+        );
     }
 }
 

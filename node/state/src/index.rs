@@ -190,7 +190,9 @@ impl State {
         id: Option<SaId>,
     ) -> impl Iterator<Item = &Arc<Record>> {
         let key = digest(&connection);
-        let start = id.map_or(Bound::Included((key, SaId(0))), |id| Bound::Excluded((key, id)));
+        let start = id.map_or(Bound::Included((key, SaId(0))), |id| {
+            Bound::Excluded((key, id))
+        });
         let end = Bound::Included((key, SaId(u64::MAX)));
         let all = self.index.connections.range((start, end));
         let all = all.filter_map(|(_, id)| self.sa(*id));

@@ -1,7 +1,7 @@
 //! Resources: single entries of the policy, which are read and changed as a file has them.
 
 use super::{DocumentError, PolicyCall, kept, named_files, options, versioned};
-use crate::{AdminError, blocking};
+use crate::{AdminError, blocking, search::Search, walk};
 use evergate_config::{
     PolicyTable, PresentTables,
     edit::{Edit, EditError, Edited, EntryEdit},
@@ -36,11 +36,11 @@ fn canonical(table: PolicyTable, name: String) -> String {
         .unwrap_or(name)
 }
 
-/// The resources of some tables, or `only` the one of this name.
+/// Resources of some tables. `select` gets the names in a table, and returns the wanted positions.
 async fn read(
     node: &RunningMember,
     tables: Vec<PolicyTable>,
-    only: Option<String>,
+    select: impl Fn(&[&str]) -> Result<Vec<usize>, AdminError> + Send + 'static,
     view: ResourceView,
 ) -> Result<Vec<Resource>, AdminError> {
     let (version, policy) = match view.version {
@@ -52,23 +52,29 @@ async fn read(
     } else {
         Defaults::Omitted
     };
-    let resources_of = move |table: PolicyTable| {
-        let entries = table.export(&policy, only.as_deref(), defaults).into_iter();
-        entries.map(move |(name, settings)| {
-            let text = match view.json {
-                true => Text::Json(serde_json::to_string(&settings).unwrap_or_default()),
-                false => Text::Toml(settings.to_string()),
-            };
-            let settings = Some(Settings { text: Some(text) });
-            Resource {
-                kind: table.key().to_owned(),
-                name,
-                settings,
-                version,
-            }
-        })
+    let resource = move |table: PolicyTable, name: String, settings: &toml::Table| {
+        let text = match view.json {
+            true => Text::Json(serde_json::to_string(settings).unwrap_or_default()),
+            false => Text::Toml(settings.to_string()),
+        };
+        Resource {
+            kind: table.key().to_owned(),
+            name,
+            settings: Some(Settings { text: Some(text) }),
+            version,
+        }
     };
-    blocking(move || tables.into_iter().flat_map(resources_of).collect()).await
+    let export = move || -> Result<Vec<Resource>, AdminError> {
+        let mut all = Vec::new();
+        for table in tables {
+            let positions = select(&table.names(&policy))?;
+            for (name, settings) in table.export_at(&policy, &positions, defaults) {
+                all.push(resource(table, name, &settings));
+            }
+        }
+        Ok(all)
+    };
+    blocking(export).await?
 }
 
 pub(crate) async fn list(
@@ -76,10 +82,20 @@ pub(crate) async fn list(
     request: ListResourcesRequest,
 ) -> Result<Vec<Resource>, AdminError> {
     let tables = match &request.kind[..] {
+        "" if request.page_size != 0 || request.after.is_some() => {
+            return Err(AdminError::field("kind", "page_size and after need a kind"));
+        }
         "" => PolicyTable::ALL.to_vec(),
         kind => vec![table_of(kind)?],
     };
-    read(node, tables, None, request.view.unwrap_or_default()).await
+    let (search, after) = (Search::new(&request.search)?, request.after);
+    let page = walk::page(request.page_size);
+    let select = move |names: &[&str]| -> Result<Vec<usize>, AdminError> {
+        let mut positions = search.positions(names, after.as_deref())?;
+        positions.truncate(page);
+        Ok(positions)
+    };
+    read(node, tables, select, request.view.unwrap_or_default()).await
 }
 
 pub(crate) async fn get(
@@ -89,9 +105,11 @@ pub(crate) async fn get(
     let table = table_of(&request.kind)?;
     let name = canonical(table, request.name);
     let view = request.view.unwrap_or_default();
-    let found = read(node, vec![table], Some(name.clone()), view)
-        .await?
-        .pop();
+    let only = name.clone();
+    let select = move |names: &[&str]| -> Result<Vec<usize>, AdminError> {
+        Ok(Vec::from_iter(names.iter().rposition(|own| *own == only)))
+    };
+    let found = read(node, vec![table], select, view).await?.pop();
     found.ok_or_else(|| AdminError::NotFound(EditError::NotFound(table, name).to_string()))
 }
 

@@ -3,7 +3,7 @@
 use crate::error::clipped;
 use evergate_gateway::events::{SaEvent, reason_name};
 use evergate_ike::{record::CloseReason, sa::IkeEvent};
-use evergate_model::UnixMillis;
+use evergate_model::{SaId, UnixMillis};
 use evergate_state::{Event, EventKind, EventSa};
 
 /// The event for operators; `None` for a step that only leads up to one.
@@ -65,11 +65,7 @@ fn told(what: &IkeEvent) -> Option<(EventKind, &'static str, String)> {
             reason_name(*reason),
             sentence(*reason).into(),
         ),
-        IkeEvent::IkeRekeyed { by } => (
-            Kind::IkeRekeyed,
-            "",
-            format!("IKE SA 0x{:016x} replaces this IKE SA", by.0),
-        ),
+        IkeEvent::IkeRekeyed { by } => (Kind::IkeRekeyed, "", replaced_by(*by)),
         IkeEvent::Reauthenticating { by } => (
             Kind::IkeReauthenticating,
             "started",
@@ -99,6 +95,17 @@ fn told(what: &IkeEvent) -> Option<(EventKind, &'static str, String)> {
         IkeEvent::Failed { what } => (Kind::IkeFailed, what.reason().label(), clipped(what)),
         _ => return None,
     })
+}
+
+/// The text of an event of the kind `ike-rekeyed`. Only the text names the new SA.
+pub(super) fn replaced_by(new: SaId) -> String {
+    format!("IKE SA 0x{:016x} replaces this IKE SA", new.0)
+}
+
+/// The SA that [`replaced_by`] has named.
+pub(super) fn successor(rekey: &Event) -> Option<SaId> {
+    let (spi, _) = rekey.text.strip_prefix("IKE SA 0x")?.split_once(' ')?;
+    u64::from_str_radix(spi, 16).ok().map(SaId)
 }
 
 fn sentence(reason: CloseReason) -> &'static str {

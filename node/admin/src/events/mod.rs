@@ -5,14 +5,16 @@
 pub(crate) mod alerts;
 mod condition;
 mod describe;
+mod filter;
 mod radius;
 pub(crate) mod report;
 
-use crate::{AdminError, walk::PIECE};
+use crate::{AdminError, blocking, walk::PIECE};
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_proto::admin::{self, WatchEventsRequest};
-use evergate_state::{Event, EventKind, State};
+use evergate_state::{Event, EventKind, PackedEvent, State};
+use filter::Filter;
 use futures::{
     StreamExt, TryStreamExt,
     stream::{self, BoxStream},
@@ -20,9 +22,12 @@ use futures::{
 use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// Interval at which a reader that has seen everything polls again. Waking all readers with every
-/// commit would cost more under load.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause of a reader that has seen everything, before it waits for the next commit. Waking all
+/// readers with every commit would cost more under load.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Time without a commit after which a reader checks whether this member is cut off.
+const SILENCE: Duration = Duration::from_secs(1);
 
 /// Time for this member to reach an event that the reader has seen at another.
 const CATCH_UP: Duration = Duration::from_secs(2);
@@ -91,19 +96,20 @@ fn dated(state: &State, event: Event) -> Event {
 }
 
 /// Moves a position past the next piece of events. Returns the number of events before that piece
-/// that the reader has missed, and the piece.
-fn advance(state: &State, after: &mut Option<u64>) -> (u64, Vec<(u64, Event)>) {
-    let piece = state.events_after(after.unwrap_or(0)).take(PIECE);
-    let piece: Vec<_> = piece
-        .map(|(number, event)| (number, dated(state, event.unpack())))
-        .collect();
-    let Some(((first, _), (last, _))) = piece.first().zip(piece.last()) else {
-        return (0, piece);
-    };
-    (
-        after.replace(*last).map_or(0, |seen| first - seen - 1),
-        piece,
-    )
+/// that the reader has missed, and the piece's events of these kinds. The others are not decoded.
+fn advance(
+    state: &State,
+    after: &mut Option<u64>,
+    kinds: &[EventKind],
+) -> (u64, Vec<(u64, Event)>) {
+    let (mut missed, mut wanted) = (0, Vec::new());
+    for (number, event) in state.events_after(after.unwrap_or(0)).take(PIECE) {
+        missed += after.replace(number).map_or(0, |seen| number - seen - 1);
+        if kinds.contains(&event.kind()) {
+            wanted.push((number, dated(state, event.unpack())));
+        }
+    }
+    (missed, wanted)
 }
 
 /// A position among the events.
@@ -113,15 +119,29 @@ struct Reader {
     after: Option<u64>,
     /// The event that it ends with, unless it follows.
     until: Option<u64>,
-    kinds: Vec<EventKind>,
-    connection: Option<String>,
+    filter: Filter,
+    /// Whether the previous piece ended with the latest event.
+    is_at_end: bool,
 }
 
 impl Reader {
-    fn wants(&self, event: &Event) -> bool {
-        let connection = event.sa.as_ref().map(|sa| &sa.connection);
-        self.kinds.contains(&event.kind)
-            && (self.connection.is_none() || self.connection.as_ref() == connection)
+    /// Waits until there is an event that the reader has not passed.
+    async fn wait(&self) -> Result<(), AdminError> {
+        let (node, after) = (&self.node, self.after.unwrap_or(0));
+        let mut applied = node.replica.applied();
+        loop {
+            sleep(PAUSE).await;
+            applied.mark_unchanged();
+            if node.replica.read(State::last_event) > after {
+                return Ok(());
+            }
+            if node.health.has_failed() || node.coordinator.quorum.lost_for().is_some() {
+                let why =
+                    "this member is cut off and hears of no events: continue at another member";
+                return Err(AdminError::Unavailable(why.into()));
+            }
+            let _ = timeout(SILENCE, applied.changed()).await;
+        }
     }
 
     /// The wanted events among the next piece, or `None` at the end.
@@ -130,22 +150,17 @@ impl Reader {
         if self.until.is_some_and(|until| after >= until) {
             return Ok(None);
         }
-        tokio::task::yield_now().await;
-        let (missed, piece) = self
-            .node
-            .replica
-            .read(|state| advance(state, &mut self.after));
-        let Some((first, _)) = piece.first() else {
-            if self.node.health.has_failed() || self.node.coordinator.quorum.lost_for().is_some() {
-                let why =
-                    "this member is cut off and hears of no events: continue at another member";
-                return Err(AdminError::Unavailable(why.into()));
-            }
-            sleep(POLL_INTERVAL).await;
-            return Ok(Some(Vec::new()));
-        };
+        match self.is_at_end {
+            true => self.wait().await?,
+            false => tokio::task::yield_now().await,
+        }
+        let ((missed, piece), latest) = self.node.replica.read(|state| {
+            let piece = advance(state, &mut self.after, &self.filter.kinds);
+            (piece, state.last_event())
+        });
+        self.is_at_end = self.after.unwrap_or(0) >= latest;
         let gap = (missed > 0).then(|| admin::Event {
-            number: first - 1,
+            number: after + missed,
             generation: self.node.replica.cluster().generation().number,
             time_ms: evergate_gateway::clock::calendar().0,
             kind: "missed".into(),
@@ -153,9 +168,28 @@ impl Reader {
             missed,
             ..admin::Event::default()
         });
-        let wanted = piece.iter().filter(|(_, event)| self.wants(event));
+        let wanted = piece.iter().filter(|(number, event)| {
+            self.until.is_none_or(|until| *number <= until) && self.filter.admits(event)
+        });
         let wanted = wanted.map(|(number, event)| to_proto(&self.node, *number, event));
         Ok(Some(gap.into_iter().chain(wanted).collect()))
+    }
+
+    /// Searches the kept events for an SA's predecessors, and skips all but the `last` that match.
+    async fn look_back(mut self, last: u32) -> Result<Self, AdminError> {
+        let until = self.until.unwrap_or(u64::MAX);
+        let kept: Vec<(u64, PackedEvent)> = self.node.replica.read_piece(|state| {
+            let all = state
+                .events_after(0)
+                .take_while(|(number, _)| *number <= until);
+            all.map(|(number, event)| (number, event.clone())).collect()
+        });
+        blocking(move || {
+            self.filter.add_predecessors(&kept);
+            self.after = self.after.max(self.filter.before_last(&kept, last));
+            self
+        })
+        .await
     }
 }
 
@@ -164,7 +198,7 @@ pub(crate) async fn watch(
     node: &Arc<RunningMember>,
     request: WatchEventsRequest,
 ) -> Result<BoxStream<'static, Result<admin::Event, AdminError>>, AdminError> {
-    let kinds = kinds(&request.kinds)?;
+    let filter = Filter::new(&request)?;
     let generation = node.replica.cluster().generation().number;
     if let Some(given) = request.generation.filter(|given| *given != generation) {
         return Err(AdminError::OutOfRange(format!(
@@ -175,7 +209,7 @@ pub(crate) async fn watch(
     let after = request.after.unwrap_or(0);
     let caught_up = async {
         while latest() < after {
-            sleep(POLL_INTERVAL).await;
+            sleep(PAUSE).await;
         }
     };
     if timeout(CATCH_UP, caught_up).await.is_err() {
@@ -185,13 +219,16 @@ pub(crate) async fn watch(
             None => AdminError::OutOfRange(why),
         });
     }
-    let reader = Reader {
+    let mut reader = Reader {
         node: Arc::clone(node),
         after: request.after,
         until: (!request.follow).then(latest),
-        kinds,
-        connection: request.connection,
+        filter,
+        is_at_end: false,
     };
+    if request.ike.is_some() || request.last > 0 {
+        reader = reader.look_back(request.last).await?;
+    }
     let pieces = stream::try_unfold(reader, |mut reader| async move {
         let piece = reader.next_piece().await?;
         Ok::<_, AdminError>(piece.map(|piece| (piece, reader)))
@@ -213,13 +250,19 @@ mod tests {
         let commands = vec![Command::ReportEvents(vec![event; MAX_EVENTS + 10])];
         state.apply(&Entry { at, commands });
         let next = |after: &mut _| {
-            let (missed, piece) = advance(&state, after);
+            let (missed, piece) = advance(&state, after, EventKind::ALL);
             (missed, piece[0].0)
         };
         let mut slow = Some(3);
         assert_eq!(next(&mut slow), (7, 11));
         assert_eq!(next(&mut slow), (0, 11 + PIECE as u64));
         assert_eq!(next(&mut None), (0, 11));
+        let mut elsewhere = Some(10);
+        assert_eq!(
+            advance(&state, &mut elsewhere, &[EventKind::IkeDown]),
+            (0, vec![])
+        );
+        assert_eq!(elsewhere, Some(10 + PIECE as u64));
     }
 
     #[test]

@@ -27,6 +27,12 @@ pub(super) enum AccessCommand {
         /// Show only entries with a higher number
         #[arg(long, default_value_t = 0)]
         after: u64,
+        /// Show only entries with a lower number
+        #[arg(long)]
+        before: Option<u64>,
+        /// Show the newest entries first
+        #[arg(long)]
+        newest_first: bool,
         /// Show at most this many entries
         #[arg(long)]
         limit: Option<u32>,
@@ -85,9 +91,16 @@ pub(super) async fn run(
             Ok(either(arguments.json, &value, line))
         }
         AccessCommand::Token(command) => token(client, arguments, command).await,
-        AccessCommand::Audit { after, limit } => {
+        AccessCommand::Audit {
+            after,
+            before,
+            newest_first,
+            limit,
+        } => {
             let request = ListAuditEntriesRequest {
                 after: *after,
+                before: *before,
+                newest_first: *newest_first,
                 page_size: limit.unwrap_or(0),
             };
             let entries =

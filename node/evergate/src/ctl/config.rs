@@ -134,7 +134,8 @@ pub(super) async fn run(
                 defaults: *defaults,
                 json: false,
             };
-            resources::document(client, arguments, None, view).await
+            let all = super::listed::Selection::default();
+            resources::document(client, arguments, None, &all, view).await
         }
         ConfigCommand::Confirm { version } => {
             let request = timed(arguments, ConfirmConfigRequest { version: *version });

@@ -2,7 +2,7 @@
 
 use super::{
     Client, CtlArgs, events,
-    listed::{collect, moment},
+    listed::{Selection, collect, moment},
     tables::{either, table},
     timed,
 };
@@ -12,13 +12,32 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use tonic::Status;
 
+#[derive(Debug, clap::Args)]
+pub(super) struct ConnectionsArgs {
+    /// Only this connection, with all its settings
+    name: Option<String>,
+    /// Only connections in this state
+    #[arg(long, value_parser = ["up", "down", "connecting", "unresponsive"])]
+    state: Option<String>,
+    #[command(flatten)]
+    selection: Selection,
+}
+
 pub(super) async fn run(
     client: &mut Client,
     arguments: &CtlArgs,
-    name: Option<String>,
+    wanted: &ConnectionsArgs,
 ) -> Result<String, Status> {
-    let in_detail = name.is_some();
-    let request = ListConnectionsRequest { name };
+    let in_detail = wanted.name.is_some();
+    let state = wanted.state.as_deref().unwrap_or_default().to_uppercase();
+    let state = TunnelState::from_str_name(&format!("TUNNEL_STATE_{state}"));
+    let request = ListConnectionsRequest {
+        name: wanted.name.clone(),
+        search: wanted.selection.search.clone().unwrap_or_default(),
+        state: state.unwrap_or_default().into(),
+        page_size: wanted.selection.limit.unwrap_or(0),
+        after: wanted.selection.after.clone(),
+    };
     let all = collect(client.list_connections(timed(arguments, request)).await?).await?;
     if arguments.json {
         return Ok(either(

@@ -19,7 +19,8 @@ pub(super) struct Draft {
 impl Draft {
     pub(super) async fn read(client: &mut Client, arguments: &CtlArgs) -> Result<Self, CtlError> {
         let view = ResourceView::default();
-        let (document, version) = resources::tables(client, arguments, None, view).await?;
+        let all = super::listed::Selection::default();
+        let (document, version) = resources::tables(client, arguments, None, &all, view).await?;
         Ok(Self { document, version })
     }
 

@@ -30,6 +30,12 @@ pub(super) struct EventsArgs {
     /// Only events of this connection
     #[arg(long)]
     connection: Option<String>,
+    /// Only events of the IKE SA with this local SPI, and of those that it has replaced by rekeying
+    #[arg(long, value_parser = super::spi64)]
+    ike: Option<u64>,
+    /// Of the events that have happened already, show only this many of the latest
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    last: Option<u32>,
 }
 
 /// Prints the events. A lost connection is retried for as long as `--timeout` says.
@@ -44,6 +50,8 @@ pub(super) async fn run(
         follow: wanted.follow,
         kinds: wanted.kind.clone(),
         connection: wanted.connection.clone(),
+        ike: wanted.ike,
+        last: wanted.last.unwrap_or(0),
     };
     if wanted.follow {
         let status = client
@@ -52,7 +60,9 @@ pub(super) async fn run(
         let status = status
             .map_err(|s| error_message(arguments, &s))?
             .into_inner();
-        request.after.get_or_insert(status.last_event);
+        if wanted.last.is_none() {
+            request.after.get_or_insert(status.last_event);
+        }
         request.generation = Some(status.generation);
     }
     let (mut broken_since, mut breaks) = (None, 0);
@@ -95,7 +105,8 @@ async fn print(
 ) -> Result<Result<(), CtlError>, tonic::Status> {
     let mut events = client.watch_events(request.clone()).await?.into_inner();
     while let Some(event) = events.message().await? {
-        request.after = Some(event.number);
+        // A call that resumes must skip nothing.
+        (request.after, request.last) = (Some(event.number), 0);
         let line = if arguments.json {
             object(&event).to_string()
         } else {

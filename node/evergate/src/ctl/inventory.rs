@@ -18,10 +18,7 @@ use tonic::Status;
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum InventoryCommand {
     /// List the configured connections and children: wanted, up, last failure and next try
-    Connections {
-        /// Only this connection, with all its settings
-        name: Option<String>,
-    },
+    Connections(connections::ConnectionsArgs),
     /// List the pools of virtual addresses, and how full they are
     Pools,
     /// List the leased virtual addresses
@@ -71,9 +68,7 @@ pub(super) async fn run(
     command: &InventoryCommand,
 ) -> Result<String, Status> {
     match command {
-        InventoryCommand::Connections { name } => {
-            connections::run(client, arguments, name.clone()).await
-        }
+        InventoryCommand::Connections(wanted) => connections::run(client, arguments, wanted).await,
         InventoryCommand::Pools => pools(client, arguments).await,
         InventoryCommand::Leases {
             pool,

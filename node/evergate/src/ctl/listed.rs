@@ -5,6 +5,20 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use tonic::{Response, Status, Streaming};
 
+/// The options that select from a list of named items.
+#[derive(Debug, Default, clap::Args)]
+pub(super) struct Selection {
+    /// Only names that contain this text, whatever its case
+    #[arg(long, value_name = "TEXT")]
+    pub(super) search: Option<String>,
+    /// Show at most this many
+    #[arg(long)]
+    pub(super) limit: Option<u32>,
+    /// Only what follows this name, for the next page
+    #[arg(long, value_name = "NAME")]
+    pub(super) after: Option<String>,
+}
+
 /// All items of a stream.
 pub(super) async fn collect<T>(response: Response<Streaming<T>>) -> Result<Vec<T>, Status> {
     let (mut stream, mut all) = (response.into_inner(), Vec::new());

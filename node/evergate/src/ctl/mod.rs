@@ -192,6 +192,12 @@ struct Sas {
     /// Only SAs that this member serves
     #[arg(long)]
     member: Option<String>,
+    /// Only SAs whose connection, peer identity, user, address or SPI contains this text
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+    /// Only SAs of this user
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
     /// Only established SAs
     #[arg(long)]
     established: bool,
@@ -373,6 +379,8 @@ async fn sas(client: &mut Client, arguments: &CtlArgs, wanted: &Sas) -> Result<S
         page_size: wanted.limit.unwrap_or(0),
         after: wanted.after,
         read_mask: None,
+        search: wanted.search.clone().unwrap_or_default(),
+        user: wanted.user.clone(),
     };
     let sas = listed::collect(client.list_sas(timed(arguments, request)).await?).await?;
     Ok(tables::sas(&sas, calendar().0, arguments.json))

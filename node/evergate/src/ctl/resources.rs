@@ -5,7 +5,7 @@ use super::{
     config::{Terms, edited},
     error::CtlError,
     error_message,
-    listed::collect,
+    listed::{Selection, collect},
     timed,
 };
 use evergate_config::{PolicyTable, edit::parse_key, is_reference, schema::Shape};
@@ -34,10 +34,13 @@ pub(super) enum ResourceCommand {
         /// retransmit
         kind: PolicyTable,
         /// The name of the entry; all entries by default
+        #[arg(conflicts_with_all = ["search", "limit", "after"])]
         name: Option<String>,
         /// Include the keys that have their default values
         #[arg(long)]
         defaults: bool,
+        #[command(flatten)]
+        selection: Selection,
     },
     /// Set keys of an entry of the policy, or create an entry
     Set(SetArgs),
@@ -92,6 +95,7 @@ pub(super) async fn run(
             kind,
             name,
             defaults,
+            selection,
         } => {
             let view = ResourceView {
                 version: None,
@@ -99,7 +103,7 @@ pub(super) async fn run(
                 json: arguments.json,
             };
             match name {
-                None => document(client, arguments, Some(*kind), view).await,
+                None => document(client, arguments, Some(*kind), selection, view).await,
                 Some(name) => {
                     let resource = get(client, arguments, *kind, name, view).await?;
                     Ok(match arguments.json {
@@ -194,9 +198,10 @@ pub(super) async fn document(
     client: &mut Client,
     arguments: &CtlArgs,
     only: Option<PolicyTable>,
+    selection: &Selection,
     view: ResourceView,
 ) -> Result<String, CtlError> {
-    let (document, version) = tables(client, arguments, only, view).await?;
+    let (document, version) = tables(client, arguments, only, selection, view).await?;
     if arguments.json {
         return Ok(serde_json::to_string_pretty(&document).unwrap_or_default() + "\n");
     }
@@ -209,6 +214,7 @@ pub(super) async fn tables(
     client: &mut Client,
     arguments: &CtlArgs,
     only: Option<PolicyTable>,
+    selection: &Selection,
     view: ResourceView,
 ) -> Result<(Table, Option<u64>), CtlError> {
     let failed = |status: Status| error_message(arguments, &status);
@@ -218,6 +224,9 @@ pub(super) async fn tables(
             json: false,
             ..view
         }),
+        search: selection.search.clone().unwrap_or_default(),
+        page_size: selection.limit.unwrap_or(0),
+        after: selection.after.clone(),
     };
     let stream = client.list_resources(timed(arguments, request)).await;
     let resources = collect(stream.map_err(failed)?).await.map_err(failed)?;

@@ -78,6 +78,9 @@ pub(super) enum UserCommand {
         /// Only users in this group
         #[arg(long)]
         group: Option<String>,
+        /// Only users whose name or a group contains this text, whatever its case
+        #[arg(long, value_name = "TEXT")]
+        search: Option<String>,
         /// Show at most this many users
         #[arg(long)]
         limit: Option<u32>,
@@ -216,10 +219,12 @@ impl UserCommand {
             }),
             Self::List {
                 group,
+                search,
                 limit,
                 after,
             } => Call::List(ListUsersRequest {
                 group: group.clone(),
+                search: search.clone().unwrap_or_default(),
                 page_size: limit.unwrap_or(0),
                 after: after.clone(),
             }),

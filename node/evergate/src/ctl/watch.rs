@@ -60,7 +60,7 @@ fn is_listing(command: &CtlCommand) -> bool {
             | CtlCommand::Resource(super::resources::ResourceCommand::Get { .. })
             | CtlCommand::Access(AccessCommand::Audit { .. })
             | CtlCommand::Access(AccessCommand::Token(TokenCommand::List))
-            | CtlCommand::Inventory(Connections { .. } | Leases { .. } | Pools | Alerts | Blocked)
+            | CtlCommand::Inventory(Connections(_) | Leases { .. } | Pools | Alerts | Blocked)
             | CtlCommand::Inventory(Certificates | Authorities | Algorithms)
     )
 }
