@@ -96,6 +96,11 @@ fn wireshark_sees_both_sides_of_a_child_sa() -> Result<()> {
     assert_eq!(said["lost"], 0);
     flow.stop().has_no_duplicate()?;
     let closed = both_sides(&file)?;
+    let listed = run(&["tcpdump", "-n", "-r", name])?;
+    assert_eq!(
+        listed.lines().filter(|l| l.contains("ESP(spi=")).count(),
+        closed
+    );
     // No keys, unless they are asked for.
     assert!(!duo.member.dir().join("child.pcapng.keys").exists());
     let keyless = decode(&file, duo.member.dir())?;

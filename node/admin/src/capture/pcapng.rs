@@ -4,8 +4,13 @@
 use evergate_dataplane::{Frame, FrameNote, TapSide};
 use std::time::{Duration, SystemTime};
 
-/// Packets that begin with an IP header of either version.
-const LINKTYPE_RAW: u16 = 101;
+/// Linux "cooked" packets. Raw IP would need no header, but libpcap 1.10.3 reads no file with two
+/// such interfaces (findings/tcpdump-refuses-two-raw-ip-interfaces.sh).
+const LINKTYPE_LINUX_SLL: u16 = 113;
+/// Length of the header of that link type, in bytes.
+const COOKED_LEN: u32 = 16;
+/// The hardware type of a device without a link layer.
+const ARPHRD_NONE: u16 = 0xfffe;
 
 const SECTION_HEADER: u32 = 0x0a0d_0d0a;
 const INTERFACE_DESCRIPTION: u32 = 1;
@@ -36,7 +41,7 @@ pub(super) struct PcapngWriter {
 }
 
 impl PcapngWriter {
-    /// Starts a file with at most `snaplen` bytes per packet.
+    /// Starts a file with at most `snaplen` bytes of each IP packet.
     pub(super) fn begin(snaplen: u32) -> Self {
         let mut writer = Self::default();
         writer.block(SECTION_HEADER, |out| {
@@ -50,9 +55,9 @@ impl PcapngWriter {
         });
         for (name, description) in INTERFACES {
             writer.block(INTERFACE_DESCRIPTION, |out| {
-                out.extend(LINKTYPE_RAW.to_le_bytes());
+                out.extend(LINKTYPE_LINUX_SLL.to_le_bytes());
                 out.extend([0, 0]);
-                out.extend(snaplen.to_le_bytes());
+                out.extend(snaplen.saturating_add(COOKED_LEN).to_le_bytes());
                 option(out, IF_NAME, name.as_bytes());
                 option(out, IF_DESCRIPTION, description.as_bytes());
                 // Nanoseconds.
@@ -74,8 +79,10 @@ impl PcapngWriter {
             out.extend(interface.to_le_bytes());
             timestamp(out, frame.at);
             for len in [frame.bytes.len(), frame.len] {
-                out.extend(u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes());
+                let len = u32::try_from(len).unwrap_or(u32::MAX);
+                out.extend(len.saturating_add(COOKED_LEN).to_le_bytes());
             }
+            cooked_header(out, frame);
             padded(out, &frame.bytes);
             let direction: u32 = if frame.outbound { 2 } else { 1 };
             option(out, EPB_FLAGS, &direction.to_le_bytes());
@@ -135,6 +142,18 @@ impl PcapngWriter {
         self.out[begin + 4..begin + 8].copy_from_slice(&len.to_le_bytes());
         self.out.extend(len.to_le_bytes());
     }
+}
+
+/// The direction, the hardware type, an empty link-layer address and the EtherType.
+fn cooked_header(out: &mut Vec<u8>, frame: &Frame) {
+    // PACKET_OUTGOING or PACKET_HOST.
+    let direction: u16 = if frame.outbound { 4 } else { 0 };
+    let is_v6 = frame.bytes.first().is_some_and(|first| first >> 4 == 6);
+    let ether_type: u16 = if is_v6 { 0x86dd } else { 0x0800 };
+    out.extend(direction.to_be_bytes());
+    out.extend(ARPHRD_NONE.to_be_bytes());
+    out.extend([0; 10]);
+    out.extend(ether_type.to_be_bytes());
 }
 
 /// Nanoseconds since the Unix epoch, the high half first.
@@ -198,12 +217,14 @@ mod tests {
         let kinds: Vec<u32> = blocks.iter().map(|b| b.0).collect();
         assert_eq!(kinds, [SECTION_HEADER, 1, 1, 6, 5, 5]);
         let (_, packet) = &blocks[3];
-        let head = [1_u32, 3, 7, 5, 1400].map(u32::to_le_bytes).concat();
+        let head = [1_u32, 3, 7, 21, 1416].map(u32::to_le_bytes).concat();
         assert_eq!(packet[..20], head);
-        assert_eq!(packet[20..28], [0x45, 1, 2, 3, 4, 0, 0, 0]);
-        assert_eq!(packet[28..36], [2, 0, 4, 0, 1, 0, 0, 0]);
+        assert_eq!(packet[20..24], [0, 0, 0xff, 0xfe]);
+        assert_eq!(packet[34..36], [8, 0]);
+        assert_eq!(packet[36..44], [0x45, 1, 2, 3, 4, 0, 0, 0]);
+        assert_eq!(packet[44..52], [2, 0, 4, 0, 1, 0, 0, 0]);
         let comment = [&[1, 0, 15, 0][..], b"dropped: replay", &[0], &[0; 4]].concat();
-        assert_eq!(packet[36..], comment);
+        assert_eq!(packet[52..], comment);
         assert_eq!(writer.len(), 0);
     }
 }
