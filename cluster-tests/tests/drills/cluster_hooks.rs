@@ -3,6 +3,7 @@
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::hook::Hook;
+use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs};
 
@@ -25,21 +26,16 @@ fn whoever_serves_a_child_sa_says_so_and_standbys_say_nothing() -> Result<()> {
     let name = |n: usize| format!("m{}", n + 1);
     let said = |verb: &str, n: usize| (verb.to_owned(), name(n));
     ensure!(who(&hook.ran(1)?[0]) == said("up-client", first));
-    // Only the member that carries the packets can capture them.
-    let spi = spis.child.first().context("a child")?.0;
+    // A standby forwards a capture to the member that carries the packets.
+    let spi = format!("0x{:08x}", spis.child.first().context("a child")?.0);
     let standby = &trio.members[(first + 1) % 3];
-    let refused = standby.ctl(&[
-        "capture",
-        "--sa",
-        &format!("0x{spi:08x}"),
-        "--write",
-        "/dev/null",
-    ]);
-    let refusal = refused.err().context("it is not served there")?.to_string();
-    ensure!(
-        refusal.contains(&format!("member {} serves", name(first))),
-        "{refusal}"
-    );
+    let file = standby.dir().join("forwarded.pcapng");
+    let path = file.to_str().context("path")?;
+    let flow = trio.traffic(evergate_cluster_tests::lab::Family::V4, 10)?;
+    standby.ctl(&["capture", "--sa", &spi, "--count", "8", "--write", path])?;
+    flow.stop().has_no_duplicate()?;
+    let listed = run(&["tcpdump", "-n", "-r", path])?;
+    ensure!(listed.lines().count() == 8, "{listed}");
 
     trio.members[first].kill9()?;
     let second = trio.active(G)?;

@@ -2,7 +2,11 @@
 //! to. Requests are forwarded at most once: a request from another member is handled here or fails.
 
 use super::operations;
-use crate::{AdminError, lookup};
+use crate::{
+    AdminError,
+    capture::{self, CaptureStream},
+    lookup,
+};
 use evergate_catalog::log;
 use evergate_cluster::raft::ClusterError;
 use evergate_gateway::operations::OPERATION_TIMEOUT;
@@ -12,13 +16,15 @@ use evergate_model::{GatewayId, SaId};
 use evergate_ownership::paths::PathStatus;
 use evergate_proto::{
     admin::{
-        ChildStats, InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse, rekey_request,
+        CaptureRequest, ChildStats, InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse,
+        rekey_request,
     },
     forward::{
-        CallRequest, CountRequest, RedirectPeer, call_reply::Result as Answer, call_request::Call,
+        CallRequest, CountRequest, RedirectPeer, Refusal, call_reply::Result as Answer,
+        call_request::Call,
     },
 };
-use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, future::join_all};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     pin::pin,
@@ -97,6 +103,39 @@ pub(super) async fn redirect(
             Answer::Redirect(_) => Ok(()),
             _ => Err(unexpected_reply(&member)),
         },
+    }
+}
+
+/// Starts a capture, here or at the member that serves the SA.
+pub(super) async fn capture(
+    node: &Arc<RunningMember>,
+    request: CaptureRequest,
+) -> Result<CaptureStream, AdminError> {
+    let ServedBy::At(member) = served_by(node, capture::gateway(node, &request)?)? else {
+        return capture::begin(node, &request);
+    };
+    let cluster = &node.coordinator.cluster;
+    let begun = cluster
+        .forward_capture(&member, request, REPLY_TIMEOUT)
+        .await;
+    let begun = begun.map_err(|error| AdminError::Unavailable(error.to_string()))?;
+    let failed = move |refusal: Refusal| capture_error(&member, refusal);
+    match begun {
+        Ok(chunks) => Ok(chunks.map_err(failed).boxed()),
+        Err(refusal) => Err(failed(refusal)),
+    }
+}
+
+/// The error of a forwarded capture. A broken connection has one of several codes.
+fn capture_error(member: &str, refusal: Refusal) -> AdminError {
+    match AdminError::from(refusal) {
+        AdminError::Unsupported(_) => AdminError::Refused(format!(
+            "member {member} serves this SA: run the capture there"
+        )),
+        AdminError::Unavailable(why) | AdminError::TimedOut(why) | AdminError::Internal(why) => {
+            AdminError::Unavailable(format!("the capture at member {member} failed: {why}"))
+        }
+        refused => refused,
     }
 }
 
@@ -219,4 +258,28 @@ async fn ask(
 
 pub(super) fn unexpected_reply(member: &str) -> AdminError {
     AdminError::Internal(format!("{member} sent an unexpected response type"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tonic::Code;
+
+    #[test]
+    fn a_member_that_takes_no_forwarded_capture_is_named() {
+        let error = |code: Code| {
+            let (code, message) = (code.into(), "why".to_owned());
+            capture_error("m2", Refusal { code, message })
+        };
+        let there = "member m2 serves this SA: run the capture there";
+        assert_eq!(
+            error(Code::Unimplemented),
+            AdminError::Refused(there.into())
+        );
+        assert_eq!(error(Code::Unknown).code(), Code::Unavailable);
+        assert_eq!(
+            error(Code::ResourceExhausted).code(),
+            Code::ResourceExhausted
+        );
+    }
 }

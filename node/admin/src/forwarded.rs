@@ -1,19 +1,20 @@
 //! Handles the requests that other members [forward](crate::forward) to this member.
 
 use crate::{
-    AdminError, blocked, cluster,
+    AdminError, blocked, capture, cluster,
     doctor::{self, Doctor},
     failures, health, listing, members, operations,
 };
 use evergate_catalog::log;
-use evergate_cluster::raft::ForwardHandler;
+use evergate_cluster::raft::{CaptureHandler, ForwardHandler};
 use evergate_member::running::RunningMember;
 use evergate_proto::forward::{
-    CallReply, CallRequest, CountRequest, Counters, RedirectCommitted,
+    CallReply, CallRequest, CountRequest, Counters, RedirectCommitted, Refusal,
     call_reply::Result as Answer, call_request::Call,
 };
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::sync::Arc;
+use tokio::runtime::Handle;
 
 evergate_catalog::limits! {
     /// Child SAs whose counters a member reports to another. This many fit into one cluster
@@ -51,6 +52,28 @@ pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
         .boxed()
     });
     node.coordinator.cluster.on_forward(handler);
+    node.coordinator.cluster.on_capture(capture_handler(node));
+}
+
+/// Starts the captures that other members forward. They have entered the call in the audit log.
+fn capture_handler(node: &Arc<RunningMember>) -> CaptureHandler {
+    // The handler is called on the runtime of Raft, where the capture's task must not run.
+    let (weak, runtime) = (Arc::downgrade(node), Handle::try_current().ok());
+    Arc::new(move |from: String, request| {
+        let Some(node) = weak.upgrade().filter(|node| !node.health.has_failed()) else {
+            let why = "this member no longer serves anything";
+            return Err(Refusal::from(AdminError::Unavailable(why.into())));
+        };
+        let from = from.as_str();
+        log!(
+            RequestForwarded,
+            from,
+            "handling a request to capture, forwarded by {from}"
+        );
+        let _entered = runtime.as_ref().map(Handle::enter);
+        let chunks = capture::begin(&node, &request).map_err(Refusal::from)?;
+        Ok(chunks.map_err(Refusal::from).boxed())
+    })
 }
 
 async fn answer(

@@ -6,7 +6,7 @@ use crate::{
     acme,
     arguments::Arguments,
     audit::{self, Audited},
-    backup, blocked, blocking, capture, certificates, cluster,
+    backup, blocked, blocking, certificates, cluster,
     config::{
         self, PolicyCall,
         resources::{self, ResourceChange},
@@ -28,7 +28,6 @@ use futures::{
     stream::{self, BoxStream},
 };
 use std::sync::Arc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -259,9 +258,8 @@ impl Admin for AdminService {
     type CaptureStream = Items<CaptureChunk>;
 
     async fn capture(&self, request: Request<CaptureRequest>) -> Reply<Self::CaptureStream> {
-        let begin = |node, request| ready(capture::begin(node, &request));
-        let chunks = self.audited(request, begin).await?;
-        Ok(chunks.map(|chunks| ReceiverStream::new(chunks).err_into().boxed()))
+        let chunks = self.audited(request, forward::capture).await?;
+        Ok(chunks.map(|chunks| chunks.err_into().boxed()))
     }
 
     async fn apply_config(

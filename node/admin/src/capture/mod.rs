@@ -12,6 +12,7 @@ use evergate_model::{GatewayId, SaId};
 use evergate_proto::admin::{
     CaptureChunk, CaptureEnd, CaptureEndReason, CaptureRequest, capture_request::Target,
 };
+use futures::{StreamExt, stream::BoxStream};
 use std::{
     collections::HashSet,
     sync::Arc,
@@ -21,6 +22,7 @@ use tokio::{
     sync::mpsc,
     time::{MissedTickBehavior, interval, sleep},
 };
+use tokio_stream::wrappers::ReceiverStream;
 
 evergate_catalog::limits! {
     /// Packets of a capture. The limit is more than a person can review.
@@ -47,16 +49,16 @@ evergate_catalog::limits! {
     const FINAL_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 }
 
+/// The chunks of a capture, as its reader gets them.
+pub(crate) type CaptureStream = BoxStream<'static, Result<CaptureChunk, AdminError>>;
+
 type Chunks = mpsc::Sender<Result<CaptureChunk, AdminError>>;
 
-/// Starts a capture.
-///
-/// # Errors
-/// As `Capture` in admin.proto.
-pub(crate) fn begin(
-    node: &Arc<RunningMember>,
+/// Finds the SAs that a request names. Also returns its target, and a description for the log.
+fn resolve(
+    node: &RunningMember,
     request: &CaptureRequest,
-) -> Result<mpsc::Receiver<Result<CaptureChunk, AdminError>>, AdminError> {
+) -> Result<(CaptureScope, Target, String), AdminError> {
     let target = request
         .target
         .ok_or_else(|| AdminError::Invalid("no SA was specified".into()))?;
@@ -70,7 +72,29 @@ pub(crate) fn begin(
     };
     let scope = find_scope(node, target, &before);
     let scope = scope.ok_or_else(|| AdminError::NotFound(format!("there is no {subject}")))?;
-    served_here(node, scope.gateway)?;
+    Ok((scope, target, subject))
+}
+
+/// The gateway of the SA that a request names.
+pub(crate) fn gateway(
+    node: &RunningMember,
+    request: &CaptureRequest,
+) -> Result<GatewayId, AdminError> {
+    resolve(node, request).map(|(scope, ..)| scope.gateway)
+}
+
+/// Starts a capture of an SA that this member serves.
+///
+/// # Errors
+/// As `Capture` in admin.proto.
+pub(crate) fn begin(
+    node: &Arc<RunningMember>,
+    request: &CaptureRequest,
+) -> Result<CaptureStream, AdminError> {
+    let (scope, target, subject) = resolve(node, request)?;
+    if node.gateways.get(scope.gateway).is_none() {
+        return Err(lookup::not_served(node, scope.gateway));
+    }
     let bounds = CaptureLimits::of(request);
     let capture = node
         .gateways
@@ -108,23 +132,7 @@ pub(crate) fn begin(
             "the capture of {subject} ended: {ended}"
         );
     });
-    Ok(receiver)
-}
-
-/// Fails unless this member serves the gateway.
-fn served_here(node: &RunningMember, gateway: GatewayId) -> Result<(), AdminError> {
-    if node.gateways.get(gateway).is_some() {
-        return Ok(());
-    }
-    let owner = node
-        .replica
-        .read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
-    Err(match owner {
-        Some(member) if member != node.name => AdminError::Refused(format!(
-            "member {member} serves this SA: run the capture there"
-        )),
-        _ => lookup::not_served(node, gateway),
-    })
+    Ok(ReceiverStream::new(receiver).boxed())
 }
 
 /// Limits of a capture.
@@ -332,7 +340,7 @@ impl CaptureTask {
     fn follow(&mut self, capture: &Capture) -> Result<Option<CaptureChunk>, CaptureEndReason> {
         let scope =
             find_scope(&self.node, self.target, &self.before).ok_or(CaptureEndReason::Gone)?;
-        if served_here(&self.node, scope.gateway).is_err() {
+        if self.node.gateways.get(scope.gateway).is_none() {
             return Err(CaptureEndReason::Elsewhere);
         }
         self.before = scope.remembered();

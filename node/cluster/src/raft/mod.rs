@@ -86,8 +86,8 @@ pub use releases::Release;
 pub use renewals::{GrantHandler, RenewalSource};
 pub use state_stream::StreamError;
 pub use transport::{
-    DeathHandler, EnrolmentHandler, ForwardHandler, HandlerRefusal, LeaseHandler, RelayHandler,
-    StateStreamHandler, StepDownHandler,
+    CaptureChunks, CaptureHandler, DeathHandler, EnrolmentHandler, ForwardHandler, HandlerRefusal,
+    LeaseHandler, RelayHandler, StateStreamHandler, StepDownHandler,
 };
 pub use types::is_arbiter;
 

@@ -93,6 +93,8 @@ pub(super) enum Purpose {
     /// Forwarded operator requests, greetings and requests to join. They can be slow, so they must
     /// not use up another connection's limit on concurrent calls.
     Forward,
+    /// Forwarded captures. Slow readers fill the connection's window, which must not stall calls.
+    Capture,
     /// Packets for the member that serves their SA.
     Relay,
     /// State that is replicated outside the log.
@@ -213,6 +215,11 @@ impl MemberClients {
     /// The connection for forwarded operator requests.
     pub(super) fn for_operators(&self, node: &RaftNode) -> Stamped {
         self.stamped(self.channel(self.choose(node), Purpose::Forward))
+    }
+
+    /// The connection for forwarded captures.
+    pub(super) fn for_captures(&self, node: &RaftNode) -> Stamped {
+        self.stamped(self.channel(self.choose(node), Purpose::Capture))
     }
 
     fn stamped(&self, channel: Channel) -> Stamped {

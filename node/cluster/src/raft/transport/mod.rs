@@ -16,7 +16,7 @@ mod server;
 mod services;
 
 pub(crate) use client::MemberClients;
-pub use forward::ForwardHandler;
+pub use forward::{CaptureChunks, CaptureHandler, ForwardHandler};
 pub(crate) use listener::serve;
 pub(crate) use network::Network;
 pub(crate) use server::RpcHandler;

@@ -1,6 +1,6 @@
 //! Handlers for non-Raft calls. They can be registered long after the server starts.
 
-use super::ForwardHandler;
+use super::{CaptureHandler, ForwardHandler};
 use crate::raft::{RenewalSource, machine::SnapshotManager};
 use bytes::Bytes;
 use evergate_sync::RwLock;
@@ -85,6 +85,7 @@ pub(crate) struct Services {
     pub(crate) renewals: HandlerSlot<RenewalSource>,
     /// Handles operator requests forwarded by other members.
     pub(crate) forwarded: HandlerSlot<ForwardHandler>,
+    pub(crate) captures: HandlerSlot<CaptureHandler>,
     pub(crate) deaths: HandlerSlot<DeathHandler>,
     pub(crate) enrolments: HandlerSlot<EnrolmentHandler>,
     pub(crate) relays: HandlerSlot<RelayHandler>,
