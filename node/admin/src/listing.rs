@@ -99,7 +99,7 @@ fn relaying(node: &RunningMember) -> Option<admin::Relaying> {
     (has_relayed || is_shared).then(|| admin::Relaying {
         sent: Some(sent),
         received: Some(received),
-        child_sas: count(parts.plane.directory().map_or(0, |d| d.detours().len())),
+        child_sas: count(parts.plane.directory().map_or(0, |d| d.detour_count())),
         moved_sas: gateways.moved_sas(),
     })
 }

@@ -88,6 +88,11 @@ impl Directory {
         all
     }
 
+    /// Returns the number of [`Directory::detours`], without listing them.
+    pub fn detour_count(&self) -> usize {
+        self.arrivals.known.lock().detours.len()
+    }
+
     /// The detour of one Child SA.
     pub fn detour_of(&self, spi_in: u32) -> Option<Detour> {
         self.arrivals.known.lock().detour(spi_in)
