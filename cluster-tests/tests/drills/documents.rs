@@ -221,9 +221,13 @@ fn a_certificate_is_renewed_under_a_tunnel() -> Result<()> {
 
 #[test]
 fn systemd_accepts_the_unit() -> Result<()> {
-    ["evergate.service", "evergate-fencer.service"]
-        .into_iter()
-        .try_for_each(systemd_accepts)
+    [
+        "evergate.service",
+        "evergate-fencer.service",
+        "evergate-console.service",
+    ]
+    .into_iter()
+    .try_for_each(systemd_accepts)
 }
 
 fn systemd_accepts(name: &str) -> Result<()> {
