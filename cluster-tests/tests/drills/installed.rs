@@ -1,6 +1,6 @@
 //! The package on three hosts with systemd, and the commands of the manual as they are printed.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::host;
 use evergate_cluster_tests::flow::Flow;
 use evergate_cluster_tests::hosts::{Hosts, PASSWORD};
@@ -199,6 +199,45 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
     Ok(())
 }
 
+/// The link in the output of `evergate init` on m1 signs in once.
+fn the_link_signs_in_once(hosts: &mut Hosts, said: &str) -> Result<()> {
+    let mut words = said.split_whitespace();
+    let link = words.find_map(|word| word.split_once("/sign-in?code="));
+    let (url, code) = link.context("no sign-in link")?;
+    ensure!(url.starts_with("https://10."), "{url} is not private");
+    let sign_in = format!(
+        "curl -ksSL -b '' -o /dev/null -w '%{{http_code}} %{{url_effective}}' -d 'credential={code}' {url}/sign-in"
+    );
+    let overview = format!("200 {url}/");
+    ensure!(hosts.run("m1", &sign_in)? == overview, "the link fails");
+    ensure!(hosts.run("m1", &sign_in)? != overview, "it works twice");
+    Ok(())
+}
+
+fn the_console_has_no_privileges(hosts: &mut Hosts, name: &str) -> Result<()> {
+    let pid = "$(systemctl show --value --property MainPID evergate-console)";
+    let status = hosts.run(name, &format!("cat /proc/{pid}/status"))?;
+    ensure!(status.contains("CapBnd:\t0000000000000000"), "{status}");
+    let user = format!("-S $(ps -o uid:1= {pid}) -G $(ps -o gid:1= {pid})");
+    for path in [
+        "/etc/evergate/cluster.key",
+        "/var/lib/evergate/meta",
+        "/run/evergate/admin.sock",
+    ] {
+        let line = format!("nsenter --mount --target {pid} {user} stat {path}");
+        hosts.refuses(name, &line, "Permission denied")?;
+    }
+    Ok(())
+}
+
+fn has_no_console(hosts: &mut Hosts, name: &str) -> Result<()> {
+    let left = "pgrep -u evergate-console; systemctl is-enabled --quiet evergate-console && echo on
+        ls -d /etc/evergate/console.env /var/lib/evergate-console";
+    let left = hosts.run(name, &format!("set +e; exec 2>/dev/null; {left}; true"))?;
+    ensure!(left.is_empty(), "{name} has {left}");
+    Ok(())
+}
+
 /// Each of these leaves the host as it was.
 fn wrong_commands_are_refused(hosts: &mut Hosts) -> Result<()> {
     let taken = hosts
@@ -207,10 +246,12 @@ fn wrong_commands_are_refused(hosts: &mut Hosts) -> Result<()> {
     hosts.refuses("m2", "evergate init --standalone", "UDP port 500 is in use")?;
     drop(taken);
     let invite = "evergate ctl member invite";
-    hosts.run(
+    // A console that cannot listen is only a warning.
+    let said = hosts.run(
         "m3",
-        "evergate init --address 192.0.2.9 --listen 10.10.2.13 >other-token",
+        "evergate init --address 192.0.2.9 --listen 10.10.2.13 --console 10.10.2.13:4510 >other-token",
     )?;
+    ensure!(said.contains("the web console does not run"), "{said}");
     // The members of one cluster, at the addresses of another.
     hosts.run(
         "m3",
@@ -220,6 +261,7 @@ fn wrong_commands_are_refused(hosts: &mut Hosts) -> Result<()> {
     hosts.refuses("m2", &other, "the token is for another cluster")?;
     hosts.refuses("m3", "evergate reset", "nothing was changed")?;
     hosts.run("m3", "evergate reset --yes")?;
+    has_no_console(hosts, "m3")?;
     hosts.run("m1", &format!("{invite} --valid-for 1s"))?;
     let is_listed = |hosts: &mut Hosts| hosts.run("m1", "evergate ctl members | grep -c invited");
     until(secs(60), "the token expires", || {
@@ -288,9 +330,9 @@ fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> 
         "ip addr del 192.0.2.11/24 dev up0; ip addr add 192.0.2.2/24 dev up0",
     )?;
     hosts.run("m1", "ip addr add 10.10.2.1/24 dev in0")?;
-    for heading in ["Start the gateway", "Add the tunnel"] {
-        hosts.follow("m1", "start/first-tunnel.md", heading)?;
-    }
+    let said = hosts.follow("m1", "start/first-tunnel.md", "Start the gateway")?;
+    the_link_signs_in_once(&mut hosts, &said)?;
+    hosts.follow("m1", "start/first-tunnel.md", "Add the tunnel")?;
     let branch = Branch::connect(&hosts)?;
     hosts.follow("m1", "start/first-tunnel.md", "Look at it")?;
     hosts.run("m1", "ip addr add 192.0.2.11/24 dev up0")?;
@@ -299,7 +341,9 @@ fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> 
 
     wrong_commands_are_refused(&mut hosts)?;
     an_interrupted_join_is_repeated(&mut hosts)?;
+    the_console_has_no_privileges(&mut hosts, "m2")?;
     hosts.follow("", MEMBERS, "Adding an arbiter")?;
+    has_no_console(&mut hosts, "m3")?;
     hosts.run("m3", "! grep -rl 'PRIVATE KEY' /etc/evergate | grep -v member.key && [ ! -e /etc/evergate/cluster.key ]")?;
     is_well(&mut hosts, "m1")?;
     hosts.run("m1", "evergate ctl move default m1")?;
@@ -327,6 +371,7 @@ fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> 
     branch.has_its_tunnel()?;
     hosts.follow("m2", "start/install.md", "Removing")?;
     ensure!(hosts.run("m2", kernel)? == untouched, "something is left");
+    has_no_console(&mut hosts, "m2")?;
     drop(branch);
     hosts.finish();
     Ok(())

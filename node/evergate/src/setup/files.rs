@@ -22,6 +22,10 @@ pub(super) const CLUSTER: &str = "/etc/evergate/cluster";
 pub(super) const STATE: &str = "/var/lib/evergate";
 /// The kernel's settings.
 pub(super) const SYSCTL: &str = "/etc/sysctl.d/60-evergate.conf";
+/// The environment of the console's service.
+pub(super) const CONSOLE_SETTINGS: &str = "/etc/evergate/console.env";
+/// The console's own certificate and key.
+pub(super) const CONSOLE_STATE: &str = "/var/lib/evergate-console";
 /// The request of a command that has not finished.
 pub(super) const PENDING: &str = "/etc/evergate/setup-pending";
 

@@ -1,8 +1,8 @@
 //! `evergate init` and `evergate grow`: the first member of a cluster, or a standalone one.
 
 use super::{
-    HostArgs,
-    files::{self, CLUSTER, CLUSTER_KEY, Pending, WRITTEN},
+    HostArgs, console,
+    files::{self, CLUSTER, CLUSTER_KEY, CONSOLE_SETTINGS, Pending, WRITTEN},
     invite_next_host, member_name,
     network::{self, CLUSTER_PORT, Networks},
     say, service, templates,
@@ -63,6 +63,13 @@ struct GatewayArgs {
     shared: bool,
 }
 
+impl GatewayArgs {
+    /// All addresses that move between members.
+    fn moving(&self) -> Vec<IpAddr> {
+        [&self.address[..], &self.inner].concat()
+    }
+}
+
 /// The addresses of a cluster that is about to be founded.
 struct Founding {
     outer: Vec<IpNet>,
@@ -81,7 +88,7 @@ impl Founding {
             };
             all.iter().map(place).collect()
         };
-        let all = [&gateway.address[..], &gateway.inner].concat();
+        let all = gateway.moving();
         ensure!(
             BTreeSet::from_iter(&all).len() == all.len(),
             "an address is given twice"
@@ -138,6 +145,7 @@ pub(crate) fn init(mut arguments: InitArgs) -> anyhow::Result<()> {
         arguments.gateway = ask(&networks, arguments.gateway.inner)?;
     }
     let InitArgs { gateway, host, .. } = &arguments;
+    host.web.check(&gateway.moving())?;
     let pending = Pending::lock(format!("init {name} {gateway:?} {:?}", host.listen))?;
     if host.starts() {
         service::check_installed()?;
@@ -163,11 +171,14 @@ pub(crate) fn init(mut arguments: InitArgs) -> anyhow::Result<()> {
         };
         files::write_config(&(templates::member(&name) + &tables))?;
     }
-    start(pending, &name, gateway, host)
+    start(pending, &name, gateway, host, true)
 }
 
 /// Makes the standalone member of this host the first member of a cluster.
 pub(crate) fn grow(GrowArgs { gateway, host }: &GrowArgs) -> anyhow::Result<()> {
+    host.web.check(&gateway.moving())?;
+    // A host that has had no console gets none unasked.
+    let has_console = host.web.is_given() || Path::new(CONSOLE_SETTINGS).exists();
     let pending = Pending::lock(format!("grow {gateway:?} {:?}", host.listen))?;
     let config = evergate_config::load(Path::new(DEFAULT_CONFIG));
     let config =
@@ -180,7 +191,7 @@ pub(crate) fn grow(GrowArgs { gateway, host }: &GrowArgs) -> anyhow::Result<()> 
             pending.is_repeated(),
             "this member is part of a cluster already: `evergate ctl member invite` adds another"
         );
-        return start(pending, &member.name, gateway, host);
+        return start(pending, &member.name, gateway, host, has_console);
     }
     let name = member_name(Some(&member.name)).context("rename the member in its configuration")?;
     ensure!(
@@ -196,7 +207,7 @@ pub(crate) fn grow(GrowArgs { gateway, host }: &GrowArgs) -> anyhow::Result<()> 
     let text = fs::read_to_string(DEFAULT_CONFIG).context(DEFAULT_CONFIG)?;
     let text = zeroize::Zeroizing::new(text + &founding.write(&name)?);
     files::write_config(&text)?;
-    start(pending, &name, gateway, host)
+    start(pending, &name, gateway, host, has_console)
 }
 
 /// Takes the gateway's addresses from a host that has had them as its own.
@@ -218,7 +229,12 @@ fn start(
     name: &str,
     gateway: &GatewayArgs,
     host: &HostArgs,
+    has_console: bool,
 ) -> anyhow::Result<()> {
+    let set_up_console = || match has_console {
+        true => console::set_up(host, name, &gateway.moving()),
+        false => None,
+    };
     if !host.starts() {
         let networks = Networks::of_host()?;
         let moving = gateway.address.iter().chain(&gateway.inner);
@@ -228,23 +244,26 @@ fn start(
             ));
         }
         service::say_not_started();
+        set_up_console();
         return pending.finish();
     }
     service::stop()?;
     release_addresses(gateway)?;
     let started = service::start(service::member_serves);
     started.context("the member has not started; correct the cause, and run this command again")?;
-    pending.finish()?;
-    let Some(address) = gateway.address.first() else {
-        say(&format!(
-            "{name} serves this host's addresses. `evergate ctl site add` adds a tunnel."
-        ));
-        return Ok(());
-    };
+    let address = gateway.address.first();
+    let served = address.map_or_else(|| "this host's addresses".to_owned(), IpAddr::to_string);
     say(&format!(
-        "{name} serves {address}. `evergate ctl site add` adds a tunnel."
+        "{name} serves {served}. `evergate ctl site add` adds a tunnel."
     ));
-    invite_next_host()
+    if let Some(url) = set_up_console() {
+        console::invite_operator(&url);
+    }
+    pending.finish()?;
+    match address {
+        Some(_) => invite_next_host(),
+        None => Ok(()),
+    }
 }
 
 /// Asks for the gateway's addresses at the terminal.

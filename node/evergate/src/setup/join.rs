@@ -1,7 +1,7 @@
 //! `evergate join`: a further member or an arbiter, from nothing but a token.
 
 use super::{
-    HostArgs, block_on,
+    HostArgs, block_on, console,
     files::{self, CLUSTER_KEY, Pending, WRITTEN},
     invite_next_host, member_name,
     network::{self, CLUSTER_PORT, Networks},
@@ -71,6 +71,11 @@ pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
         host,
         ..
     } = &applicant;
+    ensure!(
+        !(*is_arbiter && host.web.is_given()),
+        "an arbiter has no web console: leave --console out"
+    );
+    host.web.check(&[])?;
     let token = applicant.invitation.token.digest();
     let pending = Pending::lock(format!(
         "join {name} {is_arbiter} {:?} {token:?}",
@@ -86,6 +91,9 @@ pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     }
     if !host.starts() {
         service::say_not_started();
+        if !is_arbiter {
+            console::set_up(host, name, &[]);
+        }
         return pending.finish();
     }
     let started = service::start(match is_arbiter {
@@ -95,6 +103,9 @@ pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     started.context(
         "the member has not joined. The members must be able to connect to it; correct the cause, and run this command again",
     )?;
+    if !is_arbiter {
+        console::set_up(host, name, &[]);
+    }
     pending.finish()?;
     match is_arbiter {
         true => say(&format!("{name} has joined as an arbiter.")),

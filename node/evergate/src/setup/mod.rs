@@ -5,6 +5,7 @@
 //! ([`files::Pending`]), writes the configuration as the last file, starts the service, and deletes
 //! the note. After an interruption at any point the same command can be run again.
 
+mod console;
 mod files;
 pub(crate) mod init;
 pub(crate) mod join;
@@ -27,6 +28,8 @@ struct HostArgs {
     /// Only write the files; without systemd this is the default
     #[arg(long)]
     no_start: bool,
+    #[command(flatten)]
+    web: console::ConsoleChoice,
 }
 
 impl HostArgs {

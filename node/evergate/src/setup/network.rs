@@ -21,6 +21,9 @@ pub(super) const CLUSTER_PORT: u16 = 4510;
 /// The UDP ports of IKE.
 const IKE_PORTS: [u16; 2] = [500, 4500];
 
+/// How the names of interfaces begin that lead only to tunnels, containers or virtual machines.
+const INTERNAL_INTERFACES: [&str; 6] = ["evergate", "docker", "br-", "podman", "cni", "virbr"];
+
 /// Parses an address with or without a port.
 pub(super) fn endpoint(text: &str) -> Result<SocketAddr, AddrParseError> {
     let without_port = |_| Ok(SocketAddr::new(text.parse()?, CLUSTER_PORT));
@@ -32,6 +35,14 @@ pub(super) fn address(text: &str) -> Result<IpAddr, AddrParseError> {
     text.parse()
         .map(|net: IpNet| net.addr())
         .or_else(|_| text.parse())
+}
+
+/// Whether an address is not routed on the Internet (RFC 1918, RFC 4193).
+pub(super) fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_private(),
+        IpAddr::V6(address) => address.is_unique_local(),
+    }
 }
 
 /// The host's addresses that other hosts can reach, with their interfaces.
@@ -56,6 +67,14 @@ impl Networks {
 
     pub(super) fn has(&self, address: IpAddr) -> bool {
         self.0.iter().any(|(_, net)| net.addr() == address)
+    }
+
+    /// The first private IPv4 address. An IPv6 address may be a temporary one.
+    pub(super) fn private_address(&self) -> Option<IpAddr> {
+        let is_internal = |name: &str| INTERNAL_INTERFACES.iter().any(|i| name.starts_with(*i));
+        let external = self.0.iter().filter(|(name, _)| !is_internal(name));
+        let mut addresses = external.map(|(_, net)| net.addr());
+        addresses.find(|address| address.is_ipv4() && is_private(*address))
     }
 
     /// Another address of this host in the same network, with its interface.
@@ -149,6 +168,7 @@ mod tests {
             let placed = networks.place(address(text).unwrap());
             placed.map_or_else(|error| error.to_string(), |net| net.to_string())
         };
+        assert_eq!(networks.private_address(), address("10.0.0.11").ok());
         assert_eq!(place("192.0.2.2"), "192.0.2.2/24");
         assert_eq!(place("10.1.0.1/24"), "10.1.0.1/16");
         assert!(place("192.0.2.255").contains("last address of 192.0.2.0/24"));

@@ -1,7 +1,7 @@
 //! `evergate reset`: makes a host ready for `evergate init` or `evergate join` again.
 
 use super::{
-    files::{self, PENDING, Pending, STATE, WRITTEN},
+    files::{self, CONSOLE_SETTINGS, CONSOLE_STATE, PENDING, Pending, STATE, WRITTEN},
     say, service,
 };
 use crate::{ctl, run::DEFAULT_CONFIG};
@@ -16,11 +16,13 @@ pub(crate) struct ResetArgs {
     yes: bool,
 }
 
-/// Stops the member, and deletes what `init` or `join` has written and the member has stored.
+/// Stops the member and its console, and deletes their files and their state.
 pub(crate) fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
     let _lock = Pending::lock("reset".to_owned())?;
     let has_state = std::fs::read_dir(STATE).is_ok_and(|mut all| all.next().is_some());
-    let written = WRITTEN.into_iter().chain([PENDING]);
+    let written = WRITTEN
+        .into_iter()
+        .chain([PENDING, CONSOLE_SETTINGS, CONSOLE_STATE]);
     let written: Vec<&str> = written.filter(|path| Path::new(path).exists()).collect();
     let all = [&written[..], has_state.then_some(STATE).as_slice()].concat();
     if all.is_empty() {
@@ -33,6 +35,7 @@ pub(crate) fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
             "nothing was changed. With --yes, the member is stopped, and these are deleted: {all}. Backups need the cluster key. If the cluster lives on, first run `evergate ctl member remove NAME` there"
         );
     }
+    service::stop_console()?;
     service::stop()?;
     ensure!(
         ctl::output_of(&["status"]).is_err(),

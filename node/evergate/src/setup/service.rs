@@ -1,4 +1,4 @@
-//! Starts and stops the member's systemd service.
+//! Starts and stops the systemd services of the member and of its console.
 
 use super::say;
 use crate::{ctl, service_manager::ARBITER_HAS_LEADER};
@@ -11,6 +11,7 @@ use std::{
 };
 
 const UNIT: &str = "evergate.service";
+const CONSOLE_UNIT: &str = "evergate-console.service";
 
 /// Time that a new member gets to catch up with its cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -23,8 +24,8 @@ pub(super) fn has_systemd() -> bool {
     Path::new("/run/systemd/system").is_dir()
 }
 
-fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
-    let done = Command::new("systemctl").args(arguments).arg(UNIT).output();
+fn systemctl(unit: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let done = Command::new("systemctl").args(arguments).arg(unit).output();
     let done = done.context("cannot run systemctl")?;
     let said = String::from_utf8_lossy(&done.stderr);
     ensure!(
@@ -36,9 +37,9 @@ fn systemctl(arguments: &[&str]) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&done.stdout).trim().to_owned())
 }
 
-/// A property of the unit.
+/// A property of the member's unit.
 fn property(name: &str) -> anyhow::Result<String> {
-    systemctl(&["show", "--value", "--property", name])
+    systemctl(UNIT, &["show", "--value", "--property", name])
 }
 
 fn is_running() -> bool {
@@ -56,10 +57,30 @@ pub(super) fn check_installed() -> anyhow::Result<()> {
 
 /// Stops the member, if there is a service.
 pub(super) fn stop() -> anyhow::Result<()> {
-    match has_systemd() && check_installed().is_ok() {
-        true => systemctl(&["disable", "--now"]).map(drop),
+    disable(UNIT)
+}
+
+/// Stops the console, if there is a service.
+pub(super) fn stop_console() -> anyhow::Result<()> {
+    disable(CONSOLE_UNIT)
+}
+
+fn disable(unit: &str) -> anyhow::Result<()> {
+    let state = || systemctl(unit, &["show", "--value", "--property", "LoadState"]);
+    match has_systemd() && state().is_ok_and(|state| state == "loaded") {
+        true => systemctl(unit, &["disable", "--now"]).map(drop),
         false => Ok(()),
     }
+}
+
+/// Starts the console, now and at every boot. An error has the end of the console's log.
+pub(super) fn start_console() -> anyhow::Result<()> {
+    let started = systemctl(CONSOLE_UNIT, &["enable", "--now", "--quiet"]);
+    started.map(drop).map_err(|error| {
+        // It would be started again for ever.
+        drop(stop_console());
+        anyhow!("{error:#}\n{}", last_lines(CONSOLE_UNIT))
+    })
 }
 
 /// Starts the member, now and at every boot, and repeats `is_ready` until it succeeds. Each call of
@@ -67,7 +88,7 @@ pub(super) fn stop() -> anyhow::Result<()> {
 pub(super) fn start(is_ready: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
     let began = Instant::now();
     let started = || {
-        systemctl(&["enable", "--now", "--quiet"])?;
+        systemctl(UNIT, &["enable", "--now", "--quiet"])?;
         loop {
             let Err(error) = is_ready() else {
                 return Ok(());
@@ -79,7 +100,7 @@ pub(super) fn start(is_ready: impl Fn() -> anyhow::Result<()>) -> anyhow::Result
         }
     };
     started().map_err(|error| {
-        let error = anyhow!("{error:#}\n{}", last_lines());
+        let error = anyhow!("{error:#}\n{}", last_lines(UNIT));
         // A member that fails would be started again for ever. One that runs may have a vote.
         if !is_running() {
             drop(stop());
@@ -108,10 +129,10 @@ pub(super) fn say_not_started() {
     );
 }
 
-fn last_lines() -> String {
+fn last_lines(unit: &str) -> String {
     let arguments = [
         "--unit",
-        UNIT,
+        unit,
         "--lines",
         "8",
         "--output",
@@ -121,5 +142,5 @@ fn last_lines() -> String {
     let journal = Command::new("journalctl").args(arguments).output();
     let lines = journal.map(|done| done.stdout).unwrap_or_default();
     let lines = String::from_utf8_lossy(&lines);
-    format!("The log of {UNIT} ends with:\n{}", lines.trim_end())
+    format!("The log of {unit} ends with:\n{}", lines.trim_end())
 }
