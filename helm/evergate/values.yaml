@@ -75,6 +75,28 @@ admin:
     loadBalancerSourceRanges: []
     annotations: {}
 
+# The web console, a container in each member's pod: see docs/how-to/console.md. A change of
+# `enabled`, of `service.enabled` or of the Secret's name restarts the members one by one.
+console:
+  enabled: true
+  # Without the Service NAME-console, it listens on 127.0.0.1, for `kubectl port-forward`. With the
+  # Service and the host's network, it listens on the node's address instead.
+  service:
+    enabled: false
+    type: ClusterIP
+    loadBalancerSourceRanges: []
+    annotations: {}
+  # Without these, each pod makes a self-signed certificate when it starts.
+  tls:
+    # A Secret of the type kubernetes.io/tls.
+    secretName: ""
+    # An issuer of cert-manager that fills this Secret, and the names to certify.
+    issuerRef: {}
+    dnsNames: []
+  # At a memory limit the kernel kills the whole container, and the pod is unready until it is back.
+  resources:
+    requests: {cpu: 20m, memory: 128Mi}
+
 log:
   # A level, or a filter such as info,evergate=debug.
   level: info
@@ -155,6 +177,9 @@ networkPolicy:
   # Who may call the admin API, likewise. Callers outside of the cluster need an ipBlock.
   adminFrom:
     - namespaceSelector: {}
+  # Who may reach the console's Service, likewise.
+  consoleFrom:
+    - namespaceSelector: {}
   # Who may send RADIUS Disconnect and CoA requests, likewise, and the dae_port of the policy.
   daeFrom: []
   daePort: 3799
@@ -183,6 +208,7 @@ ports:
   cluster: 4510
   health: 4511
   admin: 4512
+  console: 8443
   metrics: 9451
   controllerMetrics: 9452
 

@@ -107,7 +107,8 @@ class Release:
         return get("pod", pod)["spec"]["nodeName"]
 
     def pid(self, pod):
-        status = get("pod", pod)["status"]["containerStatuses"][0]
+        statuses = get("pod", pod)["status"]["containerStatuses"]
+        (status,) = (status for status in statuses if status["name"] == "member")
         return cluster.main_process(status["containerID"])
 
     def ctl(self, pod, *arguments):

@@ -12,6 +12,10 @@ children.net = { local_ts = ["10.10.2.0/24"], remote_ts = ["10.10.1.0/24"] }
 secret_file = "secrets/branch/psk"
 """
 MONITORED = {"enabled": True, "labels": {"release": "prometheus"}}
+CONSOLE = {
+    "service": {"enabled": True, "type": "LoadBalancer", "annotations": {"a": "1"}},
+    "tls": {"secretName": "web", "issuerRef": {"name": "ours"}, "dnsNames": ["vpn.example"]},
+}
 KERNEL = {"config": {"dataplane": {"kind": "xfrm"}}}
 
 
@@ -24,11 +28,12 @@ GOOD = [
     (SERVICE, {}),
     (SERVICE, KERNEL | {"service": {"shared": False}}),
     (EXTERNAL, {}),
-    (HOST, {"replicas": 1, "admin": {"enabled": True}}),
+    (HOST, {"replicas": 1, "admin": {"enabled": True}, "console": {"enabled": False}}),
     (
         SERVICE,
         {
             "replicas": 2,
+            "console": CONSOLE,
             "fullnameOverride": "a" * 44,
             "arbiter": {"nodeSelector": {"site": "c"}, "tolerations": [{"operator": "Exists"}]},
             "certificates": {"provider": "cert-manager"},
@@ -129,6 +134,8 @@ BAD = [
     (SERVICE, gateway("members", outer=["198.51.100.2"]), "Rename the gateway"),
     (SERVICE, gateway("admin", outer=["198.51.100.2"]), "Rename the gateway"),
     (SERVICE, gateway("mbgo", outer=["198.51.100.2"]), "Set portOffset"),
+    (SERVICE, gateway("console", outer=["198.51.100.2"]) | {"console": CONSOLE}, "Rename the"),
+    (HOST, {"console": {"tls": {"issuerRef": {"name": "ours"}}}}, "Set console.tls.dnsNames"),
     (SERVICE, KERNEL, "Set service.shared to false"),
     (HOST, {"mode": "external"}, "Set external.hook"),
     (EXTERNAL, {"external": {"image": ""}}, "The hook needs an interpreter"),

@@ -79,6 +79,7 @@
 {{- end -}}
 
 {{- include "evergate.checkGateways" . -}}
+{{- if include "evergate.hasConsole" . }}{{ include "evergate.checkConsole" . }}{{ end -}}
 {{- end }}
 
 {{- define "evergate.checkGateways" -}}

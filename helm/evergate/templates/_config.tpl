@@ -23,6 +23,10 @@
 {{- $ports := append ($tables.dataplane.management_ports | default list) (int .Values.ports.controllerMetrics) -}}
 {{- $_ := set $tables.dataplane "management_ports" $ports -}}
 {{- end -}}
+{{- if include "evergate.hasConsoleService" . -}}
+{{- $ports := append ($tables.dataplane.management_ports | default list) (int .Values.ports.console) -}}
+{{- $_ := set $tables.dataplane "management_ports" $ports -}}
+{{- end -}}
 {{- /* toToml would write every number as a fraction. These values are the same in JSON. */ -}}
 {{- range $table, $keys := $tables }}
 {{- if $keys }}

@@ -86,7 +86,7 @@
 - name: member
   image: {{ include "evergate.image" . | quote }}
   imagePullPolicy: {{ .Values.image.pullPolicy }}
-  command: [evergate, run, --config=/run/evergate/evergate.toml, --log-format={{ .Values.log.format }}]
+  command: [evergate, run, --config=/run/evergate/evergate.toml, --log-format={{ .Values.log.format }}{{ if include "evergate.hasConsole" . }}, --console=/run/evergate-console/api.sock{{ end }}]
   env:
     - name: EVERGATE_LOG
       value: {{ .Values.log.level | quote }}
@@ -133,6 +133,9 @@
     - {name: member-keys, mountPath: /etc/evergate/member.key, subPathExpr: $(POD_NAME).key, readOnly: true}
     {{- if .Values.fencer.enabled }}
     - {name: fencer, mountPath: /run/evergate-fencer}
+    {{- end }}
+    {{- if include "evergate.hasConsole" . }}
+    - {name: console-socket, mountPath: /run/evergate-console}
     {{- end }}
     {{- if not .Values.tunResource }}
     - {name: tun, mountPath: /dev/net/tun}

@@ -27,6 +27,11 @@ spec:
         - {protocol: TCP, port: {{ .Values.ports.admin }}}
       from: {{ toJson .Values.networkPolicy.adminFrom }}
     {{- end }}
+    {{- if and (include "evergate.hasConsoleService" .) .Values.networkPolicy.consoleFrom }}
+    - ports:
+        - {protocol: TCP, port: {{ .Values.ports.console }}}
+      from: {{ toJson .Values.networkPolicy.consoleFrom }}
+    {{- end }}
     {{- with .Values.networkPolicy.daeFrom }}
     - ports:
         - {protocol: UDP, port: {{ $.Values.networkPolicy.daePort }}}

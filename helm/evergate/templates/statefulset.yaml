@@ -54,11 +54,17 @@ spec:
         {{- end }}
       containers:
         {{- include "evergate.memberContainer" . | nindent 8 }}
+        {{- if include "evergate.hasConsole" . }}
+        {{- include "evergate.consoleContainer" . | nindent 8 }}
+        {{- end }}
       volumes:
         {{- include "evergate.volumes" . | nindent 8 }}
         {{- if .Values.fencer.enabled }}
         - name: fencer
           emptyDir: {medium: Memory, sizeLimit: 1Mi}
+        {{- end }}
+        {{- if include "evergate.hasConsole" . }}
+        {{- include "evergate.consoleVolumes" . | nindent 8 }}
         {{- end }}
         {{- if not .Values.tunResource }}
         - name: tun

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use std::{
-    fs,
+    env, fs,
     io::Write,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
@@ -51,6 +51,17 @@ impl RunDirectory {
     pub(crate) fn policy(&self) -> PathBuf {
         self.path.join("policy")
     }
+}
+
+/// Copies `evergate`. The image's own file has capabilities, and the kernel refuses to run it in a
+/// container that has none. A copy has no file capabilities.
+pub(crate) fn copy_program(copy: &Path) -> anyhow::Result<()> {
+    let original = env::current_exe()?.with_file_name("evergate");
+    // The copy for an earlier run.
+    let _ = fs::remove_file(copy);
+    fs::copy(&original, copy)
+        .map(drop)
+        .with_context(|| format!("cannot copy {} to {}", original.display(), copy.display()))
 }
 
 /// Replaces a file in one step by one that only its owner can read, and creates its directory.

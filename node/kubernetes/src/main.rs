@@ -5,6 +5,7 @@
 //! hangs cannot touch a tunnel.
 
 mod api;
+mod console;
 mod controller;
 mod credentials;
 mod exposure;
@@ -43,6 +44,8 @@ enum Command {
     Prepare(membership::prepare::MemberSetup),
     /// Keep members, policy and endpoints in line with the objects of the release
     Controller(controller::ControllerArgs),
+    /// Run this pod's web console, and start it again whenever it ends
+    Console(console::ConsoleArgs),
     /// Drain this pod's member, or remove it if the cluster shrinks
     Stop(files::RunDirectory),
     /// Start, probe or stop the arbiter of a release with two replicas
@@ -76,6 +79,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         Command::Credentials(arguments) => credentials::run(arguments).await,
         Command::Prepare(arguments) => membership::prepare::run(arguments).await,
         Command::Controller(arguments) => controller::run(arguments).await,
+        Command::Console(arguments) => console::run(arguments).await,
         Command::Stop(directory) => membership::stop::request(&directory).await,
         Command::Arbiter(command) => membership::arbiter::run(command).await,
         Command::Crds => Ok(io::stdout().write_all(resources::definitions()?.as_bytes())?),

@@ -10,13 +10,12 @@ use super::{
 };
 use crate::{
     api::{ApiError, ApiServer},
+    files::copy_program,
     release::PAIR,
 };
 use anyhow::{Context, ensure};
 use k8s_openapi::api::apps::v1::StatefulSet;
-use std::{
-    env, ffi::OsString, fs, os::unix::process::CommandExt, process::Command, time::Duration,
-};
+use std::{ffi::OsString, os::unix::process::CommandExt, process::Command, time::Duration};
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::{sleep, timeout},
@@ -52,10 +51,8 @@ pub(crate) async fn run(command: ArbiterCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Replaces this process by a copy of `evergate`. The image's own file has capabilities, and the
-/// kernel refuses to run it in a container that has none. A copy has no file capabilities.
+/// Replaces this process by a copy of `evergate`.
 async fn start(setup: MemberSetup, arguments: Vec<OsString>) -> anyhow::Result<()> {
-    let original = env::current_exe()?.with_file_name("evergate");
     let copy = setup.directory.program();
     // The first process of a container ignores a signal for which it has no handler.
     let mut terminate = signal(SignalKind::terminate())?;
@@ -63,10 +60,7 @@ async fn start(setup: MemberSetup, arguments: Vec<OsString>) -> anyhow::Result<(
         prepared = prepare::run(setup) => prepared?,
         _ = terminate.recv() => return Ok(()),
     }
-    // The copy of an earlier run of this container.
-    let _ = fs::remove_file(&copy);
-    fs::copy(&original, &copy)
-        .with_context(|| format!("cannot copy {} to {}", original.display(), copy.display()))?;
+    copy_program(&copy)?;
     let error = Command::new(&copy).args(arguments).exec();
     Err(error).with_context(|| format!("cannot run {}", copy.display()))
 }
