@@ -11,10 +11,12 @@
 //! traffic between protected hosts can only arrive through a tunnel.
 
 pub mod bgp;
+pub mod browser;
 pub mod capture;
 pub mod cluster;
 pub mod collector;
 pub mod connection;
+pub mod console;
 pub mod crowd;
 pub mod death;
 pub mod decrypt;

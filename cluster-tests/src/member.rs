@@ -65,6 +65,12 @@ pub const FENCER: &str = "EVERGATE_FENCER";
 /// The environment of a member with the fencer that it has by default.
 pub const WITH_FENCER: (&str, &str) = (FENCER, "child");
 
+/// An environment variable that runs a member with `--console`.
+pub const WITH_CONSOLE: (&str, &str) = ("EVERGATE_DRILL_CONSOLE", "yes");
+
+/// The name of a member's socket for the console.
+pub(crate) const CONSOLE_SOCKET: &str = "console.sock";
+
 /// Environment variable that, if present, runs a member with `--restart`.
 pub const RESTARTED: &str = "EVERGATE_DRILL_RESTARTED";
 
@@ -211,6 +217,10 @@ impl Member {
         command.extend([&program, "run", "--config", &config]);
         if env.iter().any(|(name, _)| *name == RESTARTED) {
             command.push("--restart");
+        }
+        let console = self.path(CONSOLE_SOCKET)?;
+        if env.contains(&WITH_CONSOLE) {
+            command.extend(["--console", &console]);
         }
         let fencer = std::env::var(FENCER).unwrap_or_else(|_| "off".to_owned());
         let mut all = vec![
