@@ -53,6 +53,7 @@ mod cluster_unique;
 mod cluster_upgrade;
 mod cluster_volume;
 mod cluster_window;
+mod console;
 mod datagrams;
 mod decryption;
 mod devices;

@@ -3,8 +3,10 @@
 use super::people::{USERS, apply, ctl};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Gateway, Trio, host};
-use evergate_cluster_tests::lab::{Lab, PROTECTED};
-use evergate_cluster_tests::member::Member;
+use evergate_cluster_tests::connection::Connection;
+use evergate_cluster_tests::console::{Console, PORT};
+use evergate_cluster_tests::lab::{Family, GATEWAY_INSIDE, Lab, PROTECTED};
+use evergate_cluster_tests::member::{Member, WITH_CONSOLE};
 use evergate_cluster_tests::pebble::Pebble;
 use evergate_cluster_tests::pings::Pings;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
@@ -126,5 +128,32 @@ fn a_successor_completes_the_renewal_under_a_tunnel() -> Result<()> {
     pings.run(5, secs(10))?;
     Spis::of(&early.sas()?).are_still(&before)?;
     trio.lab.passed();
+    Ok(())
+}
+
+#[test]
+fn the_console_of_a_standalone_member_presents_its_certificate() -> Result<()> {
+    let mut lab = Lab::new(1500)?;
+    let ca = Pebble::start(&mut lab, 5, secs(3600))?;
+    let connections = [Connection::peer(1, Family::V4).mirrored()];
+    let member = Member::start_with(&lab, "gw", &connections, &[], &[WITH_CONSOLE])?;
+    let address = GATEWAY_INSIDE[0];
+    let _console = Console::start(&lab, "gw", &member, address)?;
+    let create = format!(
+        "set acme console --create names=console.example accept_terms=true directory={} cacert={}",
+        ca.directory,
+        ca.tls_root.display()
+    );
+    run(&member, &create)?;
+    let fetch = format!(
+        "curl -sS --fail --noproxy * --cacert {} --resolve console.example:{PORT}:{address} \
+         https://console.example:{PORT}/sign-in",
+        ca.root.display()
+    );
+    until(secs(30), "the console has the CA's certificate", || {
+        lab.exec("host", &Vec::from_iter(fetch.split(' ')))?;
+        Ok(true)
+    })?;
+    lab.passed();
     Ok(())
 }

@@ -30,7 +30,8 @@ const DOCTESTS: &str = "doctests";
 
 /// Timing-sensitive drills, whose members use the default leases. They run one per CPU, with only
 /// low-priority tasks alongside.
-const TIMED: [&str; 11] = [
+const TIMED: [&str; 12] = [
+    "console::",
     "cluster_faults::",
     "cluster_holdover::",
     "cluster_arbiter::",

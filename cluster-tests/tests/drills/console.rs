@@ -1,0 +1,342 @@
+//! The web console of a cluster with default settings, in a browser and by plain HTTPS.
+
+mod tour;
+
+use anyhow::{Context, ensure};
+use evergate_cluster_tests::browser::Browser;
+use evergate_cluster_tests::cluster::{MEMBERS, Trio};
+use evergate_cluster_tests::connection::{Connection, SECRET};
+use evergate_cluster_tests::console::{Client, Console};
+use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::lab::{Family, PROTECTED};
+use evergate_cluster_tests::member::{Member, WITH_CONSOLE, WITH_FENCER};
+use evergate_cluster_tests::sa::{Endpoint, Spis};
+use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
+use evergate_cluster_tests::{Result, millis, secs, until};
+use serde_json::Value;
+use tour::Tour;
+
+const G: &str = "g1";
+
+/// The identity of the peer. A page that took it for markup would have an element with the ID `x`.
+const MARKUP: &str = "<b id=x>.test";
+
+/// Starts a cluster that accepts the peer under the identity [`MARKUP`].
+fn start() -> Result<Trio> {
+    let mut trio = Trio::with_defaults()?;
+    for member in &trio.members {
+        member.reconfigure("\"peer1.test\"", "\"*.test\"")?;
+    }
+    trio.peer.load(&[Connection {
+        local_id: format!("fqdn:{MARKUP}"),
+        by_default: true,
+        ..Connection::peer(1, Family::V4)
+    }])?;
+    trio.start_members(&[WITH_CONSOLE, WITH_FENCER])?;
+    Ok(trio)
+}
+
+/// Brings the peer's tunnel up, and returns the path of its page.
+fn connect(trio: &mut Trio) -> Result<String> {
+    let spis = trio.up(G)?;
+    let (_, ours) = spis.ike.first().context("no IKE SA")?;
+    Ok(format!("/tunnels/{ours:016x}"))
+}
+
+/// Opens a sign-in link, and presses its button.
+fn sign_in(browser: &Browser, link: &str) -> Result<()> {
+    browser.open(link)?;
+    browser.click("Sign in")?;
+    browser.wait_for("button", "Sign out").map(drop)
+}
+
+/// Adds peer 3 by the form, at first with a mistake, and returns the settings for its strongSwan.
+fn add_site(tour: &mut Tour<'_>) -> Result<String> {
+    let browser = tour.browser;
+    tour.open("/sites/new")?;
+    browser.select("Other end", "strongSwan")?;
+    for (label, text) in [
+        ("Name", "branch"),
+        ("Peer address", "192.0.2.3"),
+        ("Networks behind the peer", "10.10.300.0/24"),
+        ("Networks on this side", "10.10.2.0/24"),
+        ("Our public address", "192.0.2.2"),
+    ] {
+        browser.fill(label, text)?;
+    }
+    browser.click("Review")?;
+    browser.wait_for("[aria-invalid=true]", "")?;
+    let values = |css: &str| {
+        browser.script(&format!(
+            "return [...document.querySelectorAll('{css}')].map(field => field.value).join(' ')"
+        ))
+    };
+    let (marked, all) = (values("[aria-invalid=true]")?, values("main input")?);
+    ensure!(marked == "10.10.300.0/24", "marked: {marked}");
+    let is_kept = |text: &str| all.to_string().contains(text);
+    ensure!(is_kept("branch") && is_kept("192.0.2.3"), "kept: {all}");
+    tour.inspect_refusal("site-wrong")?;
+
+    browser.fill("Networks behind the peer", "10.10.3.0/24")?;
+    browser.click("Review")?;
+    browser.wait_for("main button", "Apply")?;
+    browser.wait_for("main", "10.10.3.0/24")?;
+    tour.inspect("site-review")?;
+    browser.click("Apply")?;
+    let settings = browser.wait_for("pre#peer-settings", "connections")?;
+    tour.inspect("site-added")?;
+    Ok(settings)
+}
+
+/// Checks that a reader has no button that changes something, and that the forms of an
+/// administrator are refused if a reader sends them.
+fn a_reader_changes_nothing(
+    tour: &Tour<'_>,
+    console: &Console,
+    member: &Member,
+    pages: &[String],
+) -> Result<()> {
+    const CONTROLS: &str = "return [...document.querySelectorAll('main a, main button')]
+        .filter(e => e.form?.getAttribute('method')?.toLowerCase() === 'post'
+            || /^(Rekey|Terminate|Redirect|Remove|Apply|Drain)$/.test(e.textContent.trim()))
+        .map(e => e.textContent.trim()).join(', ')";
+    let version = member.status()?["policy_version"].clone();
+    tour.browser.click("Sign out")?;
+    tour.browser.wait_for("main button", "Sign in")?;
+    sign_in(tour.browser, &console.link(member, "rita", "reader")?)?;
+    for path in pages {
+        tour.open(path)?;
+        let found = tour.browser.script(CONTROLS)?;
+        ensure!(found == "", "a reader has on {path}: {found}");
+    }
+    let reader = console.person(member, "rita", "reader")?;
+    let csrf = reader.csrf()?;
+    ensure!(tour.forms.len() >= 3, "few forms: {:?}", tour.forms);
+    for (path, fields) in &tour.forms {
+        let answer = reader.post(path, &format!("csrf={csrf}&{fields}"))?;
+        answer.has_status(403)?;
+    }
+    ensure!(member.status()?["policy_version"] == version);
+    Ok(())
+}
+
+#[test]
+fn in_a_browser_a_site_is_added_and_a_takeover_appears() -> Result<()> {
+    let mut trio = start()?;
+    let on = trio.lab.add_peer(3)?;
+    let branch = StrongSwan::shipped(&trio.lab, &on, Esp::InUdp, "connections {\n}\n")?;
+    let owner = trio.active(G)?;
+    let (here, third) = ((owner + 1) % MEMBERS, (owner + 2) % MEMBERS);
+    let console = Console::of_cluster(&trio.lab, &trio.members, here)?;
+    let browser = Browser::start(Some(&trio.lab.namespace("host")), trio.lab.dir())?;
+    let mut tour = Tour::new(&browser, &console.url)?;
+
+    tour.open("/sign-in")?;
+    tour.inspect("sign-in")?;
+    let link = console.link(&trio.members[here], "alice", "administrator")?;
+    sign_in(&browser, &link)?;
+    tour.photograph("empty", &tour::LISTS)?;
+
+    let tunnel = connect(&mut trio)?;
+    trio.members[here].ctl(&["user", "add", "carol", "--no-password"])?;
+    branch.load_text(&add_site(&mut tour)?)?;
+    tour.open("/connections/branch")?;
+    browser.wait_for("main [class*=badge]", "Up")?;
+    let ends = ((on.as_str(), "10.10.3.1"), ("host", PROTECTED[0]));
+    let flow = Flow::start(&trio.lab, ends.0, ends.1, millis(50), 200)?;
+    flow.runs(5, secs(20))?;
+
+    let pages = tour::pages(&trio.members[here], &tunnel)?;
+    tour.inspect_all(&pages)?;
+    for (path, css) in [("/tunnels", "tr[data-sa]"), (tunnel.as_str(), "main")] {
+        tour.open(path)?;
+        browser.wait_for(css, MARKUP)?;
+    }
+    let before = Spis::of(&trio.peer.sas()?);
+    a_reader_changes_nothing(&tour, &console, &trio.members[here], &pages)?;
+    browser.click("Sign out")?;
+    browser.wait_for("main button", "Sign in")?;
+    browser.open(&link)?;
+    browser.click("Sign in")?;
+    browser.wait_for(".problem", "used")?;
+    tour.inspect_refusal("sign-in-again")?;
+
+    let link = console.link(&trio.members[here], "alice", "administrator")?;
+    sign_in(&browser, &link)?;
+    browser.script("window.marker = true")?;
+    trio.members[owner].kill9()?;
+    let moved = format!("m{} → m{}", owner + 1, trio.active(G)? + 1);
+    browser.wait_for("[data-takeover]", &moved)?;
+    browser.wait_for("[data-takeover]", "gap")?;
+    let marker = browser.script("return window.marker")?;
+    ensure!(marker == true, "the page was loaded again");
+    flow.runs(5, secs(20))?;
+    Spis::of(&trio.peer.sas()?).are_still(&before)?;
+    tour.inspect("takeover")?;
+    tour.open("/takeovers")?;
+    browser.wait_for("[data-takeover]", &moved)?;
+    tour.inspect("takeovers-one")?;
+    tour.photograph("failure", &pages)?;
+
+    trio.members[third].kill9()?;
+    tour.open("/")?;
+    browser.wait_for(".banner", "No majority")?;
+    tour.inspect("banner")?;
+    tour.photograph("no-majority", &pages)?;
+    tour.verdict()?;
+    trio.lab.passed();
+    Ok(())
+}
+
+/// Creates an API token.
+fn token(member: &Member, name: &str, role: &str) -> Result<String> {
+    let created = member.ctl(&["token", "create", name, "--role", role])?;
+    Ok(created.trim().to_owned())
+}
+
+/// Waits until a client's session is valid, or is no longer.
+fn is_signed_in(client: &Client, wanted: bool) -> Result<()> {
+    until(secs(10), "the session is valid or not, as wanted", || {
+        let answer = client.get("/tunnels")?;
+        let is_sent_away = answer
+            .header("location")
+            .is_some_and(|to| to.starts_with("/sign-in"));
+        ensure!(is_sent_away || answer.status == 200, "{}", answer.text());
+        Ok(is_sent_away != wanted)
+    })
+}
+
+/// Checks that only the console's own form gets a capture, and that the audit log says who did.
+fn captures(alice: &Client, member: &Member, tunnel: &str) -> Result<()> {
+    let (path, csrf) = (format!("{tunnel}/capture"), alice.csrf()?);
+    let form = format!("csrf={csrf}&seconds=1");
+    alice.post(&path, "seconds=1")?.has_status(403)?;
+    let foreign = alice.with("Origin: https://other.example");
+    foreign.post(&path, &form)?.has_status(403)?;
+    let file = alice.post(&path, &form)?.has_status(200)?.body;
+    ensure!(file.starts_with(b"\n\r\r\n"), "not pcapng: {file:x?}");
+    until(secs(10), "the audit log has the capture", || {
+        let log: Vec<Value> = serde_json::from_str(&member.ctl(&["audit", "--json"])?)?;
+        let is_hers = |entry: &Value| {
+            let text = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
+            text("call") == "Capture"
+                && text("caller").contains("alice")
+                && text("from").starts_with(&format!("{}:", PROTECTED[0]))
+        };
+        ensure!(log.iter().any(is_hers), "{log:?}");
+        Ok(true)
+    })?;
+    alice.post("/demo/kill", &form)?.has_status(404).map(drop)
+}
+
+/// Checks JSON over HTTP, with an administrator's token.
+fn serves_json(console: &Console, token: &str, alice: &Client) -> Result<()> {
+    let robot = console
+        .anybody
+        .with(&format!("Authorization: Bearer {token}"));
+    let call =
+        |method: &str, body: &str| robot.request(&format!("/api/v1/{method}"), &["--json", body]);
+    let caller = robot.get("/api/v1/GetCaller")?.has_status(200)?.json()?;
+    ensure!(caller["name"] == "token robot", "{caller}");
+    let sas = call("ListSas", "{}")?.has_status(200)?.text();
+    let lines = sas.lines().map(serde_json::from_str::<Value>);
+    let lines = lines.collect::<serde_json::Result<Vec<_>>>()?;
+    ensure!(lines.len() == 1 && lines[0]["connection"] == C1, "{sas}");
+    let error = call("RevokeToken", r#"{"name":"nobody"}"#)?;
+    let error = error.has_status(404)?.json()?;
+    ensure!(
+        !error["code"].is_null() && error["message"].is_string(),
+        "{error}"
+    );
+    call("WatchConsoleCertificate", "{}")?.has_status(404)?;
+    for client in [&console.anybody, alice] {
+        client.get("/api/v1/GetStatus")?.has_status(401)?;
+    }
+    let description = robot.get("/api/openapi.json")?.has_status(200)?.json()?;
+    ensure!(description["paths"]["/api/v1/ListSas"].is_object());
+    let settings = format!(r#"{{"connection":"{C1}"}}"#);
+    for (method, body) in [
+        ("ListResources", "{}"),
+        ("ListConnections", "{}"),
+        ("ListRevisions", "{}"),
+        ("ListAuditEntries", "{}"),
+        ("GetPeerSettings", settings.as_str()),
+    ] {
+        let text = call(method, body)?.text();
+        ensure!(!text.contains(SECRET), "{method} shows the key");
+    }
+    Ok(())
+}
+
+/// Checks that a revocation at another member ends the sessions and streams that it is about, and
+/// no others. The console is that of member `here`.
+fn revocations_end_sessions(trio: &Trio, console: &Console, here: usize) -> Result<()> {
+    let (member, other) = (&trio.members[here], &trio.members[(here + 1) % MEMBERS]);
+    let clients = [
+        console.person(member, "bob", "operator")?,
+        console.sign_in(&token(member, "kiosk", "reader")?)?,
+        console.person(member, "dave", "reader")?,
+    ];
+    let mut streams = Vec::new();
+    for (n, client) in clients.iter().enumerate() {
+        streams.push(client.live(&trio.lab.dir().join(format!("live-{n}")))?);
+    }
+    let revocations = [["console", "revoke", "bob"], ["token", "revoke", "kiosk"]];
+    for (n, revocation) in revocations.iter().enumerate() {
+        other.ctl(revocation)?;
+        is_signed_in(&clients[n], false)?;
+        until(secs(10), "the stream of events ends", || {
+            Ok(streams[n].ended()?.is_some())
+        })?;
+        is_signed_in(&clients[n + 1], true)?;
+        ensure!(streams[n + 1].ended()?.is_none(), "another stream ended");
+    }
+    Ok(())
+}
+
+#[test]
+fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result<()> {
+    let mut trio = start()?;
+    let tunnel = connect(&mut trio)?;
+    let before = trio.agree(G, 1)?;
+    let owner = trio.active(G)?;
+    let (here, third) = ((owner + 1) % MEMBERS, (owner + 2) % MEMBERS);
+    let mut at_owner = Console::of_cluster(&trio.lab, &trio.members, owner)?;
+    let console = Console::of_cluster(&trio.lab, &trio.members, here)?;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", console.process.pid()))?;
+    ensure!(status.contains("CapPrm:\t0000000000000000"), "{status}");
+    let flow = trio.traffic(Family::V4, 50)?;
+
+    let member = &trio.members[here];
+    let alice = at_owner.person(&trio.members[owner], "alice", "administrator")?;
+    let alice = alice.at(&console);
+    is_signed_in(&alice, true)?;
+    captures(&alice, member, &tunnel)?;
+    let robot = token(member, "robot", "administrator")?;
+    serves_json(&console, &robot, &alice)?;
+    member.ctl(&["user", "add", "carol", "--no-password"])?;
+    for path in tour::pages(member, &tunnel)? {
+        ensure!(!alice.page(&path)?.contains(SECRET), "{path} has the key");
+    }
+    revocations_end_sessions(&trio, &console, here)?;
+
+    at_owner.process.kill9()?;
+    flow.runs(5, secs(20))?;
+    trio.keeps(G, &before)?;
+
+    trio.members[third].kill9()?;
+    trio.members[owner].kill9()?;
+    let shows_the_tunnel = |client: &Client| {
+        until(secs(30), "the page has the banner and the tunnel", || {
+            let page = client.page("/tunnels")?;
+            let has_all = page.contains("No majority") && page.contains(&tunnel);
+            ensure!(has_all, "{page}");
+            Ok(true)
+        })
+    };
+    shows_the_tunnel(&alice)?;
+    shows_the_tunnel(&console.sign_in(&robot)?)?;
+    trio.lab.passed();
+    Ok(())
+}
