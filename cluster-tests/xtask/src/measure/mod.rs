@@ -3,6 +3,7 @@
 mod availability;
 mod bgp;
 mod conntrack;
+mod console;
 mod distance;
 mod evenness;
 mod hostile_load;
@@ -91,6 +92,8 @@ pub(crate) enum Task {
     Judging(judging::Args),
     /// The cost of `evergate ctl sas` with many IKE SAs, and the delay of packets meanwhile
     Listing(listing::Args),
+    /// The time of the console's pages with many IKE SAs, and the cost of ten open consoles
+    Console(console::Args),
     /// Handshakes per CPU second with all telemetry and with none, and the duration of a scrape
     Telemetry(telemetry::Args),
     /// The cost of a takeover in the kernel's data plane, in the guest
@@ -144,6 +147,7 @@ impl Task {
             Self::Withdrawal(args) => withdrawal::run(args),
             Self::Judging(args) => judging::run(args),
             Self::Listing(args) => listing::run(args),
+            Self::Console(args) => console::run(&args),
             Self::Telemetry(args) => telemetry::run(args),
             Self::Redirects(binaries) => hostile_load::run_redirects(&binaries),
             Self::States { sizes } => kernel_states(&sizes),
