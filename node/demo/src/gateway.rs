@@ -3,15 +3,16 @@
 use crate::{network::NetNs, process::Process, topology::KEY_FILE};
 use anyhow::{Context, Error, Result, ensure};
 use evergate_proto::admin::{
-    ChildSa, ChildSaState, GetStatusRequest, GetStatusResponse, IkeSa, ListMembersRequest,
-    ListSasRequest, Member, RekeyRequest, admin_client::AdminClient, rekey_request,
+    ChildSa, ChildSaState, CreateSignInCodeRequest, GetStatusRequest, GetStatusResponse, IkeSa,
+    ListMembersRequest, ListSasRequest, Member, RekeyRequest, Role, admin_client::AdminClient,
+    rekey_request,
 };
 use futures::TryStreamExt;
 use std::{
     ffi::OsStr,
     fs,
     os::unix::process::CommandExt,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
 };
@@ -26,7 +27,11 @@ pub(crate) const ANSWER: Duration = Duration::from_secs(20);
 const CONFIG_FILE: &str = "evergate.toml";
 
 /// A member, or a peer running Evergate.
-pub(crate) struct Gateway(Process);
+pub(crate) struct Gateway {
+    process: Process,
+    /// The socket for the web console, if the gateway offers one.
+    console: Option<PathBuf>,
+}
 
 /// The SPIs of an IKE SA and its Child SAs, as one gateway sees them. They must survive a kill.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,29 +50,44 @@ impl Gateway {
     pub(crate) fn new(name: &str, ns: &NetNs, root: &Path, config: &str) -> Result<Self> {
         let process = Process::new(name, ns, root, "evergate.log")?;
         fs::write(process.path(CONFIG_FILE), config)?;
-        Ok(Self(process))
+        Ok(Self {
+            process,
+            console: None,
+        })
+    }
+
+    /// Makes the gateway offer a socket to the web console from its next start on, and returns the
+    /// socket's path.
+    pub(crate) fn offer_console(&mut self) -> PathBuf {
+        self.console
+            .insert(self.process.path("console.sock"))
+            .clone()
     }
 
     /// The gateway's name.
     pub(crate) fn name(&self) -> &str {
-        self.0.name()
+        self.process.name()
     }
 
     /// Starts the gateway, or restarts it with its previous state.
     pub(crate) fn start(&mut self) -> Result<()> {
-        let config = self.0.path(CONFIG_FILE);
+        let config = self.process.path(CONFIG_FILE);
         let arguments = ["run".as_ref(), "--config".as_ref(), config.as_os_str()];
-        self.0.start(&mut evergate(arguments))
+        let mut command = evergate(arguments);
+        if let Some(socket) = &self.console {
+            command.arg("--console").arg(socket);
+        }
+        self.process.start(&mut command)
     }
 
     /// Kills the gateway with SIGKILL and waits for it to exit.
     pub(crate) fn kill(&mut self) -> Result<()> {
-        self.0.kill()
+        self.process.kill()
     }
 
     /// Whether the gateway was started, and not killed since.
     pub(crate) fn is_started(&self) -> bool {
-        self.0.is_started()
+        self.process.is_started()
     }
 
     /// Checks that the gateway is still running, if it was started.
@@ -75,12 +95,12 @@ impl Gateway {
     /// # Errors
     /// If the gateway exited unexpectedly.
     pub(crate) fn check(&mut self) -> Result<()> {
-        self.0.check()
+        self.process.check()
     }
 
     /// The end of the gateway's log.
     pub(crate) fn log(&self) -> String {
-        self.0.log()
+        self.process.log()
     }
 
     /// Whether the gateway's administration API responds.
@@ -161,8 +181,20 @@ impl Gateway {
         Ok(count)
     }
 
+    /// Creates a code with which an administrator named "demo" signs in to the web console once.
+    pub(crate) async fn sign_in_code(&self) -> Result<String> {
+        let request = CreateSignInCodeRequest {
+            name: "demo".to_owned(),
+            role: Role::Administrator.into(),
+            valid_for: 0,
+        };
+        let mut client = self.client().await?;
+        let created = timeout(ANSWER, client.create_sign_in_code(request)).await??;
+        Ok(created.into_inner().code)
+    }
+
     async fn client(&self) -> Result<AdminClient<Channel>> {
-        let socket = self.0.path("admin.sock");
+        let socket = self.process.path("admin.sock");
         let client = AdminClient::connect(format!("unix:{}", socket.display())).await;
         client.with_context(|| format!("cannot reach {}", self.name()))
     }

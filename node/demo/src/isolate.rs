@@ -2,28 +2,46 @@
 //!
 //! The command re-executes itself as PID 1 of a new PID namespace. When that process exits, for any
 //! reason, the kernel kills all others in the namespace, which releases the network namespaces and
-//! the tmpfs. The inner process watches a pipe from the outer command and exits when that command
+//! the tmpfs. The inner process watches a socket from the outer command and exits when that command
 //! does.
+//!
+//! That socket is the inner process's standard input. With `--console`, its standard output is the
+//! console's listener, which belongs to the host's network namespace. The socket then also carries
+//! presses of Enter inwards, and text for the real standard output outwards.
 
 use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 use nix::{
     errno::Errno,
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
-    unistd::{getegid, geteuid, getpid},
+    sys::signal::{SigSet, Signal},
+    unistd::{self, getegid, geteuid, getpid},
 };
 use std::{
     env,
     fmt::Display,
     fs::{self, OpenOptions},
+    future::pending,
     io::{self, ErrorKind, Read, Write},
+    net::TcpListener,
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::net,
+    },
     path::{Path, PathBuf},
     process::{self, Stdio},
+    sync::Arc,
     thread,
 };
 use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, Interest},
+    net::{
+        UnixStream,
+        unix::{WriteHalf, pipe},
+    },
     process::Command,
     signal::unix::{SignalKind, signal},
+    sync::Notify,
 };
 
 /// The argument that marks the re-executed inner process.
@@ -40,16 +58,17 @@ const HELP: &str = "the kernel does not let this user create namespaces. Run the
     \x20 in a container: start it with --privileged";
 
 /// Re-executes this command in new namespaces. Exits the process if the inner command fails.
+/// The inner process gets `listener` from [`listener()`].
 ///
 /// # Errors
 /// If namespaces cannot be created.
-pub(crate) fn run_inside() -> Result<()> {
+pub(crate) fn run_inside(listener: Option<TcpListener>) -> Result<()> {
     check_tun()?;
     separate()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let code = runtime.block_on(supervise())?;
+    let code = runtime.block_on(supervise(listener))?;
     if code != 0 {
         process::exit(code);
     }
@@ -96,22 +115,34 @@ fn refused(error: impl Display) -> Error {
 }
 
 /// Runs the inner process and returns its exit status.
-async fn supervise() -> Result<i32> {
+async fn supervise(listener: Option<TcpListener>) -> Result<i32> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
+    let (outer, inner) = net::UnixStream::pair()?;
+    outer.set_nonblocking(true)?;
+    let mut exit_watch = UnixStream::from_std(outer)?;
+    let console = listener.is_some();
     // Use a separate process group, so that terminal signals reach only this process.
     let mut child = Command::new("/proc/self/exe")
         .arg0("evergate")
         .args(env::args_os().skip(1))
         .arg(INSIDE)
-        .stdin(Stdio::piped())
+        .stdin(OwnedFd::from(inner))
+        .stdout(listener.map_or_else(Stdio::inherit, |l| OwnedFd::from(l).into()))
         .process_group(0)
         .spawn()
         .context("cannot start a process in the new namespaces")?;
-    let exit_watch = child.stdin.take();
+    let relayed = async {
+        if console {
+            // The inner process has ended, or nobody reads its output.
+            let _ = relay(&mut exit_watch).await;
+        }
+        pending::<i32>().await
+    };
     let interrupted = tokio::select! {
         status = child.wait() => return Ok(status?.code().unwrap_or(1)),
+        never = relayed => never,
         _ = interrupt.recv() => INTERRUPTED,
         _ = hangup.recv() => INTERRUPTED,
         _ = terminate.recv() => INTERRUPTED,
@@ -122,11 +153,61 @@ async fn supervise() -> Result<i32> {
     Ok(interrupted)
 }
 
+/// Prints what the inner process says, and tells that process when Enter is pressed.
+async fn relay(inner: &mut UnixStream) -> io::Result<()> {
+    let (mut from, mut to) = inner.split();
+    let print = async {
+        let mut text = [0; 1024];
+        loop {
+            let length = from.read(&mut text).await?;
+            if length == 0 {
+                return Ok::<(), io::Error>(());
+            }
+            io::stdout().write_all(&text[..length])?;
+        }
+    };
+    // Standard input may end, or be a file, which cannot be watched.
+    tokio::join!(print, report_enter(&mut to)).0
+}
+
+/// Writes a byte to `inner` whenever there is input, which a terminal delivers at Enter. This
+/// cannot use a thread, which a process may not start once its children have a new PID namespace.
+async fn report_enter(inner: &mut WriteHalf<'_>) -> io::Result<()> {
+    // In the background of a shell, a read then fails instead of stopping this process.
+    SigSet::from(Signal::SIGTTIN).thread_block()?;
+    // The descriptor stays blocking, because the shell shares it. Each event allows one read.
+    let input = io::stdin().as_fd().try_clone_to_owned()?;
+    let input = pipe::Receiver::from_owned_fd_unchecked(input)?;
+    while !input.ready(Interest::READABLE).await?.is_read_closed() {
+        // Clear the event.
+        let _ = input.try_io(|| Err::<(), _>(ErrorKind::WouldBlock.into()));
+        match unistd::read(io::stdin(), &mut [0; 1024]) {
+            Ok(0) => break,
+            Ok(_) => inner.write_all(b"\n").await?,
+            Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// In the inner process, returns the listener that was given to [`run_inside`].
+pub(crate) fn listener() -> Result<TcpListener> {
+    let listener = TcpListener::from(io::stdout().as_fd().try_clone_to_owned()?);
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+/// In an inner process that has a listener, prints a line on the outer command's standard output.
+pub(crate) fn print(line: &str) -> Result<()> {
+    let mut outer = net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    Ok(outer.write_all(format!("{line}\n").as_bytes())?)
+}
+
 /// Sets up the inner process and returns the directory for files: `keep` if given, otherwise a
-/// tmpfs.
-pub(crate) fn settle(keep: Option<&Path>) -> Result<PathBuf> {
+/// tmpfs. `enter` is notified whenever the outer command reports that Enter was pressed.
+pub(crate) fn settle(keep: Option<&Path>, enter: Arc<Notify>) -> Result<PathBuf> {
     ensure!(getpid().as_raw() == 1, "{INSIDE} is for internal use");
-    thread::Builder::new().spawn(end_with_the_pipe)?;
+    thread::Builder::new().spawn(move || end_with_the_socket(&enter))?;
     let nothing = None::<&str>;
     mount(
         nothing,
@@ -164,9 +245,11 @@ pub(crate) fn settle(keep: Option<&Path>) -> Result<PathBuf> {
     Ok(PathBuf::from(point))
 }
 
-/// Exits when the pipe closes. As this is PID 1, all other processes in the namespace die too.
-fn end_with_the_pipe() {
-    let _ = io::stdin().read(&mut [0]);
+/// Exits when the socket closes. As this is PID 1, all other processes in the namespace die too.
+fn end_with_the_socket(enter: &Notify) {
+    while io::stdin().read_exact(&mut [0]).is_ok() {
+        enter.notify_one();
+    }
     process::exit(INTERRUPTED);
 }
 

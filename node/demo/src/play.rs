@@ -1,5 +1,7 @@
 //! The demo scenario.
 
+pub(crate) mod console;
+
 use crate::{
     Args,
     capture::Capture,
@@ -42,7 +44,8 @@ struct Stage {
     /// Name and version of the peers' program.
     peer: String,
     traffic: Option<Traffic>,
-    capture: Capture,
+    /// Absent with the console, because the checker remembers every packet.
+    capture: Option<Capture>,
     network: Network,
     progress: Progress,
     kills: (usize, usize),
@@ -98,7 +101,7 @@ pub(crate) async fn play(args: &Args, root: &Path) -> Result<Report> {
     traffic.stop_sending()?;
     tokio::time::sleep(DRAIN).await;
     let totals = traffic.finish()?;
-    let (wire, frames_missed) = stage.capture.finish()?;
+    let (wire, frames_missed) = stage.capture.context("there was no capture")?.finish()?;
     let begun_anew = (wire.begun.len() - handshakes) as u64;
     let given = args.max_gap.map(|ms| Duration::from_millis(ms.into()));
     Ok(Report::new(Facts {
@@ -123,7 +126,7 @@ pub(crate) async fn play(args: &Args, root: &Path) -> Result<Report> {
 impl Stage {
     /// Creates namespaces, links and files, and starts only the capture.
     fn set(args: &Args, topology: &Topology, root: &Path) -> Result<Self> {
-        let mut progress = Progress::new();
+        let mut progress = Progress::new(!args.console);
         let secrets = topology.peers.iter().map(|_| secret());
         let agreement = Agreement {
             encap: args.encap,
@@ -133,7 +136,8 @@ impl Stage {
             check_nftables()?;
         }
         let network = Network::new(topology)?;
-        let capture = Capture::start(&network.internet)?;
+        let capture = (!args.console).then(|| Capture::start(&network.internet));
+        let capture = capture.transpose()?;
         make_cluster(topology, &root.join(CLUSTER_DIR))?;
         let mut members = Vec::new();
         for (member, ns) in topology.members.iter().zip(&network.members) {
@@ -169,7 +173,8 @@ impl Stage {
         let flows = self.wait_for_traffic(0).await;
         flows.context("no traffic through the new tunnels")?;
         let before = self.picture().await?;
-        Ok((before, self.capture.findings().begun.len()))
+        let handshakes = self.capture.as_ref().map(|c| c.findings().begun.len());
+        Ok((before, handshakes.unwrap_or(0)))
     }
 
     async fn kill_again_and_again(&mut self, kills: &mut Vec<Kill>) -> Result<()> {

@@ -51,9 +51,10 @@ impl StatusLine<'_> {
 }
 
 impl Progress {
-    pub(crate) fn new() -> Self {
+    /// Without `status_line`, only events are shown, also on a terminal.
+    pub(crate) fn new(status_line: bool) -> Self {
         Self {
-            terminal: io::stderr().is_terminal(),
+            terminal: status_line && io::stderr().is_terminal(),
             drawn: None,
         }
     }

@@ -50,6 +50,8 @@ pub(crate) struct Topology {
     pub(crate) members: Vec<Site>,
     /// The peers of the cluster.
     pub(crate) peers: Vec<Site>,
+    /// Whether the web console can change the members' policy.
+    pub(crate) console: bool,
 }
 
 /// A gateway between a protected network and the internet segment.
@@ -109,6 +111,7 @@ impl Topology {
         Self {
             members: (1..=members.min(MAX_MEMBERS)).map(member).collect(),
             peers: (1..=peers.min(MAX_PEERS)).map(peer).collect(),
+            console: false,
         }
     }
 
@@ -126,6 +129,11 @@ impl Topology {
     ) -> String {
         let shared = root.join(CLUSTER_DIR);
         let mut text = local_part(&member.name, root, &shared);
+        if self.console {
+            // Members see the host's files. A policy must neither run programs as the demo's user,
+            // nor change the host's DNS servers.
+            text.push_str("hooks = \"off\"\nresolver = \"none\"\n");
+        }
         if self.is_cluster() {
             self.write_cluster(&mut text, member, &shared);
         }
@@ -357,6 +365,17 @@ mod tests {
             assert_eq!(a.0, b.0);
             assert_ne!(a.1, b.1);
         }
+    }
+
+    #[test]
+    fn members_that_the_console_reaches_run_no_programs() {
+        let mut topology = Topology::new(3, 1);
+        topology.console = true;
+        let text = topology.member_config(&topology.members[0], &agreement(1), Path::new("/run/x"));
+        assert_eq!(policy(&text).connections.len(), 1);
+        let table = text.parse::<toml::Table>().unwrap();
+        assert_eq!(table["member"]["hooks"].as_str(), Some("off"));
+        assert_eq!(table["member"]["resolver"].as_str(), Some("none"));
     }
 
     #[test]

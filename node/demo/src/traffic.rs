@@ -163,6 +163,16 @@ impl Traffic {
         Duration::from_nanos(self.directions.iter().map(gap).max().unwrap_or(0))
     }
 
+    /// Drops the record of all arrivals but the last of each direction. Counts and totals are
+    /// meaningless afterwards, and gaps can be measured only from now on.
+    pub(crate) fn forget(&self) {
+        for direction in &self.directions {
+            let mut arrivals = direction.arrivals();
+            let old = arrivals.len().saturating_sub(1);
+            arrivals.drain(..old);
+        }
+    }
+
     /// Stops sending. Packets in flight still arrive.
     pub(crate) fn stop_sending(&mut self) -> Result<()> {
         self.senders.end()

@@ -8,7 +8,8 @@ use nix::{
 use serde_json::Value;
 use std::{
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
     path::Path,
     process::{Child, ChildStderr, Command, Output, Stdio},
     thread,
@@ -170,6 +171,95 @@ fn an_interrupted_demo_takes_strongswan_along() {
     kill(pid, Signal::SIGINT).unwrap();
     assert_eq!(demo.process.wait().unwrap().code(), Some(130));
     assert_eq!(processes_of(&keep), 0);
+}
+
+/// Sends a request to the console, and returns the whole response. A form makes it a POST.
+fn http(address: &str, path: &str, cookie: &str, form: &str) -> String {
+    let method = if form.is_empty() { "GET" } else { "POST" };
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_secs(30)))
+        .unwrap();
+    let request = format!(
+        "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nCookie: {cookie}\r\n\
+         Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
+        form.len()
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// The text between the first `before` and the next `after`.
+fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
+    let found = text
+        .split_once(before)
+        .and_then(|(_, rest)| rest.split_once(after));
+    found
+        .unwrap_or_else(|| panic!("no {before:?} in:\n{text}"))
+        .0
+}
+
+#[test]
+fn the_button_of_the_console_causes_a_takeover() {
+    /// Ends the demo, which otherwise runs forever, if the test fails.
+    struct Running(Demo);
+    impl Drop for Running {
+        fn drop(&mut self) {
+            let _ = self.0.process.kill();
+            let _ = self.0.process.wait();
+        }
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let keep = dir.path().join("demo");
+    let mut process = Command::new(env!("CARGO_BIN_EXE_evergate"))
+        .args(["demo", "--console", "--console-port", "0", "--keep"])
+        .arg(&keep)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut links = BufReader::new(process.stdout.take().unwrap()).lines();
+    let events = BufReader::new(process.stderr.take().unwrap());
+    let mut running = Running(Demo { process, events });
+    let demo = &mut running.0;
+    demo.wait_for("Enter prints");
+    let first = links.next().unwrap().unwrap();
+    let keys = demo.process.stdin.as_mut().unwrap();
+    keys.write_all(b"\n").unwrap();
+    let link = links.next().unwrap().unwrap();
+    assert_ne!(link, first);
+    let address = between(&link, "Console: http://", "/");
+    assert!(address.starts_with("127.0.0.1:"), "{link}");
+    let code = link.split_once("/sign-in?code=").unwrap().1;
+
+    let signed_in = http(address, "/sign-in", "a=b", &format!("credential={code}"));
+    let name = "__Host-evergate-session=";
+    let cookie = format!("{name}{}", between(&signed_in, name, ";"));
+    let overview = http(address, "/", &cookie, "");
+    let csrf = between(&overview, r#"name="csrf" value=""#, "\"");
+    let takeovers = || {
+        http(address, "/takeovers", &cookie, "")
+            .matches("data-takeover")
+            .count()
+    };
+    let before = takeovers();
+    let killed = http(address, "/demo/kill", &cookie, &format!("csrf={csrf}"));
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while takeovers() <= before {
+        assert!(Instant::now() < deadline, "no takeover after:\n{killed}");
+        thread::sleep(Duration::from_millis(100));
+    }
+    demo.wait_for("killed with SIGKILL");
+
+    let pid = Pid::from_raw(demo.process.id().try_into().unwrap());
+    kill(pid, Signal::SIGINT).unwrap();
+    assert_eq!(demo.process.wait().unwrap().code(), Some(130));
+    assert_eq!(processes_of(&keep), 0);
+    assert!(TcpStream::connect(address).is_err());
 }
 
 /// A gap above the limit fails the demo.
