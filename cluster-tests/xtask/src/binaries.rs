@@ -21,6 +21,13 @@ impl Gateway {
         })
     }
 
+    /// The named binary, or else the build of `cargo demo`.
+    pub(crate) fn demo(&self) -> Result<PathBuf> {
+        self.choose("demo/evergate", || {
+            run(cargo(&["build", "--profile", "demo"]).args(["--package", "evergate"]))
+        })
+    }
+
     /// Installs the peers of the drills. The harness then starts the named binary, or else the
     /// build of the drills, which has fail points.
     pub(crate) fn for_drills(&self) -> Result<PathBuf> {

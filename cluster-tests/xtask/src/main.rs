@@ -21,6 +21,7 @@ mod measure;
 mod project;
 mod release;
 mod runner;
+mod screenshot;
 mod simulate;
 #[cfg(test)]
 mod tests;
@@ -56,6 +57,10 @@ enum Task {
     /// Links to source files lead to the repository on GitHub that EVERGATE_URL names. Without that
     /// variable they become plain text.
     Book,
+    /// Take a screenshot of the console of the demo after a takeover, for the README
+    ///
+    /// Needs chromium and chromium-driver, and whatever the demo needs.
+    Screenshot(screenshot::Args),
     /// Build the packages, the tarball, the image and the chart, with checksums and a bill of
     /// materials
     ///
@@ -133,6 +138,7 @@ fn main() -> Result<ExitCode> {
         Task::Fuzz(args) => args.run(),
         Task::Coverage(args) => args.run(),
         Task::Book => exec(&mut script("book")),
+        Task::Screenshot(args) => args.run(),
         Task::Release(args) => args.run(),
         Task::TestAarch64 => release::test_aarch64(),
         Task::Interop { jobs } => write_interop_page(jobs),
