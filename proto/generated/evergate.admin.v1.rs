@@ -155,6 +155,9 @@ pub struct ListUsersRequest {
     /// Only users whose name or a group contains this text, whatever its case.
     #[prost(string, tag = "4")]
     pub search: ::prost::alloc::string::String,
+    /// Only the user of this name.
+    #[prost(string, optional, tag = "5")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClientSettingsRequest {
@@ -818,7 +821,8 @@ pub struct ListSasRequest {
     /// contains this text, whatever its case.
     #[prost(string, tag = "13")]
     pub search: ::prost::alloc::string::String,
-    /// Only SAs of this user: logins by EAP under this name, and peers with it as their identity.
+    /// Only SAs of this user: logins by EAP under this name, and peers with it as their identity or in
+    /// their certificate.
     #[prost(string, optional, tag = "14")]
     pub user: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -1625,6 +1629,7 @@ pub struct ListConnectionsRequest {
     #[prost(uint32, tag = "4")]
     pub page_size: u32,
     /// Only connections that follow this one in the policy. For the next page, give the last name.
+    /// OUT_OF_RANGE if that connection no longer exists.
     #[prost(string, optional, tag = "5")]
     pub after: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -2379,6 +2384,24 @@ pub struct AddSiteResponse {
     /// What remains to be done on this side, such as adding routes, in sentences.
     #[prost(string, tag = "4")]
     pub advice: ::prost::alloc::string::String,
+    /// Our address and identity, as given or by default.
+    #[prost(string, tag = "5")]
+    pub address: ::prost::alloc::string::String,
+    /// The other gateway's identity, as given or by default.
+    #[prost(string, tag = "6")]
+    pub peer_id: ::prost::alloc::string::String,
+    /// The networks on this side, as given or by default.
+    #[prost(string, repeated, tag = "7")]
+    pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The networks behind the other gateway.
+    #[prost(string, repeated, tag = "8")]
+    pub remote_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The connection's proposal for IKE.
+    #[prost(string, tag = "9")]
+    pub ike_proposal: ::prost::alloc::string::String,
+    /// The connection's proposal for ESP.
+    #[prost(string, tag = "10")]
+    pub esp_proposal: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveSiteRequest {
@@ -3074,9 +3097,10 @@ pub mod admin_client {
         /// Captures an SA's packets: for a Child SA, cleartext and ESP; for an IKE SA, its messages and
         /// the packets of all its Child SAs, including their replacements. The chunks form a pcapng file,
         /// and the last one says why the capture ended. Packets not read in time are omitted and counted;
-        /// traffic is never delayed. NOT_FOUND if there is no such SA; FAILED_PRECONDITION if another
-        /// member serves it, or the data plane does not see packets; RESOURCE_EXHAUSTED if there are too
-        /// many captures.
+        /// traffic is never delayed. Any member takes the call, and forwards it to the member that serves
+        /// the SA. NOT_FOUND if there is no such SA; FAILED_PRECONDITION if the data plane does not see
+        /// packets, or another member of version 0.1.0 serves the SA; RESOURCE_EXHAUSTED if there are too
+        /// many captures; UNAVAILABLE if the serving member does not answer, also during the capture.
         pub async fn capture(
             &mut self,
             request: impl tonic::IntoRequest<super::CaptureRequest>,
@@ -4493,8 +4517,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "AddSite"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a connection together with the pre-shared key of the same name. NOT_FOUND if there is
-        /// no such connection.
+        /// Removes a connection together with the pre-shared key of the same name, and the interface of
+        /// that name if only this connection uses it. NOT_FOUND if there is no such connection.
         pub async fn remove_site(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveSiteRequest>,
@@ -4792,9 +4816,10 @@ pub mod admin_server {
         /// Captures an SA's packets: for a Child SA, cleartext and ESP; for an IKE SA, its messages and
         /// the packets of all its Child SAs, including their replacements. The chunks form a pcapng file,
         /// and the last one says why the capture ended. Packets not read in time are omitted and counted;
-        /// traffic is never delayed. NOT_FOUND if there is no such SA; FAILED_PRECONDITION if another
-        /// member serves it, or the data plane does not see packets; RESOURCE_EXHAUSTED if there are too
-        /// many captures.
+        /// traffic is never delayed. Any member takes the call, and forwards it to the member that serves
+        /// the SA. NOT_FOUND if there is no such SA; FAILED_PRECONDITION if the data plane does not see
+        /// packets, or another member of version 0.1.0 serves the SA; RESOURCE_EXHAUSTED if there are too
+        /// many captures; UNAVAILABLE if the serving member does not answer, also during the capture.
         async fn capture(
             &self,
             request: tonic::Request<super::CaptureRequest>,
@@ -5299,8 +5324,8 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::AddSiteRequest>,
         ) -> std::result::Result<tonic::Response<super::AddSiteResponse>, tonic::Status>;
-        /// Removes a connection together with the pre-shared key of the same name. NOT_FOUND if there is
-        /// no such connection.
+        /// Removes a connection together with the pre-shared key of the same name, and the interface of
+        /// that name if only this connection uses it. NOT_FOUND if there is no such connection.
         async fn remove_site(
             &self,
             request: tonic::Request<super::RemoveSiteRequest>,

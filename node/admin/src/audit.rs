@@ -153,6 +153,8 @@ pub(crate) fn refused(
 pub(crate) fn signed_in_or_out(node: &RunningMember, call: &Call, result: &str) {
     let is_reader = call.caller.role == evergate_state::ApiRole::Reader;
     Audited::new(node, call, "").end(Code::Ok, &result, is_reader);
+}
+
 /// Selects a page from entries that are in the order of their numbers.
 fn page<T>(
     all: impl DoubleEndedIterator<Item = (u64, T)>,

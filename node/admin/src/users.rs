@@ -181,7 +181,13 @@ pub(crate) fn list(
     request: ListUsersRequest,
 ) -> Result<impl Stream<Item = admin::User> + Send + use<>, AdminError> {
     let search = Search::new(&request.search)?;
-    let read = |state: &State, after: Option<String>| -> Vec<admin::User> {
+    let only = request.name.map(|name| name.to_lowercase());
+    let read = move |state: &State, after: Option<String>| -> Vec<admin::User> {
+        if let Some(name) = &only {
+            let is_ahead = after.is_none_or(|after| after < *name);
+            let user = state.user(name).filter(|_| is_ahead);
+            return Vec::from_iter(user.map(|user| shown(state, name, user)));
+        }
         let piece = state.users_after(after.as_deref()).take(walk::PIECE);
         piece.map(|(name, user)| shown(state, name, user)).collect()
     };

@@ -48,6 +48,7 @@ impl ConsoleSession {
 
 /// A change of [`ConsoleSessions`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "the command has it in a box")]
 pub enum ConsoleOrder {
     /// Adds a code or a session.
     Add {

@@ -23,8 +23,8 @@ pub(super) const LISTS: [&str; 15] = [
     "/people",
     "/sites/new",
     "/configuration",
-    "/configuration/connection",
-    "/configuration/pool/new",
+    "/configuration/connections",
+    "/configuration/pools/new",
     "/revisions",
     "/cluster",
     "/cluster/certificates",
@@ -51,8 +51,8 @@ pub(super) fn pages(member: &Member, tunnel: &str) -> Result<Vec<String>> {
         "/revisions/1",
         "/connections/c1",
         "/connections/c1/other-end",
-        "/configuration/connection/edit?name=c1",
-        "/configuration/secret/edit?name=c1",
+        "/configuration/connections/edit?name=c1",
+        "/configuration/secrets/edit?name=c1",
         "/people/carol",
     ];
     Ok(LISTS

@@ -24,8 +24,14 @@ pub(super) fn routes() -> Router<Console> {
     Router::new()
         .route("/cluster/audit", get(audit))
         .route(SESSIONS, get(page).post(grant))
-        .route("/cluster/sessions/{name}/revoke", get(ask_to_sign_out).post(sign_out))
-        .route("/cluster/tokens/{name}/revoke", get(ask_to_revoke).post(revoke))
+        .route(
+            "/cluster/sessions/{name}/revoke",
+            get(ask_to_sign_out).post(sign_out),
+        )
+        .route(
+            "/cluster/tokens/{name}/revoke",
+            get(ask_to_revoke).post(revoke),
+        )
 }
 
 #[derive(Template)]
@@ -55,7 +61,10 @@ async fn audit(visit: Visit) -> Page {
     };
     let rows = all(visit.api().list_audit_entries(request)).await?;
     let entries = Paged::new(&visit, rows, |entry| entry.number.to_string());
-    visit.render(&Audit { visit: &visit, entries })
+    visit.render(&Audit {
+        visit: &visit,
+        entries,
+    })
 }
 
 #[derive(Template)]
@@ -74,22 +83,46 @@ async fn page(visit: Visit) -> Page {
 }
 
 async fn listed(visit: &Visit, form: &Fields, problems: Problems) -> Page {
-    let sessions = one(visit.api().list_sessions(ListSessionsRequest {})).await?.sessions;
-    let tokens = one(visit.api().list_tokens(ListTokensRequest {})).await?.tokens;
-    visit.render_as(problems.status(), &Sessions { visit, sessions, tokens, form, problems })
+    let sessions = one(visit.api().list_sessions(ListSessionsRequest {}))
+        .await?
+        .sessions;
+    let tokens = one(visit.api().list_tokens(ListTokensRequest {}))
+        .await?
+        .tokens;
+    visit.render_as(
+        problems.status(),
+        &Sessions {
+            visit,
+            sessions,
+            tokens,
+            form,
+            problems,
+        },
+    )
 }
 
 /// Creates a sign-in link for a person, or a token for a program.
 async fn grant(Submitted(visit, form): Submitted) -> Page {
     let (name, is_link) = (form.get("name").to_owned(), !form.has("token"));
     let role = Role::from_str_name(&format!("ROLE_{}", form.get("role").to_uppercase()));
-    let (role, title) = (role.unwrap_or_default().into(), format!("Access for {name}"));
+    let (role, title) = (
+        role.unwrap_or_default().into(),
+        format!("Access for {name}"),
+    );
     let granted = if is_link {
-        let request = CreateSignInCodeRequest { name, role, valid_for: 0 };
+        let request = CreateSignInCodeRequest {
+            name,
+            role,
+            valid_for: 0,
+        };
         let created = one(visit.api().create_sign_in_code(request)).await;
         created.map(|link| (format!("/sign-in?code={}", link.code), link.expires_at_ms))
     } else {
-        let request = CreateTokenRequest { name, role, valid_for: 0 };
+        let request = CreateTokenRequest {
+            name,
+            role,
+            valid_for: 0,
+        };
         let created = one(visit.api().create_token(request)).await;
         created.map(|token| (token.token, token.expires_at_ms))
     };
@@ -116,7 +149,14 @@ async fn grant(Submitted(visit, form): Submitted) -> Page {
 fn ask(visit: &Visit, question: String, effect: &str) -> Page {
     visit.needs(Role::Administrator)?;
     let (effect, back) = (effect.to_owned(), SESSIONS.to_owned());
-    Confirmation { visit, question, effect, button: "Revoke", back }.show()
+    Confirmation {
+        visit,
+        question,
+        effect,
+        button: "Revoke",
+        back,
+    }
+    .show()
 }
 
 async fn ask_to_sign_out(visit: Visit, Path(name): Path<String>) -> Page {
@@ -125,7 +165,10 @@ async fn ask_to_sign_out(visit: Visit, Path(name): Path<String>) -> Page {
 }
 
 async fn sign_out(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
-    visit.api().revoke_sessions(RevokeSessionsRequest { name }).await?;
+    visit
+        .api()
+        .revoke_sessions(RevokeSessionsRequest { name })
+        .await?;
     done(SESSIONS, "The sessions are revoked.")
 }
 
@@ -135,6 +178,9 @@ async fn ask_to_revoke(visit: Visit, Path(name): Path<String>) -> Page {
 }
 
 async fn revoke(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
-    visit.api().revoke_token(RevokeTokenRequest { name }).await?;
+    visit
+        .api()
+        .revoke_token(RevokeTokenRequest { name })
+        .await?;
     done(SESSIONS, "The token is revoked.")
 }

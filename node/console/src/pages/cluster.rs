@@ -23,7 +23,10 @@ pub(super) fn routes() -> Router<Console> {
         .route("/cluster", get(page))
         .route("/cluster/members", post(invite))
         .route("/cluster/members/{name}/drain", post(drain))
-        .route("/cluster/members/{name}/remove", get(ask_to_remove).post(remove))
+        .route(
+            "/cluster/members/{name}/remove",
+            get(ask_to_remove).post(remove),
+        )
         .route("/cluster/move", post(move_gateway))
         .route("/cluster/certificates", get(certificates).post(renew))
 }
@@ -41,7 +44,8 @@ impl Cluster<'_> {
     /// The members that are offered as a gateway's next owner.
     fn successors(&self, gateway: &ClusterGateway) -> Vec<&str> {
         let others = self.members.iter().filter(|member| {
-            let runs = member.stage() == MemberStage::Unspecified && !self.silent.contains(&member.name);
+            let runs =
+                member.stage() == MemberStage::Unspecified && !self.silent.contains(&member.name);
             runs && !member.arbiter && !member.draining && member.name != gateway.member
         });
         others.map(|member| &member.name[..]).collect()
@@ -63,7 +67,10 @@ async fn page(visit: Visit) -> Page {
 }
 
 async fn invite(Submitted(visit, form): Submitted) -> Page {
-    let request = AddMemberRequest { arbiter: form.has("arbiter"), ..AddMemberRequest::default() };
+    let request = AddMemberRequest {
+        arbiter: form.has("arbiter"),
+        ..AddMemberRequest::default()
+    };
     let arbiter = if request.arbiter { " --arbiter" } else { "" };
     let added = one(visit.api().add_member(request)).await?;
     let handout = Handout {
@@ -82,11 +89,18 @@ async fn invite(Submitted(visit, form): Submitted) -> Page {
 
 async fn drain(Path(member): Path<String>, Submitted(visit, form): Submitted) -> Page {
     let undo = form.has("undo");
-    let request = DrainMemberRequest { member: member.clone(), undo, until_restart: false };
+    let request = DrainMemberRequest {
+        member: member.clone(),
+        undo,
+        until_restart: false,
+    };
     let moved = one(visit.api().drain_member(request)).await?.moved;
     let notice = match undo {
         true => format!("{member} may serve gateways again."),
-        false => format!("{member} is drained: {} moved.", show::counted(moved, "gateway")),
+        false => format!(
+            "{member} is drained: {} moved.",
+            show::counted(moved, "gateway")
+        ),
     };
     done("/cluster", &notice)
 }
@@ -106,16 +120,28 @@ async fn ask_to_remove(visit: Visit, Path(name): Path<String>) -> Page {
 }
 
 async fn remove(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
-    let request = RemoveMemberRequest { name: name.clone(), force: false };
+    let request = RemoveMemberRequest {
+        name: name.clone(),
+        force: false,
+    };
     let warnings = one(visit.api().remove_member(request)).await?.warnings;
     let warnings = Vec::from_iter(warnings.iter().map(|text| show::sentence(text)));
-    done("/cluster", &format!("{name} is removed. {}", warnings.join(" ")))
+    done(
+        "/cluster",
+        &format!("{name} is removed. {}", warnings.join(" ")),
+    )
 }
 
 async fn move_gateway(Submitted(visit, form): Submitted) -> Page {
-    let (gateway, member) = (form.get("gateway").to_owned(), form.get("member").to_owned());
+    let (gateway, member) = (
+        form.get("gateway").to_owned(),
+        form.get("member").to_owned(),
+    );
     let notice = format!("{member} serves {gateway} now.");
-    visit.api().move_gateway(MoveGatewayRequest { gateway, member }).await?;
+    visit
+        .api()
+        .move_gateway(MoveGatewayRequest { gateway, member })
+        .await?;
     done("/cluster", &notice)
 }
 
@@ -128,11 +154,17 @@ struct Certificates<'a> {
 
 async fn certificates(visit: Visit) -> Page {
     let certificates = all(visit.api().list_certificates(ListCertificatesRequest {})).await?;
-    visit.render(&Certificates { visit: &visit, certificates })
+    visit.render(&Certificates {
+        visit: &visit,
+        certificates,
+    })
 }
 
 async fn renew(Submitted(visit, form): Submitted) -> Page {
     let name = form.get("name").to_owned();
-    visit.api().renew_certificate(RenewCertificateRequest { name }).await?;
+    visit
+        .api()
+        .renew_certificate(RenewCertificateRequest { name })
+        .await?;
     done("/cluster/certificates", "The certificate is being ordered.")
 }

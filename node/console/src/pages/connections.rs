@@ -17,8 +17,7 @@ use evergate_proto::admin::{
     WatchEventsRequest,
 };
 use std::time::Duration;
-use tonic::{Code,
-};
+use tonic::Code;
 
 /// Time that the page waits for a tunnel to come up.
 const INITIATE_WAIT: Duration = Duration::from_secs(5);
@@ -37,12 +36,16 @@ pub(super) fn path_of(name: &str) -> String {
 /// The latest reason why a connection is not up; empty if nothing has failed.
 fn failure(connection: &Connection) -> &str {
     let explained = connection.explanation.as_ref().map(|failure| &failure.text);
-    let mut attempts = connection.children.iter().filter_map(|child| child.attempts.as_ref());
+    let mut attempts = connection
+        .children
+        .iter()
+        .filter_map(|child| child.attempts.as_ref());
     let attempted = attempts.find(|attempts| !attempts.failure.is_empty());
     let is_up = connection.state() == TunnelState::Up;
     let reported = connection.last_failure.as_ref().filter(|_| !is_up);
     let text = explained.or(attempted.map(|attempts| &attempts.failure));
-    text.or(reported.map(|event| &event.text)).map_or("", |text| text)
+    text.or(reported.map(|event| &event.text))
+        .map_or("", |text| text)
 }
 
 fn state(connection: &Connection) -> show::Badge {
@@ -52,7 +55,9 @@ fn state(connection: &Connection) -> show::Badge {
 /// The addresses of the other end.
 fn peer(connection: &Connection) -> &str {
     let addresses = connection.settings.get("remote_addrs");
-    addresses.filter(|text| !text.is_empty()).map_or("any", |text| text)
+    addresses
+        .filter(|text| !text.is_empty())
+        .map_or("any", |text| text)
 }
 
 #[derive(Template)]
@@ -66,14 +71,19 @@ async fn list(visit: Visit) -> Page {
     let state = format!("TUNNEL_STATE_{}", visit.query.get("state").to_uppercase());
     let request = ListConnectionsRequest {
         search: visit.query.get("search").to_owned(),
-        state: TunnelState::from_str_name(&state).unwrap_or_default().into(),
+        state: TunnelState::from_str_name(&state)
+            .unwrap_or_default()
+            .into(),
         page_size: PAGE_SIZE,
         after: visit.query.optional("after"),
         ..ListConnectionsRequest::default()
     };
     let rows = all(visit.api().list_connections(request)).await?;
     let connections = Paged::new(&visit, rows, |connection| connection.name.clone());
-    visit.render(&List { visit: &visit, connections })
+    visit.render(&List {
+        visit: &visit,
+        connections,
+    })
 }
 
 #[derive(Template)]
@@ -87,18 +97,36 @@ struct Detail<'a> {
 
 async fn page(visit: Visit, Path(name): Path<String>) -> Page {
     let only = || Some(name.clone());
-    let request = ListConnectionsRequest { name: only(), ..ListConnectionsRequest::default() };
+    let request = ListConnectionsRequest {
+        name: only(),
+        ..ListConnectionsRequest::default()
+    };
     let connection = all(visit.api().list_connections(request)).await?.pop();
-    let connection = connection.ok_or_else(|| Failure::not_found("There is no such connection."))?;
-    let filter = ListSasRequest { connection: only(), ..ListSasRequest::default() };
+    let connection =
+        connection.ok_or_else(|| Failure::not_found("There is no such connection."))?;
+    let filter = ListSasRequest {
+        connection: only(),
+        ..ListSasRequest::default()
+    };
     let sas = tunnels::selected(&visit, filter).await?;
-    let filter = WatchEventsRequest { connection: only(), ..WatchEventsRequest::default() };
+    let filter = WatchEventsRequest {
+        connection: only(),
+        ..WatchEventsRequest::default()
+    };
     let events = tunnels::history(&visit, filter).await?;
-    visit.render(&Detail { visit: &visit, connection, sas, events })
+    visit.render(&Detail {
+        visit: &visit,
+        connection,
+        sas,
+        events,
+    })
 }
 
 async fn initiate(Path(name): Path<String>, Submitted(visit, form): Submitted) -> Page {
-    let request = InitiateRequest { connection: name.clone(), child: form.optional("child") };
+    let request = InitiateRequest {
+        connection: name.clone(),
+        child: form.optional("child"),
+    };
     let mut request = tonic::Request::new(request);
     request.set_timeout(INITIATE_WAIT);
     let notice = match one(visit.api().initiate(request)).await {

@@ -21,7 +21,11 @@ pub(super) struct Failure {
 impl Failure {
     fn new(status: StatusCode, title: &'static str, text: &str) -> Self {
         let text = show::sentence(text);
-        Self { status, title, text }
+        Self {
+            status,
+            title,
+            text,
+        }
     }
 
     pub(super) fn not_found(text: &str) -> Self {
@@ -41,7 +45,11 @@ impl Failure {
     }
 
     pub(super) fn internal(text: &str) -> Self {
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "Something went wrong", text)
+        Self::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "Something went wrong",
+            text,
+        )
     }
 
     /// Whether the same request may succeed soon.
@@ -73,9 +81,11 @@ impl From<Status> for Failure {
             Code::FailedPrecondition | Code::Aborted | Code::AlreadyExists => {
                 Self::new(StatusCode::CONFLICT, "The cluster has refused", text)
             }
-            Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, "Not possible at the moment", text)
-            }
+            Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded => Self::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "Not possible at the moment",
+                text,
+            ),
             _ => Self::internal(text),
         }
     }
@@ -109,7 +119,10 @@ impl Problems {
         status: Status,
         field_for: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, Failure> {
-        if matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied) {
+        if matches!(
+            status.code(),
+            Code::Unauthenticated | Code::PermissionDenied
+        ) {
             return Err(status.into());
         }
         let mut problems = Self::default();
@@ -117,7 +130,9 @@ impl Problems {
         for wrong in details.into_iter().flat_map(|all| all.field_violations) {
             match field_for(&wrong.field) {
                 Some(field) => problems.add(field, &wrong.description),
-                None => problems.general.push(format!("{}: {}", wrong.field, wrong.description)),
+                None => problems
+                    .general
+                    .push(format!("{}: {}", wrong.field, wrong.description)),
             }
         }
         if problems.is_empty() {
@@ -128,7 +143,9 @@ impl Problems {
 
     /// As [`Self::of`], for a form whose fields have the names that the API has.
     pub(super) fn among(status: Status, names: &[&str]) -> Result<Self, Failure> {
-        Self::of(status, |field| names.contains(&field).then(|| field.to_owned()))
+        Self::of(status, |field| {
+            names.contains(&field).then(|| field.to_owned())
+        })
     }
 
     pub(super) fn add(&mut self, field: String, message: &str) {

@@ -37,7 +37,9 @@ impl Fields {
         let (head, body) = request.into_parts();
         let authority = head.uri.authority().map(|authority| authority.as_str());
         if !is_same_origin(&head.headers, authority) {
-            return Err(Failure::forbidden("The form was sent by a page of another site."));
+            return Err(Failure::forbidden(
+                "The form was sent by a page of another site.",
+            ));
         }
         let too_long = |_| Failure::invalid("The form is too large, or has not arrived in full.");
         Self::parse(&to_bytes(body, limit).await.map_err(too_long)?)
@@ -49,7 +51,8 @@ impl Fields {
 
     /// All values of a field, exactly as they were sent.
     pub(super) fn all<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a str> {
-        self.pairs().filter_map(move |(own, value)| (own == name).then_some(value))
+        self.pairs()
+            .filter_map(move |(own, value)| (own == name).then_some(value))
     }
 
     /// A secret, in which spaces count; empty if it is absent.
@@ -73,15 +76,21 @@ impl Fields {
 
     /// A number, unless the value is empty.
     pub(super) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Failure> {
-        let wrong = |_| Failure::invalid(&format!("The value of \"{name}\" is not a valid number."));
+        let wrong =
+            |_| Failure::invalid(&format!("The value of \"{name}\" is not a valid number."));
         let number = self.optional(name).map(|text| text.parse().map_err(wrong));
         number.transpose()
     }
 
     /// The items of a value, between commas or white space.
     pub(super) fn words(&self, name: &str) -> Vec<String> {
-        let words = self.get(name).split(|c: char| c == ',' || c.is_whitespace());
-        words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
+        let words = self
+            .get(name)
+            .split(|c: char| c == ',' || c.is_whitespace());
+        words
+            .filter(|word| !word.is_empty())
+            .map(str::to_owned)
+            .collect()
     }
 }
 
@@ -92,8 +101,11 @@ fn is_same_origin(headers: &HeaderMap, authority: Option<&str>) -> bool {
         return site == "same-origin";
     }
     let own = authority.or_else(|| text(header::HOST.as_str()));
-    text(header::ORIGIN.as_str())
-        .is_none_or(|origin| origin.split_once("://").is_some_and(|(_, host)| Some(host) == own))
+    text(header::ORIGIN.as_str()).is_none_or(|origin| {
+        origin
+            .split_once("://")
+            .is_some_and(|(_, host)| Some(host) == own)
+    })
 }
 
 #[cfg(test)]

@@ -30,12 +30,19 @@ impl<T> Paged<T> {
             let filters = visit.query.pairs();
             let filters = filters.filter(|(name, _)| !["after", "from"].contains(name));
             let mut query = form_urlencoded::Serializer::new(String::new());
-            query.extend_pairs(filters.chain([("after", after)]).filter(|(_, v)| !v.is_empty()));
+            query.extend_pairs(
+                filters
+                    .chain([("after", after)])
+                    .filter(|(_, v)| !v.is_empty()),
+            );
             let kept = &trail[trail.len().saturating_sub(TRAIL)..];
             query.extend_pairs(kept.iter().map(|position| ("from", position)));
             format!("{}?{}", visit.path, query.finish())
         };
-        let (here, trail) = (visit.query.get("after"), Vec::from_iter(visit.query.all("from")));
+        let (here, trail) = (
+            visit.query.get("after"),
+            Vec::from_iter(visit.query.all("from")),
+        );
         let next = rows.last().filter(|_| has_next);
         Self {
             first: (!here.is_empty()).then(|| link("", &[])),

@@ -42,7 +42,9 @@ fn path_of(name: &str) -> String {
 fn state(user: &User) -> show::Badge {
     let (text, tone) = match user {
         User { removed: true, .. } => ("Removed", "plain"),
-        User { suspended: true, .. } => ("Suspended", "bad"),
+        User {
+            suspended: true, ..
+        } => ("Suspended", "bad"),
         User { disabled: true, .. } => ("Disabled", "warn"),
         _ => ("Enabled", "good"),
     };
@@ -65,17 +67,26 @@ async fn list(visit: Visit) -> Page {
     };
     let rows = all(visit.api().list_users(request)).await?;
     let users = Paged::new(&visit, rows, |user| user.name.clone());
-    visit.render(&List { visit: &visit, users })
+    visit.render(&List {
+        visit: &visit,
+        users,
+    })
 }
 
 /// A name that only a RADIUS server or a CA knows has no user.
 async fn find(visit: &Visit, name: &str) -> Result<Option<User>, Failure> {
-    let request = ListUsersRequest { name: Some(name.to_owned()), ..ListUsersRequest::default() };
+    let request = ListUsersRequest {
+        name: Some(name.to_owned()),
+        ..ListUsersRequest::default()
+    };
     Ok(all(visit.api().list_users(request)).await?.pop())
 }
 
 async fn tunnels_of(visit: &Visit, name: &str) -> Result<Paged<IkeSa>, Failure> {
-    let filter = ListSasRequest { user: Some(name.to_owned()), ..ListSasRequest::default() };
+    let filter = ListSasRequest {
+        user: Some(name.to_owned()),
+        ..ListSasRequest::default()
+    };
     tunnels::selected(visit, filter).await
 }
 
@@ -91,9 +102,16 @@ struct Person<'a> {
 async fn page(visit: Visit, Path(name): Path<String>) -> Page {
     let (user, sas) = tokio::try_join!(find(&visit, &name), tunnels_of(&visit, &name))?;
     if user.is_none() && sas.rows.is_empty() {
-        return Err(Failure::not_found("There is no such user, and no tunnel under this name."));
+        return Err(Failure::not_found(
+            "There is no such user, and no tunnel under this name.",
+        ));
     }
-    visit.render(&Person { visit: &visit, name: &name, user, sas })
+    visit.render(&Person {
+        visit: &visit,
+        name: &name,
+        user,
+        sas,
+    })
 }
 
 #[derive(Template)]
@@ -107,7 +125,15 @@ struct PersonForm<'a> {
 }
 
 fn form_page(visit: &Visit, existing: Option<&str>, form: &Fields, problems: Problems) -> Page {
-    visit.render_as(problems.status(), &PersonForm { visit, existing, form, problems })
+    visit.render_as(
+        problems.status(),
+        &PersonForm {
+            visit,
+            existing,
+            form,
+            problems,
+        },
+    )
 }
 
 async fn new_form(visit: Visit) -> Page {
@@ -119,8 +145,16 @@ async fn edit_form(visit: Visit, Path(name): Path<String>) -> Page {
     visit.needs(Role::Administrator)?;
     let user = find(&visit, &name).await?;
     let user = user.ok_or_else(|| Failure::not_found("There is no such user."))?;
-    let form = [("groups", user.groups.join(", ")), ("addresses", user.addresses.join(", "))];
-    form_page(&visit, Some(&name), &Fields::from(form), Problems::default())
+    let form = [
+        ("groups", user.groups.join(", ")),
+        ("addresses", user.addresses.join(", ")),
+    ];
+    form_page(
+        &visit,
+        Some(&name),
+        &Fields::from(form),
+        Problems::default(),
+    )
 }
 
 fn password(form: &Fields) -> Option<String> {
@@ -130,7 +164,10 @@ fn password(form: &Fields) -> Option<String> {
 /// Names of groups may have spaces.
 fn groups(form: &Fields) -> Vec<String> {
     let names = form.get("groups").split(',').map(str::trim);
-    names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    names
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 async fn add(Submitted(visit, form): Submitted) -> Page {
@@ -150,21 +187,41 @@ async fn update(Path(name): Path<String>, Submitted(visit, form): Submitted) -> 
     let request = UpdateUserRequest {
         name: name.clone(),
         password: password(&form),
-        groups: Some(Replacement { items: groups(&form) }),
-        addresses: Some(Replacement { items: form.words("addresses") }),
+        groups: Some(Replacement {
+            items: groups(&form),
+        }),
+        addresses: Some(Replacement {
+            items: form.words("addresses"),
+        }),
         ..UpdateUserRequest::default()
     };
     match one(visit.api().update_user(request)).await {
         Ok(_) => done(&path_of(&name), "The user is changed."),
-        Err(status) => form_page(&visit, Some(&name), &form, Problems::among(status, &FIELDS[1..])?),
+        Err(status) => form_page(
+            &visit,
+            Some(&name),
+            &form,
+            Problems::among(status, &FIELDS[1..])?,
+        ),
     }
 }
 
 async fn set_disabled(visit: &Visit, name: String, disabled: bool) -> Page {
     let path = path_of(&name);
-    let request = UpdateUserRequest { name, disabled: Some(disabled), ..Default::default() };
+    let request = UpdateUserRequest {
+        name,
+        disabled: Some(disabled),
+        ..Default::default()
+    };
     visit.api().update_user(request).await?;
-    done(&path, if disabled { "The user is disabled." } else { "The user is enabled." })
+    done(
+        &path,
+        if disabled {
+            "The user is disabled."
+        } else {
+            "The user is enabled."
+        },
+    )
 }
 
 async fn enable(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
@@ -178,7 +235,11 @@ async fn disable(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Pa
 async fn ask(visit: &Visit, name: &str, button: &'static str, effect: &str) -> Page {
     visit.needs(Role::Administrator)?;
     let open = tunnels_of(visit, name).await?;
-    let more = if open.next.is_some() { "More than " } else { "" };
+    let more = if open.next.is_some() {
+        "More than "
+    } else {
+        ""
+    };
     let open = show::counted(open.rows.len(), "open tunnel");
     let confirmation = Confirmation {
         visit,
@@ -191,14 +252,32 @@ async fn ask(visit: &Visit, name: &str, button: &'static str, effect: &str) -> P
 }
 
 async fn ask_to_disable(visit: Visit, Path(name): Path<String>) -> Page {
-    ask(&visit, &name, "Disable", "The user cannot log in until enabled again.").await
+    ask(
+        &visit,
+        &name,
+        "Disable",
+        "The user cannot log in until enabled again.",
+    )
+    .await
 }
 
 async fn ask_to_remove(visit: Visit, Path(name): Path<String>) -> Page {
-    ask(&visit, &name, "Remove", "The name stays barred until it is added again.").await
+    ask(
+        &visit,
+        &name,
+        "Remove",
+        "The name stays barred until it is added again.",
+    )
+    .await
 }
 
 async fn remove(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Page {
-    visit.api().remove_user(RemoveUserRequest { name, forget: false }).await?;
+    visit
+        .api()
+        .remove_user(RemoveUserRequest {
+            name,
+            forget: false,
+        })
+        .await?;
     done("/people", "The user is removed.")
 }

@@ -1,7 +1,8 @@
 //! Numbers, times and states in words. Times are in UTC, like those of the log.
 
 use evergate_proto::admin::{
-    Certificate, ChangeKind, ChildSaState, IkePhase, IkeSa, Member, MemberStage, Role, Severity, TunnelState,
+    Certificate, ChangeKind, ChildSaState, IkePhase, IkeSa, Member, MemberStage, Role, Severity,
+    TunnelState,
 };
 use std::{
     collections::{BTreeMap, HashMap},
@@ -50,7 +51,9 @@ const fn badge(text: &'static str, tone: &'static str) -> Badge {
 
 /// Milliseconds since the Unix epoch.
 pub(super) fn now() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
     since.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
@@ -69,7 +72,10 @@ pub(super) fn sentence(text: &str) -> String {
 
 /// A warning about the policy, without its place in a document that the person never sees.
 pub(super) fn warning(text: &str) -> String {
-    sentence(text.split_once("warning: ").map_or(text, |(_, message)| message))
+    sentence(
+        text.split_once("warning: ")
+            .map_or(text, |(_, message)| message),
+    )
 }
 
 /// A number with commas between its thousands.
@@ -98,11 +104,19 @@ fn scaled(number: u64, step: f64, units: &[&str]) -> String {
 }
 
 pub(super) fn bytes(number: impl Number) -> String {
-    scaled(number.get(), 1024.0, &["B", "KiB", "MiB", "GiB", "TiB", "PiB"])
+    scaled(
+        number.get(),
+        1024.0,
+        &["B", "KiB", "MiB", "GiB", "TiB", "PiB"],
+    )
 }
 
 pub(super) fn rate(bits_per_second: impl Number) -> String {
-    scaled(bits_per_second.get(), 1000.0, &["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"])
+    scaled(
+        bits_per_second.get(),
+        1000.0,
+        &["bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s"],
+    )
 }
 
 pub(super) fn micros(number: impl Number) -> String {
@@ -159,7 +173,10 @@ pub(super) fn sorted<V>(map: &HashMap<String, V>) -> BTreeMap<&String, &V> {
 /// The name under which an SA is listed.
 pub(super) fn peer(sa: &IkeSa) -> &str {
     let names = [&sa.user, &sa.remote_id, &sa.remote];
-    names.into_iter().find(|name| !name.is_empty()).map_or("", |name| name)
+    names
+        .into_iter()
+        .find(|name| !name.is_empty())
+        .map_or("", |name| name)
 }
 
 /// When an SA's peer authenticated, or else when the SA was created.
@@ -245,7 +262,9 @@ pub(super) fn member(member: &Member, silent: &[String]) -> Badge {
 
 /// A certificate expires soon in the last 30 days, or in the last quarter of a shorter life.
 pub(super) fn validity(certificate: &Certificate) -> Badge {
-    let life = certificate.not_after_ms.saturating_sub(certificate.not_before_ms);
+    let life = certificate
+        .not_after_ms
+        .saturating_sub(certificate.not_before_ms);
     match certificate.not_after_ms.saturating_sub(now()) {
         0 => badge("Expired", "bad"),
         left if left < (life / 4).min(30 * 86_400_000) => badge("Expires soon", "warn"),

@@ -60,7 +60,11 @@ async fn sign_in(State(console): State<Console>, request: Request) -> Page {
             Ok((cookie, Redirect::to("/")).into_response())
         }
         Err(status) if matches!(status.code(), Code::Unauthenticated | Code::InvalidArgument) => {
-            page(StatusCode::UNAUTHORIZED, "", &show::sentence(status.message()))
+            page(
+                StatusCode::UNAUTHORIZED,
+                "",
+                &show::sentence(status.message()),
+            )
         }
         Err(status) => Err(status.into()),
     }

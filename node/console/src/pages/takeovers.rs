@@ -22,7 +22,9 @@ pub(super) struct Bar {
 impl Timeline {
     pub(super) fn new(mut takeover: Takeover) -> Self {
         let phases = std::mem::take(&mut takeover.phases);
-        let ends = phases.iter().map(|phase| phase.offset_us.saturating_add(phase.duration_us));
+        let ends = phases
+            .iter()
+            .map(|phase| phase.offset_us.saturating_add(phase.duration_us));
         let length = ends.max().unwrap_or(0).max(1);
         let percent = |micros: u64| micros as f64 / length as f64 * 100.0;
         let bar = |phase: TakeoverPhase| Bar {
@@ -30,7 +32,10 @@ impl Timeline {
             width: format!("{:.2}%", percent(phase.duration_us).max(LEAST_WIDTH)),
             phase,
         };
-        Self { takeover, bars: phases.into_iter().map(bar).collect() }
+        Self {
+            takeover,
+            bars: phases.into_iter().map(bar).collect(),
+        }
     }
 }
 
@@ -44,5 +49,8 @@ struct Takeovers<'a> {
 pub(super) async fn page(visit: Visit) -> Page {
     let listed = one(visit.api().list_takeovers(ListTakeoversRequest::default())).await?;
     let timelines = listed.takeovers.into_iter().map(Timeline::new).collect();
-    visit.render(&Takeovers { visit: &visit, timelines })
+    visit.render(&Takeovers {
+        visit: &visit,
+        timelines,
+    })
 }

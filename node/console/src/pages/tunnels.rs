@@ -40,7 +40,10 @@ pub(super) fn routes() -> Router<Console> {
         .route("/tunnels", get(list))
         .route("/tunnels/{spi}", get(page))
         .route("/tunnels/{spi}/rekey", post(rekey))
-        .route("/tunnels/{spi}/terminate", get(ask_to_terminate).post(terminate))
+        .route(
+            "/tunnels/{spi}/terminate",
+            get(ask_to_terminate).post(terminate),
+        )
         .route("/tunnels/{spi}/redirect", post(redirect))
         .route("/tunnels/{spi}/capture", post(capture))
 }
@@ -55,10 +58,17 @@ fn path_of(spi: u64) -> String {
 }
 
 /// The page of the SAs that `filter` selects, at the position in the visit's query.
-pub(super) async fn selected(visit: &Visit, filter: ListSasRequest) -> Result<Paged<IkeSa>, Failure> {
+pub(super) async fn selected(
+    visit: &Visit,
+    filter: ListSasRequest,
+) -> Result<Paged<IkeSa>, Failure> {
     let request = ListSasRequest {
         page_size: PAGE_SIZE,
-        after: visit.query.optional("after").map(|spi| parse_spi(&spi)).transpose()?,
+        after: visit
+            .query
+            .optional("after")
+            .map(|spi| parse_spi(&spi))
+            .transpose()?,
         count_everywhere: true,
         ..filter
     };
@@ -67,8 +77,14 @@ pub(super) async fn selected(visit: &Visit, filter: ListSasRequest) -> Result<Pa
 }
 
 /// The latest events that `filter` selects, newest first.
-pub(super) async fn history(visit: &Visit, filter: WatchEventsRequest) -> Result<Vec<Event>, Status> {
-    let request = WatchEventsRequest { last: HISTORY, ..filter };
+pub(super) async fn history(
+    visit: &Visit,
+    filter: WatchEventsRequest,
+) -> Result<Vec<Event>, Status> {
+    let request = WatchEventsRequest {
+        last: HISTORY,
+        ..filter
+    };
     let events = all(visit.api().watch_events(request)).await?.into_iter();
     Ok(events.filter(|event| event.missed == 0).rev().collect())
 }
@@ -104,13 +120,22 @@ async fn list(visit: Visit) -> Page {
         ..ListSasRequest::default()
     };
     let sas = selected(&visit, filter).await?;
-    let gateways = one(visit.api().list_gateways(ListGatewaysRequest {})).await?.gateways;
-    visit.render(&List { visit: &visit, sas, gateways })
+    let gateways = one(visit.api().list_gateways(ListGatewaysRequest {}))
+        .await?
+        .gateways;
+    visit.render(&List {
+        visit: &visit,
+        sas,
+        gateways,
+    })
 }
 
 async fn find(visit: &Visit, spi: u64) -> Result<Option<IkeSa>, Status> {
-    let request =
-        ListSasRequest { ike: Some(spi), count_everywhere: true, ..ListSasRequest::default() };
+    let request = ListSasRequest {
+        ike: Some(spi),
+        count_everywhere: true,
+        ..ListSasRequest::default()
+    };
     Ok(all(visit.api().list_sas(request)).await?.pop())
 }
 
@@ -126,19 +151,35 @@ struct Tunnel<'a> {
 
 async fn page(visit: Visit, Path(spi): Path<String>) -> Page {
     let spi = parse_spi(&spi)?;
-    let filter = WatchEventsRequest { ike: Some(spi), ..WatchEventsRequest::default() };
+    let filter = WatchEventsRequest {
+        ike: Some(spi),
+        ..WatchEventsRequest::default()
+    };
     let (sa, events) = tokio::try_join!(find(&visit, spi), history(&visit, filter))?;
     if sa.is_none() && events.is_empty() {
-        return Err(Failure::not_found("There is no such tunnel, and no event of it is kept."));
+        return Err(Failure::not_found(
+            "There is no such tunnel, and no event of it is kept.",
+        ));
     }
-    visit.render(&Tunnel { visit: &visit, spi, sa, events })
+    visit.render(&Tunnel {
+        visit: &visit,
+        spi,
+        sa,
+        events,
+    })
 }
 
 async fn rekey(Path(spi): Path<String>, Submitted(visit, form): Submitted) -> Page {
     let spi = parse_spi(&spi)?;
     let child = form.number("child")?;
-    let target = child.map_or(rekey_request::Target::Ike(spi), rekey_request::Target::Child);
-    let request = RekeyRequest { target: Some(target), reauth: false };
+    let target = child.map_or(
+        rekey_request::Target::Ike(spi),
+        rekey_request::Target::Child,
+    );
+    let request = RekeyRequest {
+        target: Some(target),
+        reauth: false,
+    };
     let new = one(visit.api().rekey(request)).await?.spi;
     match child {
         Some(_) => done(&path_of(spi), "The Child SA has new keys."),
@@ -175,7 +216,10 @@ async fn redirect(Path(spi): Path<String>, Submitted(visit, form): Submitted) ->
         wait: REDIRECT_WAIT,
         ..RedirectRequest::default()
     };
-    let peer = all(visit.api().redirect(request)).await?.pop().unwrap_or_default();
+    let peer = all(visit.api().redirect(request))
+        .await?
+        .pop()
+        .unwrap_or_default();
     let outcome = match peer.outcome() {
         RedirectOutcome::Left => format!("The peer has left for {}.", peer.to()),
         RedirectOutcome::Stayed => format!("The peer has not left within {REDIRECT_WAIT} s."),
@@ -185,7 +229,10 @@ async fn redirect(Path(spi): Path<String>, Submitted(visit, form): Submitted) ->
             "The peer was not asked.".to_owned()
         }
     };
-    done(&path_of(spi), &format!("{outcome} {}", show::sentence(peer.problem())))
+    done(
+        &path_of(spi),
+        &format!("{outcome} {}", show::sentence(peer.problem())),
+    )
 }
 
 /// The file is sent as it is captured. It has no keys.
@@ -197,7 +244,17 @@ async fn capture(Path(spi): Path<String>, Submitted(visit, form): Submitted) -> 
         ..CaptureRequest::default()
     };
     let chunks = one(visit.api().capture(request)).await?;
-    let file = format!("attachment; filename=\"tunnel-{}.pcapng\"", show::ike_spi(spi));
-    let headers = [(CONTENT_TYPE, "application/x-pcapng".to_owned()), (CONTENT_DISPOSITION, file)];
-    Ok((headers, Body::from_stream(chunks.map_ok(|chunk| chunk.pcapng))).into_response())
+    let file = format!(
+        "attachment; filename=\"tunnel-{}.pcapng\"",
+        show::ike_spi(spi)
+    );
+    let headers = [
+        (CONTENT_TYPE, "application/x-pcapng".to_owned()),
+        (CONTENT_DISPOSITION, file),
+    ];
+    Ok((
+        headers,
+        Body::from_stream(chunks.map_ok(|chunk| chunk.pcapng)),
+    )
+        .into_response())
 }

@@ -102,7 +102,10 @@ impl Visit {
 
     /// The person's name, without the kind of credential before it.
     pub(super) fn name(&self) -> &str {
-        self.caller.name.strip_prefix("person ").unwrap_or(&self.caller.name)
+        self.caller
+            .name
+            .strip_prefix("person ")
+            .unwrap_or(&self.caller.name)
     }
 
     /// The entry of the navigation that the page belongs to.
@@ -157,8 +160,13 @@ impl Visit {
     }
 
     pub(super) fn render_as(&self, status: StatusCode, page: &impl Template) -> Page {
-        let html = page.render().map_err(|error| Failure::internal(&error.to_string()))?;
-        let shown = self.notice.as_ref().map(|_| (SET_COOKIE, set_cookie(NOTICE, "", 0)));
+        let html = page
+            .render()
+            .map_err(|error| Failure::internal(&error.to_string()))?;
+        let shown = self
+            .notice
+            .as_ref()
+            .map(|_| (SET_COOKIE, set_cookie(NOTICE, "", 0)));
         Ok((status, AppendHeaders(shown), Html(html)).into_response())
     }
 }

@@ -227,6 +227,7 @@ impl UserCommand {
                 search: search.clone().unwrap_or_default(),
                 page_size: limit.unwrap_or(0),
                 after: after.clone(),
+                name: None,
             }),
         })
     }

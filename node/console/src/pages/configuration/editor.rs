@@ -73,8 +73,13 @@ impl Editor {
 
     /// The fields that are shown at once, or else those that are folded away.
     pub(super) fn fields<'a>(&self, section: &'a Section, at_once: bool) -> Vec<&'a Field> {
-        let is_shown = |field: &Field| field.is_prominent || !self.problems.at(&field.name).is_empty();
-        section.fields.iter().filter(|field| is_shown(field) == at_once).collect()
+        let is_shown =
+            |field: &Field| field.is_prominent || !self.problems.at(&field.name).is_empty();
+        section
+            .fields
+            .iter()
+            .filter(|field| is_shown(field) == at_once)
+            .collect()
     }
 
     /// The field for a key in an error of the API. `entry` is the resource's path in the policy.
@@ -86,9 +91,20 @@ impl Editor {
         found.map(|field| field.name.clone())
     }
 
-    fn table(&mut self, path: &[String], schema: &Table, present: Option<&Table>, form: Option<&Fields>) {
+    fn table(
+        &mut self,
+        path: &[String],
+        schema: &Table,
+        present: Option<&Table>,
+        form: Option<&Fields>,
+    ) {
         let at = self.sections.len();
-        let section = Section { key: dotted(path), fields: Vec::new(), entry: None, is_removed: false };
+        let section = Section {
+            key: dotted(path),
+            fields: Vec::new(),
+            entry: None,
+            is_removed: false,
+        };
         self.sections.push(section);
         let required = schema.get("required").and_then(Value::as_array);
         let properties = schema.get("properties").and_then(Value::as_table);
@@ -97,13 +113,17 @@ impl Editor {
             let value = present.and_then(|table| table.get(name));
             let shape = alternative(property, value);
             let entries = shape.get("additionalProperties").and_then(Value::as_table);
-            if let Some(table) = shape.as_table().filter(|table| table.contains_key("properties")) {
+            if let Some(table) = shape
+                .as_table()
+                .filter(|table| table.contains_key("properties"))
+            {
                 self.table(&path, table, value.and_then(Value::as_table), form);
             } else if let Some(entry) = entries.filter(|entry| entry.contains_key("properties")) {
                 self.entries(&path, entry, value.and_then(Value::as_table), form);
             } else {
                 let mut field = self.field(path, property, value, form);
-                field.is_required = at == 0 && required.is_some_and(|all| all.contains(&name[..].into()));
+                field.is_required =
+                    at == 0 && required.is_some_and(|all| all.contains(&name[..].into()));
                 field.is_prominent |= position < PROMINENT || field.is_required;
                 self.sections[at].fields.push(field);
             }
@@ -111,19 +131,33 @@ impl Editor {
     }
 
     /// A section for each present entry, and for each that the form has added.
-    fn entries(&mut self, path: &[String], schema: &Table, present: Option<&Table>, form: Option<&Fields>) {
+    fn entries(
+        &mut self,
+        path: &[String],
+        schema: &Table,
+        present: Option<&Table>,
+        form: Option<&Fields>,
+    ) {
         let key = dotted(path);
         let mut names = Vec::from_iter(present.into_iter().flat_map(Table::keys).cloned());
         let field = format!("entry:{key}");
-        for name in form.into_iter().flat_map(|form| form.all(&field)).map(str::trim) {
-            if !name.is_empty() && !names.iter().any(|known| known == name) && names.len() < MAX_ENTRIES {
+        for name in form
+            .into_iter()
+            .flat_map(|form| form.all(&field))
+            .map(str::trim)
+        {
+            if !name.is_empty()
+                && !names.iter().any(|known| known == name)
+                && names.len() < MAX_ENTRIES
+            {
                 names.push(name.to_owned());
             }
         }
         for name in names {
             let path = [path, std::slice::from_ref(&name)].concat();
             let entry = present.and_then(|all| all.get(&name)?.as_table());
-            let is_removed = form.is_some_and(|form| form.has(&format!("remove:{}", dotted(&path))));
+            let is_removed =
+                form.is_some_and(|form| form.has(&format!("remove:{}", dotted(&path))));
             if is_removed == entry.is_some() {
                 self.change(&path, (!is_removed).then(|| Table::new().into()));
             }
@@ -135,7 +169,13 @@ impl Editor {
         self.extensible.push(key);
     }
 
-    fn field(&mut self, path: Vec<String>, property: &Value, present: Option<&Value>, form: Option<&Fields>) -> Field {
+    fn field(
+        &mut self,
+        path: Vec<String>,
+        property: &Value,
+        present: Option<&Value>,
+        form: Option<&Fields>,
+    ) -> Field {
         let (key, shape) = (dotted(&path), alternative(property, present));
         let item = shape.get("items").unwrap_or(shape);
         let control = control(shape);
@@ -143,8 +183,14 @@ impl Editor {
         let mut field = Field {
             name: format!("key:{key}"),
             label: path.last().cloned().unwrap_or_default(),
-            help: property.get("description").and_then(Value::as_str).unwrap_or("").to_owned(),
-            value: present.map(|value| text(value, &control)).unwrap_or_default(),
+            help: property
+                .get("description")
+                .and_then(Value::as_str)
+                .unwrap_or("")
+                .to_owned(),
+            value: present
+                .map(|value| text(value, &control))
+                .unwrap_or_default(),
             upload: names_files.then(|| format!("file:{key}")),
             is_required: false,
             is_prominent: present.is_some() || control == Control::Secret,
@@ -174,7 +220,10 @@ impl Editor {
             return;
         }
         field.is_prominent = true;
-        match (!input.is_empty()).then(|| parse(&input, shape, &field.control)).transpose() {
+        match (!input.is_empty())
+            .then(|| parse(&input, shape, &field.control))
+            .transpose()
+        {
             Ok(value) => self.change(&field.path, value),
             Err(problem) => self.problems.add(field.name.clone(), problem),
         }
@@ -186,7 +235,10 @@ impl Editor {
         let mut paths = Vec::new();
         for encoded in sent.filter(|encoded| !encoded.is_empty()) {
             let Ok(contents) = Base64::decode_vec(encoded) else {
-                self.problems.add(field.name.clone(), "a file can only be sent with JavaScript");
+                self.problems.add(
+                    field.name.clone(),
+                    "a file can only be sent with JavaScript",
+                );
                 continue;
             };
             let path = format!("/upload/{}", self.files.len() + 1);
@@ -203,9 +255,14 @@ impl Editor {
             return;
         };
         let parent = parents.iter().try_fold(&mut self.settings, |table, name| {
-            table.entry(name).or_insert(Table::new().into()).as_table_mut()
+            table
+                .entry(name)
+                .or_insert(Table::new().into())
+                .as_table_mut()
         });
-        parent.into_iter().for_each(|table| drop(table.insert(name.clone(), value.clone())));
+        parent
+            .into_iter()
+            .for_each(|table| drop(table.insert(name.clone(), value.clone())));
     }
 }
 
@@ -217,9 +274,14 @@ evergate_catalog::limits! {
 
 /// Of a schema's alternatives, the one for a value: a list for a list, else the first.
 fn alternative<'a>(property: &'a Value, value: Option<&Value>) -> &'a Value {
-    let all = property.get("anyOf").and_then(Value::as_array).map_or(&[][..], |all| all);
+    let all = property
+        .get("anyOf")
+        .and_then(Value::as_array)
+        .map_or(&[][..], |all| all);
     let list = all.iter().find(|shape| allows(shape, "array"));
-    list.filter(|_| value.is_some_and(Value::is_array)).or(all.first()).unwrap_or(property)
+    list.filter(|_| value.is_some_and(Value::is_array))
+        .or(all.first())
+        .unwrap_or(property)
 }
 
 fn allows(shape: &Value, kind: &str) -> bool {
@@ -232,9 +294,13 @@ fn allows(shape: &Value, kind: &str) -> bool {
 fn control(shape: &Value) -> Control {
     let words = shape.get("enum").and_then(Value::as_array);
     match (words, shape.get("items")) {
-        (Some(words), _) => {
-            Control::Choice(words.iter().filter_map(Value::as_str).map(str::to_owned).collect())
-        }
+        (Some(words), _) => Control::Choice(
+            words
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
+        ),
         (_, Some(item)) if allows(item, "string") => Control::Lines,
         (_, Some(_)) => Control::Toml,
         _ if allows(shape, "object") => Control::Toml,
@@ -267,7 +333,9 @@ fn parse(input: &str, shape: &Value, control: &Control) -> Result<Value, &'stati
         }
         (_, Ok(value @ Value::Boolean(_))) if allows(shape, "boolean") => Ok(value),
         (_, Ok(value @ Value::Integer(_))) if allows(shape, "integer") => Ok(value),
-        (_, Ok(value @ (Value::Integer(_) | Value::Float(_)))) if allows(shape, "number") => Ok(value),
+        (_, Ok(value @ (Value::Integer(_) | Value::Float(_)))) if allows(shape, "number") => {
+            Ok(value)
+        }
         _ => Ok(input.into()),
     }
 }
@@ -275,7 +343,10 @@ fn parse(input: &str, shape: &Value, control: &Control) -> Result<Value, &'stati
 /// A path as a dotted key of TOML.
 fn dotted(path: &[String]) -> String {
     let is_bare = |name: &str| {
-        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
+        !name.is_empty()
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
     };
     let written = |name: &String| match is_bare(name) {
         true => name.clone(),
@@ -287,7 +358,9 @@ fn dotted(path: &[String]) -> String {
 /// The path that a dotted key of TOML stands for.
 fn parse_key(key: &str) -> Option<Vec<String>> {
     let table: Table = format!("{key} = 0").parse().ok()?;
-    let levels = std::iter::successors(table.iter().next(), |(_, inner)| inner.as_table()?.iter().next());
+    let levels = std::iter::successors(table.iter().next(), |(_, inner)| {
+        inner.as_table()?.iter().next()
+    });
     Some(levels.map(|(name, _)| name.clone()).collect())
 }
 
@@ -299,7 +372,9 @@ mod tests {
     fn edited(kind: &str, present: &str, form: &str) -> Editor {
         let published = include_str!("../../../../../docs/reference/configuration.schema.json");
         let whole: Table = serde_json::from_str(published).unwrap();
-        let schema = whole["properties"][kind]["additionalProperties"].as_table().unwrap();
+        let schema = whole["properties"][kind]["additionalProperties"]
+            .as_table()
+            .unwrap();
         let form = Fields::parse(form.as_bytes()).ok().unwrap();
         Editor::new(schema, &present.parse().unwrap(), Some(&form))
     }
@@ -318,23 +393,42 @@ mod tests {
                         children.'n.1'.copy_df = false";
         assert_eq!(editor.settings, settings.parse().unwrap());
         let field = |key| editor.field_for(&["connections", "a b"], key);
-        assert_eq!(field("connections.\"a b\".remote.id").unwrap(), "key:remote.id");
+        assert_eq!(
+            field("connections.\"a b\".remote.id").unwrap(),
+            "key:remote.id"
+        );
         assert_eq!(field("connections.other.remote.id"), None);
     }
 
     #[test]
     fn a_secret_is_sent_but_never_shown_and_an_empty_one_stays() {
         let present = "secret_file = 'stored:secrets.a'";
-        let editor = edited("secrets", present, "key:secret=+hidden&key:secret_file=stored:secrets.a");
+        let editor = edited(
+            "secrets",
+            present,
+            "key:secret=+hidden&key:secret_file=stored:secrets.a",
+        );
         assert_eq!(editor.settings, "secret = ' hidden'".parse().unwrap());
-        assert!(editor.sections[0].fields.iter().all(|field| !field.value.contains("hidden")));
+        assert!(
+            editor.sections[0]
+                .fields
+                .iter()
+                .all(|field| !field.value.contains("hidden"))
+        );
         assert!(edited("secrets", present, "key:secret=").keys.is_empty());
     }
 
     #[test]
     fn a_file_replaces_the_reference_and_bad_input_marks_its_field() {
-        let editor = edited("authorities", "cacert = 'stored:a'", "key:cacert=stored:a&file:cacert=AAE=");
-        assert_eq!(editor.settings["cacert"].as_str(), Some(&editor.files[0].path[..]));
+        let editor = edited(
+            "authorities",
+            "cacert = 'stored:a'",
+            "key:cacert=stored:a&file:cacert=AAE=",
+        );
+        assert_eq!(
+            editor.settings["cacert"].as_str(),
+            Some(&editor.files[0].path[..])
+        );
         assert_eq!(editor.files[0].contents, [0, 1]);
         let editor = edited("pools", "", "key:fixed={");
         assert!(editor.keys.is_empty() && !editor.problems.at("key:fixed").is_empty());

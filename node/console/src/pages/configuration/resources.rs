@@ -20,8 +20,8 @@ use evergate_proto::admin::{
     GetResourceRequest, GetSchemaRequest, ListResourcesRequest, Resource, ResourceView, Role,
     Settings, UpdateResourceRequest, settings::Text,
 };
-use tonic::Status;
 use toml::Table;
+use tonic::Status;
 
 /// A table of the policy.
 #[derive(Clone, Copy)]
@@ -68,18 +68,26 @@ impl Kind {
     async fn schema(&self, visit: &Visit) -> Result<Table, Failure> {
         let json = one(visit.api().get_schema(GetSchemaRequest {})).await?.json;
         let whole: Option<Table> = serde_json::from_str(&json).ok();
-        let table = whole.as_ref().and_then(|whole| whole.get("properties")?.get(self.key));
+        let table = whole
+            .as_ref()
+            .and_then(|whole| whole.get("properties")?.get(self.key));
         let entry = table.and_then(|table| match self.has_entries() {
             true => table.get("additionalProperties")?.as_table(),
             false => table.as_table(),
         });
-        entry.cloned().ok_or_else(|| Failure::internal("The member's schema lacks this table."))
+        entry
+            .cloned()
+            .ok_or_else(|| Failure::internal("The member's schema lacks this table."))
     }
 }
 
 /// A resource's settings in TOML. Secrets and files appear as references.
 fn text_of(resource: &Resource) -> &str {
-    match resource.settings.as_ref().and_then(|settings| settings.text.as_ref()) {
+    match resource
+        .settings
+        .as_ref()
+        .and_then(|settings| settings.text.as_ref())
+    {
         Some(Text::Toml(text) | Text::Json(text)) => text.trim(),
         None => "",
     }
@@ -108,7 +116,11 @@ pub(super) async fn list(visit: Visit, Path(kind): Path<String>) -> Page {
     };
     let rows = all(visit.api().list_resources(request)).await?;
     let resources = Paged::new(&visit, rows, |resource| resource.name.clone());
-    visit.render(&List { visit: &visit, kind, resources })
+    visit.render(&List {
+        visit: &visit,
+        kind,
+        resources,
+    })
 }
 
 #[derive(Template)]
@@ -130,7 +142,9 @@ impl<'a> ResourceForm<'a> {
         Ok(Self {
             visit,
             kind,
-            name: form.map(|form| form.get("name").to_owned()).unwrap_or_default(),
+            name: form
+                .map(|form| form.get("name").to_owned())
+                .unwrap_or_default(),
             version: None,
             editor: Editor::new(&kind.schema(visit).await?, &Table::new(), form),
             review: None,
@@ -139,12 +153,23 @@ impl<'a> ResourceForm<'a> {
 
     /// A submitted form is compared with the version that it was made from, so that it does not
     /// undo what others have changed meanwhile.
-    async fn for_existing(visit: &'a Visit, kind: &str, form: Option<&Fields>) -> Result<Self, Failure> {
+    async fn for_existing(
+        visit: &'a Visit,
+        kind: &str,
+        form: Option<&Fields>,
+    ) -> Result<Self, Failure> {
         visit.needs(Role::Administrator)?;
         let (kind, given) = (Kind::named(kind)?, form.unwrap_or(&visit.query));
-        let view = ResourceView { version: given.number("version")?, ..ResourceView::default() };
+        let view = ResourceView {
+            version: given.number("version")?,
+            ..ResourceView::default()
+        };
         let (key, name) = (kind.key.to_owned(), given.get("name").to_owned());
-        let request = GetResourceRequest { kind: key, name, view: Some(view) };
+        let request = GetResourceRequest {
+            kind: key,
+            name,
+            view: Some(view),
+        };
         let resource = one(visit.api().get_resource(request)).await?;
         let present = text_of(&resource).parse();
         let present = present.map_err(|_| Failure::internal("The resource cannot be read."))?;
@@ -171,16 +196,33 @@ impl<'a> ResourceForm<'a> {
 
     async fn call(&self, options: ChangeOptions) -> Result<ApplyConfigResponse, Status> {
         let (kind, name) = (self.kind.key.to_owned(), self.name.clone());
-        let settings = Some(Settings { text: Some(Text::Toml(self.editor.settings.to_string())) });
+        let settings = Some(Settings {
+            text: Some(Text::Toml(self.editor.settings.to_string())),
+        });
         let (files, before, options) = (self.editor.files.clone(), String::new(), Some(options));
         if self.version.is_none() {
-            let request = CreateResourceRequest { kind, name, settings, files, before, options };
+            let request = CreateResourceRequest {
+                kind,
+                name,
+                settings,
+                files,
+                before,
+                options,
+            };
             return one(self.visit.api().create_resource(request)).await;
         }
         let keys = self.editor.keys.clone();
         // With settings and without keys, the call would replace all keys.
         let settings = settings.filter(|_| !keys.is_empty());
-        let request = UpdateResourceRequest { kind, name, settings, files, before, options, keys };
+        let request = UpdateResourceRequest {
+            kind,
+            name,
+            settings,
+            files,
+            before,
+            options,
+            keys,
+        };
         one(self.visit.api().update_resource(request)).await
     }
 
@@ -213,15 +255,23 @@ pub(super) async fn new_form(visit: Visit, Path(kind): Path<String>) -> Page {
 }
 
 pub(super) async fn create(Path(kind): Path<String>, Submitted(visit, form): Submitted) -> Page {
-    ResourceForm::for_new(&visit, &kind, Some(&form)).await?.submit(&form).await
+    ResourceForm::for_new(&visit, &kind, Some(&form))
+        .await?
+        .submit(&form)
+        .await
 }
 
 pub(super) async fn edit_form(visit: Visit, Path(kind): Path<String>) -> Page {
-    ResourceForm::for_existing(&visit, &kind, None).await?.show()
+    ResourceForm::for_existing(&visit, &kind, None)
+        .await?
+        .show()
 }
 
 pub(super) async fn update(Path(kind): Path<String>, Submitted(visit, form): Submitted) -> Page {
-    ResourceForm::for_existing(&visit, &kind, Some(&form)).await?.submit(&form).await
+    ResourceForm::for_existing(&visit, &kind, Some(&form))
+        .await?
+        .submit(&form)
+        .await
 }
 
 pub(super) async fn remove(Path(kind): Path<String>, Submitted(visit, form): Submitted) -> Page {
@@ -235,7 +285,11 @@ pub(super) async fn remove(Path(kind): Path<String>, Submitted(visit, form): Sub
     };
     let call = |options: ChangeOptions| {
         let (kind, name) = (kind.key.to_owned(), name.to_owned());
-        let request = DeleteResourceRequest { kind, name, options: Some(options) };
+        let request = DeleteResourceRequest {
+            kind,
+            name,
+            options: Some(options),
+        };
         let mut api = visit.api();
         async move { one(api.delete_resource(request)).await }
     };

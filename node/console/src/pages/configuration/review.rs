@@ -45,13 +45,20 @@ pub(super) enum Step {
 /// The options of the dry run. The review shows the tunnels of a gateway that would go, so the
 /// person's consent replaces `force`.
 pub(super) fn dry_run(expected_version: Option<u64>) -> ChangeOptions {
-    ChangeOptions { expected_version, dry_run: true, force: true, confirm_within_seconds: 0 }
+    ChangeOptions {
+        expected_version,
+        dry_run: true,
+        force: true,
+        confirm_within_seconds: 0,
+    }
 }
 
 /// Decides what follows a dry run that has given `effect`.
 pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) -> Step {
     // The review's page may have the same fields in another order, and further empty ones.
-    let input = form.pairs().filter(|(name, value)| !OWN_FIELDS.contains(name) && !value.is_empty());
+    let input = form
+        .pairs()
+        .filter(|(name, value)| !OWN_FIELDS.contains(name) && !value.is_empty());
     let input = BTreeSet::from_iter(input).into_iter();
     let input = input.flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
     // The numbers of SAs change by themselves. Only whether there are any counts.
@@ -62,7 +69,11 @@ pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) ->
     let diff = Vec::from_iter(diff.chain([vec![u8::from(effect.loss_count > 0)]]));
     let tag = visit.tag(input.chain(diff.iter().map(Vec::as_slice)));
     if !form.has("apply") || form.get("reviewed") != tag {
-        return Step::Review(Review { effect, tag, has_changed: form.has("apply") });
+        return Step::Review(Review {
+            effect,
+            tag,
+            has_changed: form.has("apply"),
+        });
     }
     Step::Apply(ChangeOptions {
         dry_run: false,
@@ -73,7 +84,10 @@ pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) ->
 
 /// Leads to the page at `path` after a change.
 pub(super) fn applied(path: &str, change: &ApplyConfigResponse) -> Page {
-    done(path, &format!("The configuration is at version {}.", change.version))
+    done(
+        path,
+        &format!("The configuration is at version {}.", change.version),
+    )
 }
 
 /// A change that needs no input, such as a removal.
@@ -90,7 +104,11 @@ pub(super) struct Change<'a> {
 
 impl Change<'_> {
     /// Shows the review, or else applies the change by `call` and leads to the page at `after`.
-    pub(super) async fn carry_out<F>(mut self, after: &str, call: impl Fn(ChangeOptions) -> F) -> Page
+    pub(super) async fn carry_out<F>(
+        mut self,
+        after: &str,
+        call: impl Fn(ChangeOptions) -> F,
+    ) -> Page
     where
         F: Future<Output = Result<ApplyConfigResponse, Status>>,
     {

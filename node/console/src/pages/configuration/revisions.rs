@@ -20,12 +20,18 @@ struct List<'a> {
 }
 
 pub(super) async fn list(visit: Visit) -> Page {
-    let revisions = one(visit.api().list_revisions(ListRevisionsRequest {})).await?.revisions;
-    visit.render(&List { visit: &visit, revisions })
+    let revisions = one(visit.api().list_revisions(ListRevisionsRequest {}))
+        .await?
+        .revisions;
+    visit.render(&List {
+        visit: &visit,
+        revisions,
+    })
 }
 
 fn parse_version(text: &str) -> Result<u64, Failure> {
-    text.parse().map_err(|_| Failure::not_found("There is no such version."))
+    text.parse()
+        .map_err(|_| Failure::not_found("There is no such version."))
 }
 
 #[derive(Template)]
@@ -39,20 +45,36 @@ struct Detail<'a> {
 
 pub(super) async fn page(visit: Visit, Path(version): Path<String>) -> Page {
     let version = parse_version(&version)?;
-    let kept = one(visit.api().list_revisions(ListRevisionsRequest {})).await?.revisions;
-    let mut from_here = kept.iter().skip_while(|revision| revision.version != version);
-    let revision = from_here.next().ok_or_else(|| Failure::not_found("This version is not kept."))?;
+    let kept = one(visit.api().list_revisions(ListRevisionsRequest {}))
+        .await?
+        .revisions;
+    let mut from_here = kept
+        .iter()
+        .skip_while(|revision| revision.version != version);
+    let revision = from_here
+        .next()
+        .ok_or_else(|| Failure::not_found("This version is not kept."))?;
     let changes = match from_here.next() {
         Some(before) => {
-            let request = DiffRevisionsRequest { from: before.version, to: Some(version) };
+            let request = DiffRevisionsRequest {
+                from: before.version,
+                to: Some(version),
+            };
             Some(one(visit.api().diff_revisions(request)).await?.changes)
         }
         None => None,
     };
-    visit.render(&Detail { visit: &visit, revision, changes })
+    visit.render(&Detail {
+        visit: &visit,
+        revision,
+        changes,
+    })
 }
 
-pub(super) async fn roll_back(Path(version): Path<String>, Submitted(visit, form): Submitted) -> Page {
+pub(super) async fn roll_back(
+    Path(version): Path<String>,
+    Submitted(visit, form): Submitted,
+) -> Page {
     let version = parse_version(&version)?;
     let change = Change {
         visit: &visit,
@@ -77,7 +99,9 @@ pub(super) async fn roll_back(Path(version): Path<String>, Submitted(visit, form
 
 /// Keeps a change that is on trial.
 pub(super) async fn confirm(Submitted(visit, form): Submitted) -> Page {
-    let request = ConfirmConfigRequest { version: form.number("version")? };
+    let request = ConfirmConfigRequest {
+        version: form.number("version")?,
+    };
     let version = one(visit.api().confirm_config(request)).await?.version;
     done("/revisions", &format!("Version {version} stays."))
 }

@@ -17,11 +17,21 @@ use evergate_proto::admin::{
 use tonic::{Code, Status};
 
 /// The fields of the form, which have the names of the API.
-const FIELDS: [&str; 8] =
-    ["name", "vendor", "peer", "remote_networks", "local_networks", "address", "peer_id", "secret"];
+const FIELDS: [&str; 8] = [
+    "name",
+    "vendor",
+    "peer",
+    "remote_networks",
+    "local_networks",
+    "address",
+    "peer_id",
+    "secret",
+];
 
 async fn vendors(visit: &Visit) -> Result<Vec<Vendor>, Status> {
-    Ok(one(visit.api().list_vendors(ListVendorsRequest {})).await?.vendors)
+    Ok(one(visit.api().list_vendors(ListVendorsRequest {}))
+        .await?
+        .vendors)
 }
 
 #[derive(Template)]
@@ -34,11 +44,30 @@ struct SiteForm<'a> {
     review: Option<Review>,
 }
 
-async fn form_page(visit: &Visit, form: &Fields, problems: Problems, review: Option<Review>) -> Page {
+async fn form_page(
+    visit: &Visit,
+    form: &Fields,
+    problems: Problems,
+    review: Option<Review>,
+) -> Page {
     // The input is kept even if the member has stopped answering.
-    let chosen = || vec![Vendor { id: form.get("vendor").into(), title: form.get("vendor").into() }];
+    let chosen = || {
+        vec![Vendor {
+            id: form.get("vendor").into(),
+            title: form.get("vendor").into(),
+        }]
+    };
     let vendors = vendors(visit).await.unwrap_or_else(|_| chosen());
-    visit.render_as(problems.status(), &SiteForm { visit, vendors, form, problems, review })
+    visit.render_as(
+        problems.status(),
+        &SiteForm {
+            visit,
+            vendors,
+            form,
+            problems,
+            review,
+        },
+    )
 }
 
 pub(super) async fn form(visit: Visit) -> Page {
@@ -75,7 +104,11 @@ pub(super) async fn add(Submitted(visit, form): Submitted) -> Page {
             }
             Step::Apply(options) => match one(visit.api().add_site(request(options))).await {
                 Ok(added) => {
-                    return visit.render(&Added { visit: &visit, name: form.get("name"), added });
+                    return visit.render(&Added {
+                        visit: &visit,
+                        name: form.get("name"),
+                        added,
+                    });
                 }
                 Err(status) => status,
             },
@@ -96,13 +129,23 @@ struct OtherEnd<'a> {
 
 pub(super) async fn other_end(visit: Visit, Path(name): Path<String>) -> Page {
     let vendor = visit.query.get("vendor").to_owned();
-    let request = GetPeerSettingsRequest { connection: name.clone(), vendor };
+    let request = GetPeerSettingsRequest {
+        connection: name.clone(),
+        vendor,
+    };
     let settings = match one(visit.api().get_peer_settings(request)).await {
-        Err(status) if status.code() == Code::FailedPrecondition => Err(status.message().to_owned()),
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            Err(status.message().to_owned())
+        }
         settings => Ok(settings?),
     };
     let vendors = vendors(&visit).await?;
-    visit.render(&OtherEnd { visit: &visit, name: &name, vendors, settings })
+    visit.render(&OtherEnd {
+        visit: &visit,
+        name: &name,
+        vendors,
+        settings,
+    })
 }
 
 pub(super) async fn remove(Path(name): Path<String>, Submitted(visit, form): Submitted) -> Page {
@@ -114,7 +157,10 @@ pub(super) async fn remove(Path(name): Path<String>, Submitted(visit, form): Sub
         review: None,
     };
     let call = |options: ChangeOptions| {
-        let request = RemoveSiteRequest { name: name.clone(), options: Some(options) };
+        let request = RemoveSiteRequest {
+            name: name.clone(),
+            options: Some(options),
+        };
         let mut api = visit.api();
         async move { one(api.remove_site(request)).await }
     };

@@ -34,27 +34,49 @@ type Measure = (&'static str, fn(&HistorySample) -> u64);
 pub(super) fn all(history: &GetHistoryResponse, tunnels: u32, takeovers: &[u64]) -> [Chart; 3] {
     let axis = TimeAxis::new(history);
     let last = history.samples.last().copied().unwrap_or_default();
-    let recent = history.samples.iter().filter(|s| s.time_ms.saturating_add(60_000) > last.time_ms);
+    let recent = history
+        .samples
+        .iter()
+        .filter(|s| s.time_ms.saturating_add(60_000) > last.time_ms);
     let last_minute: u64 = recent.map(|sample| u64::from(sample.handshakes)).sum();
     let chart = |title, value, measures: &[Measure], top_label: &dyn Fn(u64) -> String| {
-        let values = measures.iter().flat_map(|(_, of)| history.samples.iter().map(of));
+        let values = measures
+            .iter()
+            .flat_map(|(_, of)| history.samples.iter().map(of));
         let top = round_up(values.max().unwrap_or(0));
         Chart {
             title,
             value,
             top: top_label(top),
             span: show::span(axis.span_ms),
-            series: measures.iter().map(|measure| axis.series(*measure, top)).collect(),
+            series: measures
+                .iter()
+                .map(|measure| axis.series(*measure, top))
+                .collect(),
             marks: takeovers.iter().filter_map(|at| axis.mark(*at)).collect(),
         }
     };
-    let throughput = last.bits_in_per_second.saturating_add(last.bits_out_per_second);
-    let directions: [Measure; 2] =
-        [("From peers", |s| s.bits_in_per_second), ("To peers", |s| s.bits_out_per_second)];
+    let throughput = last
+        .bits_in_per_second
+        .saturating_add(last.bits_out_per_second);
+    let directions: [Measure; 2] = [
+        ("From peers", |s| s.bits_in_per_second),
+        ("To peers", |s| s.bits_out_per_second),
+    ];
     let per_step = |top| format!("{} in {}", show::count(top), show::span(history.step_ms));
     [
-        chart("Throughput", show::rate(throughput), &directions, &show::rate),
-        chart("Tunnels", show::count(tunnels), &[("", |s| s.ike_sas.into())], &show::count),
+        chart(
+            "Throughput",
+            show::rate(throughput),
+            &directions,
+            &show::rate,
+        ),
+        chart(
+            "Tunnels",
+            show::count(tunnels),
+            &[("", |s| s.ike_sas.into())],
+            &show::count,
+        ),
         chart(
             "Handshakes",
             format!("{}\u{a0}a minute", show::count(last_minute)),
@@ -84,7 +106,11 @@ impl<'a> TimeAxis<'a> {
         let covered = end_ms - times().min().unwrap_or(0);
         let spans = SPANS.map(|minutes| minutes * 60_000);
         let span_ms = spans.into_iter().find(|span| *span >= covered);
-        Self { history, end_ms, span_ms: span_ms.unwrap_or(spans[SPANS.len() - 1]) }
+        Self {
+            history,
+            end_ms,
+            span_ms: span_ms.unwrap_or(spans[SPANS.len() - 1]),
+        }
     }
 
     fn x(&self, time_ms: u64) -> f64 {
@@ -127,10 +153,16 @@ mod tests {
             ..HistorySample::default()
         };
         let samples = vec![sample(1000, 1), sample(1010, 4), sample(1120, 2)];
-        let history = GetHistoryResponse { samples, step_ms: 10_000 };
+        let history = GetHistoryResponse {
+            samples,
+            step_ms: 10_000,
+        };
         let [_, tunnels, _] = all(&history, 2, &[1_060_000, 900_000]);
         assert_eq!(tunnels.top, "5");
-        assert_eq!(tunnels.series[0].line, "M 0.00,80.0 8.33,20.0h0M 100.00,60.0h0");
+        assert_eq!(
+            tunnels.series[0].line,
+            "M 0.00,80.0 8.33,20.0h0M 100.00,60.0h0"
+        );
         assert_eq!(tunnels.marks, ["50.00"]);
     }
 }

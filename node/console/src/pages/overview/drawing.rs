@@ -48,7 +48,11 @@ impl Drawing {
     ) -> Self {
         let links = links(&members, &topology.paths);
         let column = |member: Member| {
-            let own = || gateways.iter().filter(|gateway| gateway.member == member.name);
+            let own = || {
+                gateways
+                    .iter()
+                    .filter(|gateway| gateway.member == member.name)
+            };
             Column {
                 state: show::member(&member, &topology.silent),
                 gateways: own().take(DRAWN_GATEWAYS).cloned().collect(),
@@ -73,11 +77,14 @@ fn links(members: &[Member], paths: &[MemberPath]) -> Vec<Link> {
     let (mut rows, mut links) = (Vec::<Vec<(usize, usize)>>::new(), Vec::new());
     for (left, right) in pairs {
         let ends = [&members[left].name, &members[right].name];
-        let own = paths.iter().filter(|path| ends.contains(&&path.from) && ends.contains(&&path.to));
+        let own = paths
+            .iter()
+            .filter(|path| ends.contains(&&path.from) && ends.contains(&&path.to));
         let Some((label, tone)) = summary(&Vec::from_iter(own)) else {
             continue;
         };
-        let is_free = |row: &Vec<(usize, usize)>| row.iter().all(|(l, r)| *r <= left || right <= *l);
+        let is_free =
+            |row: &Vec<(usize, usize)>| row.iter().all(|(l, r)| *r <= left || right <= *l);
         let row = rows.iter().position(is_free).unwrap_or(rows.len());
         rows.resize_with(rows.len().max(row + 1), Vec::new);
         rows[row].push((left, right));
@@ -102,7 +109,10 @@ fn summary(paths: &[&MemberPath]) -> Option<(String, &'static str)> {
     let from = &paths.first()?.from;
     let number = paths.iter().filter(|path| path.from == *from).count();
     let up = || paths.iter().filter(|path| !path.down);
-    let round_trip = up().filter_map(|path| path.round_trip_us).min().map(show::micros);
+    let round_trip = up()
+        .filter_map(|path| path.round_trip_us)
+        .min()
+        .map(show::micros);
     let round_trip = round_trip.unwrap_or_else(|| "up".to_owned());
     Some(match up().count() {
         0 => ("down".to_owned(), "bad"),
@@ -118,8 +128,16 @@ mod tests {
 
     #[test]
     fn neighbours_share_a_row_and_one_dead_direction_shows() {
-        let members = ["a", "b", "c"].map(|name| Member { name: name.into(), ..Member::default() });
-        let paths = [("a", "b", false), ("b", "a", true), ("b", "c", true), ("a", "c", false)];
+        let members = ["a", "b", "c"].map(|name| Member {
+            name: name.into(),
+            ..Member::default()
+        });
+        let paths = [
+            ("a", "b", false),
+            ("b", "a", true),
+            ("b", "c", true),
+            ("a", "c", false),
+        ];
         let paths = paths.map(|(from, to, down)| MemberPath {
             from: from.into(),
             to: to.into(),
@@ -127,7 +145,18 @@ mod tests {
             ..MemberPath::default()
         });
         let drawn = links(&members, &paths);
-        let drawn = Vec::from_iter(drawn.iter().map(|link| (&link.description[..], link.y / ROW)));
-        assert_eq!(drawn, [("a to b: partly down", 0), ("b to c: down", 0), ("a to c: up", 1)]);
+        let drawn = Vec::from_iter(
+            drawn
+                .iter()
+                .map(|link| (&link.description[..], link.y / ROW)),
+        );
+        assert_eq!(
+            drawn,
+            [
+                ("a to b: partly down", 0),
+                ("b to c: down", 0),
+                ("a to c: up", 1)
+            ]
+        );
     }
 }

@@ -33,7 +33,9 @@ struct Overview<'a> {
 }
 
 pub(super) async fn page(visit: Visit) -> Page {
-    let latest = ListTakeoversRequest { page_size: MARKED_TAKEOVERS };
+    let latest = ListTakeoversRequest {
+        page_size: MARKED_TAKEOVERS,
+    };
     let (history, topology, members, gateways, alerts, takeovers) = tokio::try_join!(
         async { one(visit.api().get_history(GetHistoryRequest {})).await },
         async { one(visit.api().get_topology(GetTopologyRequest {})).await },
@@ -64,12 +66,17 @@ struct Findings<'a> {
 /// than the rest.
 pub(super) async fn findings(visit: Visit) -> Page {
     let diagnosis = one(visit.api().diagnose(DiagnoseRequest {})).await?;
-    visit.render(&Findings { visit: &visit, diagnosis })
+    visit.render(&Findings {
+        visit: &visit,
+        diagnosis,
+    })
 }
 
 /// The demo's button.
 pub(super) async fn kill(State(console): State<Console>, Submitted(visit, _): Submitted) -> Page {
     visit.needs(evergate_proto::admin::Role::Operator)?;
-    let action = console.demo.ok_or_else(|| Failure::not_found("This is not the demo."))?;
+    let action = console
+        .demo
+        .ok_or_else(|| Failure::not_found("This is not the demo."))?;
     done("/", &show::sentence(&action().await))
 }
