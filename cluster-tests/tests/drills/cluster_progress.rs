@@ -76,7 +76,8 @@ fn an_overloaded_host_is_named_and_keeps_its_gateway() -> Result<()> {
     let pid = trio.members[owner].process()?.pid();
     let overload = Overload::start(&trio.lab, &[pid], 60)?;
     flow.runs(50, secs(30))?;
-    trio.has_metric(owner, "cpu_wait_seconds", 0.05..)?;
+    // The wait from which the doctor reports an overload. The excess depends on the scheduler.
+    trio.has_metric(owner, "cpu_wait_seconds", 0.01..)?;
     trio.doctor_says(
         owner,
         &[&format!(
