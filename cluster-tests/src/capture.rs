@@ -101,14 +101,16 @@ impl Capture {
     /// # Errors
     /// If the kernel dropped a frame, because an incomplete capture proves nothing.
     pub fn stop(mut self) -> Result<Vec<Frame>> {
-        // tcpdump discards unread frames when it is stopped. On a busy wire this wait takes a
-        // while.
-        let mut size = 0;
+        // tcpdump discards unread frames when it is stopped. It sleeps only if there are none. On a
+        // busy wire this wait takes a while.
+        let (mut size, mut since) = (0, Instant::now());
         let quiet = until(secs(3), "the capture grows no more", || {
-            std::thread::sleep(millis(200));
-            let before = size;
-            size = std::fs::metadata(&self.file)?.len();
-            Ok(size == before)
+            let status = std::fs::read_to_string(format!("/proc/{}/status", self.tcpdump.pid()))?;
+            let length = std::fs::metadata(&self.file)?.len();
+            if length != size {
+                (size, since) = (length, Instant::now());
+            }
+            Ok(since.elapsed() >= millis(200) && status.contains("State:\tS"))
         });
         quiet.ok();
         self.tcpdump.stop(Signal::SIGINT)?;
