@@ -2,7 +2,7 @@
 
 use super::built::Suite;
 use super::play::{again, play, say};
-use super::task::{Part, Task};
+use super::task::{Part, Played, Task};
 use super::{
     background_load::BackgroundLoad,
     guest,
@@ -47,6 +47,20 @@ const TIMED: [&str; 12] = [
 
 /// Patient drills that run side by side on each CPU. A drill waits for most of its time.
 const DRILLS_PER_CPU: usize = 4;
+
+/// Drills that wait for long timeouts and hardly use a CPU. They run one after the other, in
+/// addition to [`DRILLS_PER_CPU`].
+const IDLE: [&str; 9] = [
+    "liveness::a_dead_peer",
+    "cluster_copies::a_cluster_that_is_rolled_back",
+    "certificates::a_list_that_the_certificate_names",
+    "hooks::a_program_that_hangs",
+    "initiation::a_peer_that_forgot_everything",
+    "ipseckey::only_keys_that_dnssec_proves",
+    "branch_offices::an_idle_tunnel",
+    "three_addresses::a_tunnel_that_we_keep_up",
+    "outages::at_and_after_a_start",
+];
 
 /// The longest drills start first, so that they do not delay the end of the run.
 const LONG: [&str; 11] = [
@@ -187,8 +201,7 @@ impl Plan {
             let beside = scope.spawn(|| play(beside, processors, say));
             let mut played = stages.time("unit tests", || play(units, processors, say));
             played.extend(stages.time("timed drills", || play(timed, processors, say)));
-            let lanes = DRILLS_PER_CPU * processors;
-            played.extend(stages.time("other drills", || play(drills, lanes, say)));
+            played.extend(stages.time("other drills", || play_patient(drills, processors)));
             // The guest runs after the other drills: its CPUs are emulated, and its peers wait no
             // longer for an answer than elsewhere.
             played.extend(stages.time("guest", || guest::play(&guest)));
@@ -199,6 +212,18 @@ impl Plan {
         stages.time("repeats", || again(&mut played));
         Ok(report::say(&played, &stages))
     }
+}
+
+/// Runs the drills that are not timing-sensitive.
+fn play_patient(drills: Vec<Task>, processors: usize) -> Vec<Played> {
+    let is_idle = |task: &Task| rank(&IDLE, &task.name) < IDLE.len();
+    let (idle, others): (Vec<_>, Vec<_>) = drills.into_iter().partition(is_idle);
+    thread::scope(|scope| {
+        let idle = scope.spawn(|| play(idle, 1, say));
+        let mut played = play(others, DRILLS_PER_CPU * processors, say);
+        played.extend(idle.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        played
+    })
 }
 
 /// Returns the index of the first part that the name contains, or the number of parts if none
