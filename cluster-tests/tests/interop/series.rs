@@ -3,7 +3,7 @@
 
 use crate::page::Line;
 use crate::play;
-use crate::scenario::{Case, Version};
+use crate::scenario::{By, Case, Version};
 use anyhow::Context;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::connection::Connection;
@@ -99,9 +99,13 @@ fn one(duo: &Duo, peer: &Connection, case: Case, (ike, esp): (&str, &str)) -> Re
         ..peer.clone()
     }])?;
     play::initiate(duo, case.by)?;
-    let first = duo.agree(1)?;
+    let mut spis = duo.agree(1)?;
     play::between_networks(duo)?;
-    play::rekey(duo, 1, case.by, &first)?;
+    // Each side rekeys each kind of SA.
+    for by in [By::Peer, By::Member] {
+        play::rekey(duo, 1, by, &spis)?;
+        spis = duo.agree(1)?;
+    }
     play::between_networks(duo)?;
     play::end(duo, case.by)
 }
