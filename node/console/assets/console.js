@@ -5,9 +5,9 @@
 const TICK_MS = 5000;
 // Events come in bursts. The second refresh shows what has settled after them.
 const AFTER_EVENT_MS = [50, 1500];
-// The doctor costs every member some work.
+// The doctor costs every member some work, so it is asked less often, and once for a burst.
 const FINDINGS_MS = 60000;
-const FINDINGS_AFTER_EVENT_MS = 4000;
+const FINDINGS_AFTER_EVENT_MS = 1400;
 const FETCH_TIMEOUT_MS = 15000;
 const FOCUSABLE = "a[href], button, [tabindex]";
 
@@ -94,6 +94,7 @@ function onEvent() {
   timers = AFTER_EVENT_MS.map((delay, at) => timers[at] ?? setTimeout(() => {
     timers[at] = undefined;
     refresh();
+    refreshFindings();
   }, delay));
 }
 
@@ -103,10 +104,13 @@ function follow() {
     events?.close();
   } else if (!events || events.readyState === EventSource.CLOSED) {
     events = new EventSource("/live");
+    let wasOpen = false;
+    events.onopen = () => (wasOpen = true);
     events.onmessage = onEvent;
     events.onerror = () => {
+      // The stream ends when the member dies or loses its majority. A refused one is no news.
       events.close();
-      onEvent();
+      if (wasOpen) onEvent();
     };
   }
 }

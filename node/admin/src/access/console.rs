@@ -37,10 +37,12 @@ evergate_catalog::limits! {
     /// Connections to the console socket. A console needs one.
     const MAX_CONSOLE_CONNECTIONS: usize = 16;
 
-    /// Calls in progress on the console socket for each role, streams included.
+    /// Calls in progress on the console socket for each role, streams included. An open page holds
+    /// one.
     const MAX_CONSOLE_CALLS: usize = 256;
 
-    /// Calls in progress on the console socket for each of the methods that need no role.
+    /// Calls in progress on the console socket for each of the methods that need no role. Anybody
+    /// who reaches a console can cause them.
     const MAX_ANONYMOUS_CALLS: usize = 64;
 
     /// Streams on one connection to the console socket. This exceeds the slots of all roles

@@ -24,14 +24,14 @@ const CODE_PREFIX: &str = "evergate-code-";
 const SESSION_PREFIX: &str = "evergate-session-";
 
 evergate_catalog::limits! {
-    /// Lifetime of a session of the console.
+    /// Lifetime of a session of the console. It covers a working day.
     const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
     /// Lifetime of a session or sign-in code that could not be committed. A revocation at another
     /// member does not reach it.
     const RESTRICTED_LIFETIME: Duration = Duration::from_secs(3600);
 
-    /// Longest lifetime of a sign-in code.
+    /// Longest lifetime of a sign-in code. A link may wait in a mailbox over a few days of absence.
     const MAX_CODE_LIFETIME: Duration = Duration::from_secs(7 * 86_400);
 
     /// Time that a sign-in waits for the majority. After that the session is only for reading.

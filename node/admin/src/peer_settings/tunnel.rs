@@ -10,7 +10,8 @@ use ipnet::IpNet;
 use std::{net::IpAddr, time::Duration};
 
 evergate_catalog::limits! {
-    /// Pairs of a local and a remote network in the settings for the other end of a tunnel.
+    /// Pairs of a local and a remote network in the settings for the other end of a tunnel. Some
+    /// products need an entry for each pair.
     const MAX_NETWORK_PAIRS: usize = 240;
 }
 

@@ -193,7 +193,7 @@ impl Editor {
                 .unwrap_or_default(),
             upload: names_files.then(|| format!("file:{key}")),
             is_required: false,
-            is_prominent: present.is_some() || control == Control::Secret,
+            is_prominent: present.is_some() || (control == Control::Secret && path.len() == 1),
             control,
             path,
         };

@@ -66,7 +66,7 @@ pub(super) fn all(history: &GetHistoryResponse, tunnels: u32, takeovers: &[u64])
     let per_step = |top| format!("{} in {}", show::count(top), show::span(history.step_ms));
     [
         chart(
-            "Throughput",
+            "Throughput, both ways",
             show::rate(throughput),
             &directions,
             &show::rate,

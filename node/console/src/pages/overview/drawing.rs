@@ -46,7 +46,13 @@ impl Drawing {
         gateways: Vec<ClusterGateway>,
         topology: &GetTopologyResponse,
     ) -> Self {
-        let links = links(&members, &topology.paths);
+        // A path counts as down only after some time, but a member that does not answer shows at
+        // once.
+        let mut paths = topology.paths.clone();
+        for path in &mut paths {
+            path.down |= topology.silent.contains(&path.to);
+        }
+        let links = links(&members, &paths);
         let column = |member: Member| {
             let own = || {
                 gateways
