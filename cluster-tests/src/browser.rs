@@ -72,7 +72,8 @@ impl Browser {
             // All its processes end with their PID namespace, even if the drill is killed.
             command.extend(["unshare", "--pid", "--mount-proc", "--kill-child"]);
         }
-        command.extend(["chromedriver", "--port=0"]);
+        // A browser uses all CPUs, and must not delay the members of this or another drill.
+        command.extend(["nice", "chromedriver", "--port=0"]);
         let log = dir.join("chromedriver.log");
         truncate(&log)?;
         let env = [("HOME", path.as_str()), ("TMPDIR", path.as_str())];
