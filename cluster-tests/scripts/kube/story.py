@@ -8,12 +8,19 @@ from datetime import datetime
 
 from . import cluster, network, outside
 from .release import NAME, installed
-from .shell import EXAMPLES, ensure, get, kubectl, say, until
+from .shell import EXAMPLES, RUN, ensure, get, kubectl, run, running, say, tools, until
 
 
 def test(release, _):
-    """helm test"""
+    """helm test, and a sign-in at the console"""
     release.test()
+    pod, url = f"{NAME}-0", "https://localhost:8443"
+    curl = ["curl", "-sS", "--fail", "--insecure", "--noproxy", "*", "--cookie", ""]
+    with running(RUN / "port-forward.log", tools() / "kubectl", "port-forward", pod, "8443"):
+        until("the console answers", lambda: run(*curl, f"{url}/sign-in"), 60)
+        form = "credential=" + release.ctl(pod, "console", "link", "--url", url)["code"]
+        page = run(*curl, "--location", "--data", form, f"{url}/sign-in")
+    ensure(f'data-member="{NAME}-2"' in page, f"the overview lacks a member:\n{page}")
 
 
 def kill(release, _):
