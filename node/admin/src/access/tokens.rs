@@ -84,6 +84,13 @@ pub(super) fn refusal(
     tls: Option<&ApiTls>,
     token: &ApiToken,
 ) -> Option<String> {
+    // Such a member never hears of a revocation again.
+    if node.replica.is_excluded() {
+        let name = &node.name;
+        return Some(format!(
+            "is not accepted, because {name} has left its cluster: use another member"
+        ));
+    }
     if token.until <= node.gateways.parts.local.clock.now() {
         return Some("has expired".into());
     }

@@ -41,6 +41,11 @@ struct Cluster<'a> {
 }
 
 impl Cluster<'_> {
+    /// A standalone member has no address for other members.
+    fn is_standalone(&self) -> bool {
+        self.members.iter().all(|member| member.address.is_empty())
+    }
+
     /// The members that are offered as a gateway's next owner.
     fn successors(&self, gateway: &ClusterGateway) -> Vec<&str> {
         let others = self.members.iter().filter(|member| {
@@ -107,12 +112,17 @@ async fn drain(Path(member): Path<String>, Submitted(visit, form): Submitted) ->
 
 async fn ask_to_remove(visit: Visit, Path(name): Path<String>) -> Page {
     visit.needs(Role::Administrator)?;
+    let own = match name == visit.status.member {
+        true => " This console is that member's: go on at another member's console afterwards.",
+        false => "",
+    };
     let confirmation = Confirmation {
         visit: &visit,
         question: format!("Remove {name} from the cluster?"),
-        effect: "Its gateways move to other members first, with their tunnels. It loses its vote, \
-                 and needs a new token to join again."
-            .to_owned(),
+        effect: format!(
+            "Its gateways move to other members first, with their tunnels. It loses its vote, and \
+             needs a new token to join again. Fewer than three voters survive no failure.{own}"
+        ),
         button: "Remove",
         back: "/cluster".to_owned(),
     };

@@ -1,10 +1,10 @@
 //! Requests that fail: a page of its own, or marks on the fields of a form.
 
-use super::show;
+use super::{show, visit::done};
 use askama::Template;
 use axum::{
     http::StatusCode,
-    response::{Html, IntoResponse, Redirect, Response},
+    response::{Html, IntoResponse, Response},
 };
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
@@ -40,8 +40,9 @@ impl Failure {
         Self::new(StatusCode::FORBIDDEN, "Not allowed", text)
     }
 
-    pub(super) fn signed_out() -> Self {
-        Self::new(StatusCode::UNAUTHORIZED, "Not signed in", "")
+    /// The page for signing in shows the text.
+    pub(super) fn signed_out(text: &str) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, "Not signed in", text)
     }
 
     pub(super) fn internal(text: &str) -> Self {
@@ -74,7 +75,7 @@ impl From<Status> for Failure {
                  they serve its tunnels, and their consoles show the cluster. An action that was \
                  in progress may or may not have been carried out.",
             ),
-            Code::Unauthenticated => Self::signed_out(),
+            Code::Unauthenticated => Self::signed_out(text),
             Code::PermissionDenied => Self::forbidden(text),
             Code::NotFound => Self::not_found(text),
             Code::InvalidArgument | Code::OutOfRange => Self::invalid(text),
@@ -94,7 +95,7 @@ impl From<Status> for Failure {
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         if self.status == StatusCode::UNAUTHORIZED {
-            return Redirect::to("/sign-in").into_response();
+            return done("/sign-in", &self.text).into_response();
         }
         (self.status, Html(self.render().unwrap_or_default())).into_response()
     }

@@ -4,14 +4,14 @@ use super::{
     Console, Failure, Page,
     fields::Fields,
     one, show,
-    visit::{SESSION, Submitted, set_cookie},
+    visit::{NOTICE, SESSION, Submitted, cookie, set_cookie},
 };
 use askama::Template;
 use axum::{
     Router,
     extract::{RawQuery, Request, State},
-    http::{StatusCode, header::SET_COOKIE},
-    response::{Html, IntoResponse, Redirect},
+    http::{HeaderMap, StatusCode, header::SET_COOKIE},
+    response::{AppendHeaders, Html, IntoResponse, Redirect},
     routing::{get, post},
 };
 use evergate_proto::admin::{SignInRequest, SignOutRequest};
@@ -43,9 +43,10 @@ fn page(status: StatusCode, code: &str, problem: &str) -> Page {
 }
 
 /// A link only shows a button, because chat programs open links for their previews.
-async fn form(RawQuery(query): RawQuery) -> Page {
+async fn form(RawQuery(query): RawQuery, headers: HeaderMap) -> Page {
     let query = Fields::parse(query.unwrap_or_default().as_bytes())?;
-    page(StatusCode::OK, query.get("code"), "")
+    let why = cookie(&headers, NOTICE).filter(|_| !query.has("code"));
+    page(StatusCode::OK, query.get("code"), &why.unwrap_or_default())
 }
 
 async fn sign_in(State(console): State<Console>, request: Request) -> Page {
@@ -56,8 +57,12 @@ async fn sign_in(State(console): State<Console>, request: Request) -> Page {
         Ok(session) => {
             // The member decides when the session ends; this host's clock may be wrong.
             let seconds = (session.expires_at_ms.saturating_sub(show::now()) / 1000).max(3600);
-            let cookie = [(SET_COOKIE, set_cookie(SESSION, &session.token, seconds))];
-            Ok((cookie, Redirect::to("/")).into_response())
+            let cookies = [
+                set_cookie(SESSION, &session.token, seconds),
+                set_cookie(NOTICE, "", 0),
+            ];
+            let cookies = AppendHeaders(cookies.map(|value| (SET_COOKIE, value)));
+            Ok((cookies, Redirect::to("/")).into_response())
         }
         Err(status) if matches!(status.code(), Code::Unauthenticated | Code::InvalidArgument) => {
             page(

@@ -30,7 +30,7 @@ evergate_catalog::limits! {
 pub(super) const SESSION: &str = "__Host-evergate-session";
 
 /// The cookie that takes the result of an action to the next page, and its lifetime in seconds.
-const NOTICE: &str = "__Host-evergate-notice";
+pub(super) const NOTICE: &str = "__Host-evergate-notice";
 const NOTICE_SECONDS: u64 = 30;
 
 /// Characters of a notice. Browsers drop a cookie of more than 4 KiB.
@@ -43,11 +43,12 @@ pub(super) fn set_cookie(name: &str, value: &str, seconds: u64) -> String {
     format!("{name}={value}; Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Lax")
 }
 
-fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
+/// The value of a cookie, unless it is empty.
+pub(super) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
     let all = headers.get_all(COOKIE).iter();
     let pairs = all.flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
     let mut pairs = pairs.filter_map(|pair| form_urlencoded::parse(pair.trim_ascii()).next());
-    pairs.find_map(|(own, value)| (own == name).then(|| value.into_owned()))
+    pairs.find_map(|(own, value)| (own == name && !value.is_empty()).then(|| value.into_owned()))
 }
 
 impl Console {
@@ -76,7 +77,7 @@ impl FromRequestParts<Console> for Visit {
     type Rejection = Failure;
 
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Failure> {
-        let token = cookie(&parts.headers, SESSION).ok_or_else(Failure::signed_out)?;
+        let token = cookie(&parts.headers, SESSION).ok_or_else(|| Failure::signed_out(""))?;
         let api = console.api(Some(&token), &parts.extensions)?;
         let caller = one(api.clone().get_caller(GetCallerRequest {})).await?;
         let status = one(api.clone().get_status(GetStatusRequest {})).await?;
