@@ -230,7 +230,7 @@ impl<'a> ResourceForm<'a> {
         if form.has("extend") || !self.editor.problems.is_empty() {
             return self.show();
         }
-        let status = match self.call(review::dry_run(self.version)).await {
+        let status = match self.call(review::dry_run()).await {
             Err(status) => status,
             Ok(effect) => match review::next(self.visit, form, effect) {
                 Step::Review(review) => {

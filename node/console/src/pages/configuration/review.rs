@@ -27,6 +27,8 @@ pub(super) struct Review {
     pub(super) tag: String,
     /// Whether the person has consented to a review that differs from this one.
     pub(super) has_changed: bool,
+    /// Whether the present version is on trial. The change confirms it, or joins its trial.
+    pub(super) follows_trial: bool,
 }
 
 impl Review {
@@ -42,11 +44,12 @@ pub(super) enum Step {
     Apply(ChangeOptions),
 }
 
-/// The options of the dry run. The review shows the tunnels of a gateway that would go, so the
+/// The options of the dry run. Its diff is with the present version, whatever others have changed
+/// since the form was opened. The review shows the tunnels of a gateway that would go, so the
 /// person's consent replaces `force`.
-pub(super) fn dry_run(expected_version: Option<u64>) -> ChangeOptions {
+pub(super) fn dry_run() -> ChangeOptions {
     ChangeOptions {
-        expected_version,
+        expected_version: None,
         dry_run: true,
         force: true,
         confirm_within_seconds: 0,
@@ -66,19 +69,24 @@ pub(super) fn next(visit: &Visit, form: &Fields, effect: ApplyConfigResponse) ->
         change.ike_sas = change.ike_sas.min(1);
         change.encode_to_vec()
     });
-    let diff = Vec::from_iter(diff.chain([vec![u8::from(effect.loss_count > 0)]]));
+    let follows_trial = visit.status.confirm_by_ms.is_some();
+    let facts = [effect.loss_count > 0, follows_trial].map(u8::from);
+    let warnings = effect.warnings.concat().into_bytes();
+    let diff = Vec::from_iter(diff.chain([facts.into(), warnings]));
     let tag = visit.tag(input.chain(diff.iter().map(Vec::as_slice)));
     if !form.has("apply") || form.get("reviewed") != tag {
         return Step::Review(Review {
             effect,
             tag,
             has_changed: form.has("apply"),
+            follows_trial,
         });
     }
     Step::Apply(ChangeOptions {
         dry_run: false,
         confirm_within_seconds: if form.has("trial") { TRIAL_SECONDS } else { 0 },
-        ..dry_run(Some(effect.version))
+        expected_version: Some(effect.version),
+        ..dry_run()
     })
 }
 
@@ -112,7 +120,7 @@ impl Change<'_> {
     where
         F: Future<Output = Result<ApplyConfigResponse, Status>>,
     {
-        match next(self.visit, self.form, call(dry_run(None)).await?) {
+        match next(self.visit, self.form, call(dry_run()).await?) {
             Step::Apply(options) => applied(after, &call(options).await?),
             Step::Review(review) => {
                 self.review = Some(review);

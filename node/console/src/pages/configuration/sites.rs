@@ -96,7 +96,7 @@ pub(super) async fn add(Submitted(visit, form): Submitted) -> Page {
         secret: form.exact("secret").to_owned(),
         options: Some(options),
     };
-    let status = match one(visit.api().add_site(request(review::dry_run(None)))).await {
+    let status = match one(visit.api().add_site(request(review::dry_run()))).await {
         Err(status) => status,
         Ok(trial) => match review::next(&visit, &form, trial.applied.unwrap_or_default()) {
             Step::Review(review) => {
