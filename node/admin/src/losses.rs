@@ -1,5 +1,6 @@
 //! The SAs that lose their access under a policy, as the owners of their gateways will find.
 
+use evergate_config::PolicyTable;
 use evergate_gateway::{clock::calendar, service::authenticator::Authenticator};
 use evergate_ike::{
     certificate::KnownCrls,
@@ -8,7 +9,7 @@ use evergate_ike::{
     sa::{Judge, Loss},
 };
 use evergate_member::running::RunningMember;
-use evergate_proto::admin::LostAccess;
+use evergate_proto::admin::{LostAccess, PolicyChange};
 use std::sync::Arc;
 
 evergate_catalog::limits! {
@@ -53,6 +54,49 @@ pub(crate) async fn find(
     }
     listed.sort_by(|a, b| (&a.connection, &a.remote_id).cmp(&(&b.connection, &b.remote_id)));
     (listed, count)
+}
+
+/// Enters into the changes of gateways how many IKE SAs are at an outer address that the gateway
+/// loses, and returns a warning for each such gateway. The policy still admits these SAs, so
+/// nothing ends them, but their packets no longer arrive.
+pub(crate) fn count_stranded(
+    changes: &mut [PolicyChange],
+    before: &Policy,
+    after: &Policy,
+    sas: &[Arc<Record>],
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let of_gateways = changes
+        .iter_mut()
+        .filter(|c| c.table == PolicyTable::Gateways.noun());
+    for change in of_gateways {
+        let old = before
+            .gateways
+            .iter()
+            .find(|gateway| gateway.name == change.name);
+        let Some((old, new)) = old.and_then(|old| Some((old, after.gateway(old.id)?))) else {
+            continue;
+        };
+        let is_stranded = |sa: &&Arc<Record>| {
+            let [had, has] =
+                [old, new].map(|g| g.outer.iter().any(|a| a.addr() == sa.path.local.ip()));
+            sa.gateway == old.id && sa.phase.established().is_some() && had && !has
+        };
+        change.ike_sas = sas
+            .iter()
+            .filter(is_stranded)
+            .count()
+            .try_into()
+            .unwrap_or(u32::MAX);
+        if change.ike_sas > 0 {
+            warnings.push(format!(
+                "warning: tunnels at an address that gateway {:?} loses carry nothing until their \
+                 peers connect to another address",
+                old.name
+            ));
+        }
+    }
+    warnings
 }
 
 fn describe(record: &Record, loss: &Loss) -> Option<LostAccess> {

@@ -238,13 +238,15 @@ impl PolicyCall<'_> {
         let policy::Applied { version, changes } = applied?;
         let after = Arc::new(given.0.merge(given.1, &before));
         let (losses, loss_count) = losses::find(node, Arc::clone(&after), &sas).await;
+        let mut changes = to_proto(changes, &before, &after);
+        warnings.extend(losses::count_stranded(&mut changes, &before, &after, &sas));
         Ok(ApplyConfigResponse {
             version,
             losses,
             loss_count,
             warnings,
             changed: !changes.is_empty(),
-            changes: to_proto(changes, &before, &after),
+            changes,
             confirm_by_ms: trial::deadline_ms(node),
         })
     }
