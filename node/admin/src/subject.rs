@@ -64,8 +64,8 @@ subjects! {
     /// Short interruptions. Leases are renewed late: the network between members, or a machine, is
     /// slow.
     Lease = "lease",
-        "Set the lease that the doctor recommends on all members, or remove the cause of \
-         the delay.";
+        "Restore the majority if it is lost. Otherwise remove the cause of the delay, or set the \
+         lease that the doctor recommends.";
     /// Changes are slow, or would fail after one more member failure. A member lags behind the
     /// replicated log.
     Replication = "replication",
@@ -95,7 +95,7 @@ subjects! {
     /// address. In a cluster also: a route to peers is missing, or its next hop does not answer
     /// ([when a link fails](cluster.md#when-a-link-fails)).
     Link = "link",
-        "Repair the link or the route on this member.";
+        "Check the link, the route, and the host that is its next hop.";
     /// Protected packets do not reach the tunnel. Another routing rule (`ip rule`) precedes the
     /// member's.
     Routing = "routing",
@@ -137,7 +137,7 @@ subjects! {
     /// Some peers are refused, or get the wrong connection. The
     /// [policy](../reference/configuration.md#warnings) has a warning.
     Policy = "policy",
-        "Correct the setting that the finding names, and apply the policy.";
+        "Correct the setting that the finding names, or confirm a version that is on trial.";
     /// Peers with certificates are rejected, or revoked ones accepted. A CRL has expired or cannot
     /// be fetched. Or the API has no CRL, cannot read it, or cannot replicate all of it.
     Revocation = "revocation",

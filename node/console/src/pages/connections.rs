@@ -49,7 +49,15 @@ fn failure(connection: &Connection) -> &str {
 }
 
 fn state(connection: &Connection) -> show::Badge {
-    show::tunnel_state(connection.state(), !failure(connection).is_empty())
+    let children = &connection.children;
+    let carries_nothing = !children.is_empty() && children.iter().all(|child| child.child_sas == 0);
+    match connection.state() {
+        TunnelState::Up if carries_nothing => show::Badge {
+            text: "No Child SA",
+            tone: "bad",
+        },
+        state => show::tunnel_state(state, !failure(connection).is_empty()),
+    }
 }
 
 /// The addresses of the other end.

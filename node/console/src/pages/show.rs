@@ -137,7 +137,7 @@ pub(super) fn span(millis: impl Number) -> String {
 pub(super) fn relative(unix_ms: impl Number) -> String {
     let (then, now) = (unix_ms.get(), now());
     match then.abs_diff(now) {
-        ..2000 => "now".to_owned(),
+        ..2000 => "just now".to_owned(),
         distance if then < now => format!("{} ago", span(distance)),
         distance => format!("in {}", span(distance)),
     }

@@ -241,7 +241,7 @@ impl Editor {
                 );
                 continue;
             };
-            let path = format!("/upload/{}", self.files.len() + 1);
+            let path = format!("/file {} of the form", self.files.len() + 1);
             paths.push(path.clone());
             self.files.push(NamedFile { path, contents });
         }
