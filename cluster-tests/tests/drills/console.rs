@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use evergate_cluster_tests::browser::Browser;
 use evergate_cluster_tests::cluster::{MEMBERS, Trio};
 use evergate_cluster_tests::connection::{Connection, SECRET};
-use evergate_cluster_tests::console::{Client, Console};
+use evergate_cluster_tests::console::{Answer, Client, Console, attribute};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::flow::Flow;
 use evergate_cluster_tests::lab::{Family, PROTECTED};
@@ -295,6 +295,51 @@ fn revocations_end_sessions(trio: &Trio, console: &Console, here: usize) -> Resu
     Ok(())
 }
 
+/// Checks that a change is applied only as it was reviewed, and that a review names who loses.
+fn reviews_hold(alice: &Client, member: &Member) -> Result<()> {
+    let csrf = alice.csrf()?;
+    let send = |path: &str, fields: &str| alice.post(path, &format!("csrf={csrf}&{fields}"));
+    let consent = |review: Answer| {
+        let page = review.has_status(200)?.text();
+        let field = page
+            .split('<')
+            .find(|tag| tag.contains("name=\"reviewed\""));
+        let tag = field.and_then(|tag| attribute(tag, "value"));
+        anyhow::Ok(format!("apply=1&reviewed={}", tag.context(page.clone())?))
+    };
+    let (path, first) = ("/configuration/pools/new", "name=a&key:addrs=10.98.0.0/24");
+    let second = "name=b&key:addrs=10.99.0.0/24";
+    let (for_first, for_second) = (consent(send(path, first)?)?, consent(send(path, second)?)?);
+    send(path, &format!("{first}&{for_second}"))?.has_status(200)?;
+    send(path, &format!("{first}&{for_first}&trial=on"))?.has_status(303)?;
+    // Now the second change would confirm the first, which its review has not said.
+    let version = member.status()?["policy_version"].clone();
+    let again = send(path, &format!("{second}&{for_second}"))?;
+    ensure!(again.text().contains("also confirms"), "{}", again.text());
+    ensure!(member.status()?["policy_version"] == version);
+    send(path, &format!("{second}&{}", consent(again)?))?.has_status(303)?;
+
+    for (kind, fields, loss) in [
+        (
+            "connections",
+            "name=c1&key:remote.id=other.test",
+            "1 SA would lose access",
+        ),
+        (
+            "gateways",
+            "name=g1&key:outer=192.0.2.77/24",
+            "with 1 tunnel",
+        ),
+    ] {
+        let page = send(&format!("/configuration/{kind}/edit"), fields)?.text();
+        ensure!(
+            page.contains(loss) && !page.contains("Nobody loses"),
+            "{page}"
+        );
+    }
+    Ok(())
+}
+
 #[test]
 fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result<()> {
     let mut trio = start()?;
@@ -319,6 +364,7 @@ fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result
     for path in tour::pages(member, &tunnel)? {
         ensure!(!alice.page(&path)?.contains(SECRET), "{path} has the key");
     }
+    reviews_hold(&alice, member)?;
     revocations_end_sessions(&trio, &console, here)?;
 
     at_owner.process.kill9()?;
