@@ -371,7 +371,12 @@ fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result
     flow.runs(5, secs(20))?;
     trio.keeps(G, &before)?;
 
-    trio.members[third].kill9()?;
+    // A member that was removed would never hear of a revocation.
+    let at_third = Console::of_cluster(&trio.lab, &trio.members, third)?;
+    is_signed_in(&alice.at(&at_third), true)?;
+    trio.members[here].ctl(&["member", "remove", &format!("m{}", third + 1)])?;
+    is_signed_in(&alice.at(&at_third), false)?;
+
     trio.members[owner].kill9()?;
     let shows_the_tunnel = |client: &Client| {
         until(secs(30), "the page has the banner and the tunnel", || {
