@@ -19,8 +19,8 @@ pub struct LeaseAdvice {
     /// The lease that is configured.
     #[prost(uint64, tag = "1")]
     pub lease_ms: u64,
-    /// A lease that outlasts twice the longest delay. It is not shorter than the configured one
-    /// until every member has run for ten minutes.
+    /// A lease that outlasts twice the longest delay. It is not shorter than the configured one until
+    /// every member has run for ten minutes.
     #[prost(uint64, tag = "2")]
     pub recommended_ms: u64,
     /// The longest delay of a renewal in the last day, outages aside.
@@ -121,8 +121,8 @@ pub struct UpdateUserRequest {
     /// New fixed virtual addresses.
     #[prost(message, optional, tag = "5")]
     pub addresses: ::core::option::Option<Replacement>,
-    /// With `disabled` alone: disables a user of the policy by a new version of the policy. This
-    /// lasts only until the next document with users is applied.
+    /// With `disabled` alone: disables a user of the policy by a new version of the policy. This lasts
+    /// only until the next document with users is applied.
     #[prost(bool, tag = "6")]
     pub in_policy: bool,
 }
@@ -131,8 +131,7 @@ pub struct RemoveUserRequest {
     /// The name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Forgets a name that was removed before, so that its certificates and keys are accepted
-    /// again.
+    /// Forgets a name that was removed before, so that its certificates and keys are accepted again.
     #[prost(bool, tag = "2")]
     pub forget: bool,
 }
@@ -275,8 +274,8 @@ pub struct MemberKey {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddMemberRequest {
-    /// The member's name, which its certificate must have. If name and address are empty, the token
-    /// is for the first host that gives it to `evergate join`; the members then need `ca_key`.
+    /// The member's name, which its certificate must have. If name and address are empty, the token is
+    /// for the first host that gives it to `evergate join`; the members then need `ca_key`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The member's cluster address: host and port.
@@ -341,12 +340,11 @@ pub struct RemoveMemberResponse {
 pub struct GetClusterHealthRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClusterHealthResponse {
-    /// Why this member could not serve a gateway or take its place in the majority; empty if it
-    /// could.
+    /// Why this member could not serve a gateway or take its place in the majority; empty if it could.
     #[prost(string, tag = "1")]
     pub not_ready: ::prost::alloc::string::String,
-    /// Why no member should be restarted now, one sentence for each reason. Empty if this member
-    /// and all voters are ready and have caught up, and every virtual gateway is served.
+    /// Why no member should be restarted now, one sentence for each reason. Empty if this member and
+    /// all voters are ready and have caught up, and every virtual gateway is served.
     #[prost(string, repeated, tag = "2")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Number of voters, arbiters included.
@@ -401,8 +399,8 @@ pub struct Member {
     /// Established IKE SAs of the member's virtual gateways.
     #[prost(uint32, tag = "12")]
     pub ike_sas: u32,
-    /// IKE SAs that the member establishes per second. This and the next two are from its last
-    /// report, and zero unless a connection redirects by load.
+    /// IKE SAs that the member establishes per second. This and the next two are from its last report,
+    /// and zero unless a connection redirects by load.
     #[prost(uint32, tag = "13")]
     pub setups_per_second: u32,
     /// The member's inner traffic in both directions.
@@ -500,8 +498,8 @@ pub struct DrainMemberRequest {
     #[prost(bool, tag = "2")]
     pub undo: bool,
     /// Drain only the process that is called, which `member` must name or leave empty. It hands its
-    /// gateways over as on SIGTERM, and is given one again only if no other member can take it.
-    /// This cannot be undone, and does not affect the member's next process.
+    /// gateways over as on SIGTERM, and is given one again only if no other member can take it. This
+    /// cannot be undone, and does not affect the member's next process.
     #[prost(bool, tag = "3")]
     pub until_restart: bool,
 }
@@ -721,8 +719,8 @@ pub struct Commits {
     /// Snapshots that were written here.
     #[prost(uint64, tag = "2")]
     pub snapshots: u64,
-    /// Latency histogram of this member's awaited proposals, from submission until durable and
-    /// applied locally, shortest first.
+    /// Latency histogram of this member's awaited proposals, from submission until durable and applied
+    /// locally, shortest first.
     #[prost(message, repeated, tag = "3")]
     pub latencies: ::prost::alloc::vec::Vec<Latency>,
 }
@@ -793,8 +791,8 @@ pub struct ListSasRequest {
     /// Include closed SAs that still answer retransmissions.
     #[prost(bool, tag = "4")]
     pub closed: bool,
-    /// Also fetch counters from the members that serve other SAs. Members that take over a second
-    /// are omitted.
+    /// Also fetch counters from the members that serve other SAs. Members that take over a second are
+    /// omitted.
     #[prost(bool, tag = "5")]
     pub count_everywhere: bool,
     /// Only SAs whose peer's identity matches this pattern.
@@ -815,16 +813,16 @@ pub struct ListSasRequest {
     /// Only SAs with a higher ID. For the next page, give the last ID of this page.
     #[prost(uint64, optional, tag = "11")]
     pub after: ::core::option::Option<u64>,
-    /// The fields of IkeSa to fill in, such as "remote_id" or "children.stats"; all if left out.
-    /// The ID is always set.
+    /// The fields of IkeSa to fill in, such as "remote_id" or "children.stats"; all if left out. The
+    /// ID is always set.
     #[prost(message, optional, tag = "12")]
     pub read_mask: ::core::option::Option<::prost_types::FieldMask>,
-    /// Only SAs whose connection, peer identity, user, outer or virtual address, or SPI in
-    /// hexadecimal contains this text, whatever its case.
+    /// Only SAs whose connection, peer identity, user, outer or virtual address, or SPI in hexadecimal
+    /// contains this text, whatever its case.
     #[prost(string, tag = "13")]
     pub search: ::prost::alloc::string::String,
-    /// Only SAs of this user: logins by EAP under this name, and peers with it as their identity or
-    /// in their certificate.
+    /// Only SAs of this user: logins by EAP under this name, and peers with it as their identity or in
+    /// their certificate.
     #[prost(string, optional, tag = "14")]
     pub user: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -1037,8 +1035,7 @@ pub mod terminate_request {
         /// All IKE SAs whose peer has this identity, which may have wildcards like `remote.id`.
         #[prost(string, tag = "4")]
         Identity(::prost::alloc::string::String),
-        /// All IKE SAs of a user: logins by EAP under this name, and peers with it as their
-        /// identity.
+        /// All IKE SAs of a user: logins by EAP under this name, and peers with it as their identity.
         #[prost(string, tag = "5")]
         User(::prost::alloc::string::String),
     }
@@ -1051,8 +1048,8 @@ pub struct TerminateResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RekeyRequest {
-    /// Reauthenticate instead, for an IKE SA that we initiated. Returns once that has started; the
-    /// old IKE SA is deleted when the new one has all Child SAs.
+    /// Reauthenticate instead, for an IKE SA that we initiated. Returns once that has started; the old
+    /// IKE SA is deleted when the new one has all Child SAs.
     #[prost(bool, tag = "3")]
     pub reauth: bool,
     #[prost(oneof = "rekey_request::Target", tags = "1, 2")]
@@ -1079,8 +1076,8 @@ pub struct RekeyResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyConfigRequest {
-    /// The document in TOML. Its local tables (\[member\], \[cluster\], \[dataplane\], \[limits\])
-    /// are checked, but not used.
+    /// The document in TOML. Its local tables (\[member\], \[cluster\], \[dataplane\], \[limits\]) are
+    /// checked, but not used.
     #[prost(string, tag = "1")]
     pub toml: ::prost::alloc::string::String,
     /// The version that the document replaces; any if left out.
@@ -1096,24 +1093,24 @@ pub struct ApplyConfigRequest {
     /// Apply even if the document removes virtual gateways that have IKE SAs.
     #[prost(bool, tag = "5")]
     pub force: bool,
-    /// The files that the document includes, in order. A member never follows `include` for a
-    /// caller: the caller reads the files, and removes that key from all texts.
+    /// The files that the document includes, in order. A member never follows `include` for a caller:
+    /// the caller reads the files, and removes that key from all texts.
     #[prost(message, repeated, tag = "6")]
     pub included: ::prost::alloc::vec::Vec<IncludedFile>,
-    /// The keys, certificates, CRLs and secrets that the document names. A member opens no file for
-    /// a caller, so one that is not here is an error of the document.
+    /// The keys, certificates, CRLs and secrets that the document names. A member opens no file for a
+    /// caller, so one that is not here is an error of the document.
     #[prost(message, repeated, tag = "7")]
     pub files: ::prost::alloc::vec::Vec<NamedFile>,
-    /// If not zero, the cluster rolls the change back unless ConfirmConfig is called within this
-    /// time, at most a day. A later change without this field counts as the confirmation.
+    /// If not zero, the cluster rolls the change back unless ConfirmConfig is called within this time,
+    /// at most a day. A later change without this field counts as the confirmation.
     #[prost(uint32, tag = "8")]
     pub confirm_within_seconds: u32,
 }
 /// A file that a document names.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NamedFile {
-    /// The file's path as the document has it; a relative one after the base directory, and after
-    /// the directory of the included file that names it.
+    /// The file's path as the document has it; a relative one after the base directory, and after the
+    /// directory of the included file that names it.
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
     /// The file's contents, at most 1 MiB.
@@ -1190,8 +1187,8 @@ pub struct PolicyChange {
     /// The item's name; empty if the table is meant as a whole.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// Number of IKE SAs of a removed virtual gateway or connection, or at the outer addresses that
-    /// a virtual gateway loses.
+    /// Number of IKE SAs of a removed virtual gateway or connection, or at the outer addresses that a
+    /// virtual gateway loses.
     #[prost(uint32, tag = "4")]
     pub ike_sas: u32,
     /// The settings that differ, for the first hundred added or changed items. Secrets are never
@@ -1205,8 +1202,8 @@ pub struct SettingChange {
     /// The setting's name within the item, such as "children.net.local_ts".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The setting's former value in TOML; empty if it had none, and "(hidden)" for a secret that
-    /// has changed.
+    /// The setting's former value in TOML; empty if it had none, and "(hidden)" for a secret that has
+    /// changed.
     #[prost(string, tag = "2")]
     pub before: ::prost::alloc::string::String,
     /// The setting's new value, in the same form.
@@ -1248,8 +1245,8 @@ pub struct CaptureChunk {
     /// The next bytes of the file.
     #[prost(bytes = "vec", tag = "1")]
     pub pcapng: ::prost::alloc::vec::Vec<u8>,
-    /// Lines for the Wireshark tables of the same names, with the keys of SAs new to the capture.
-    /// Only if requested.
+    /// Lines for the Wireshark tables of the same names, with the keys of SAs new to the capture. Only
+    /// if requested.
     #[prost(string, tag = "2")]
     pub esp_sa: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -1302,8 +1299,7 @@ pub struct GetCallerResponse {
     /// When the caller's certificate or token expires: milliseconds since the Unix epoch.
     #[prost(uint64, optional, tag = "3")]
     pub expires_at_ms: ::core::option::Option<u64>,
-    /// Why the caller's session is valid at this member only, and only for reading; empty
-    /// otherwise.
+    /// Why the caller's session is valid at this member only, and only for reading; empty otherwise.
     #[prost(string, tag = "4")]
     pub restriction: ::prost::alloc::string::String,
 }
@@ -1430,8 +1426,7 @@ pub struct Session {
     pub created_ms: u64,
     #[prost(uint64, tag = "4")]
     pub expires_at_ms: u64,
-    /// The credential with which the session ends: who created the code, or the token that signed
-    /// in.
+    /// The credential with which the session ends: who created the code, or the token that signed in.
     #[prost(string, tag = "5")]
     pub creator: ::prost::alloc::string::String,
     /// Whether this is a code that has not been used.
@@ -1507,8 +1502,7 @@ pub struct AuditEntry {
     /// The call's arguments, without secrets.
     #[prost(string, tag = "9")]
     pub arguments: ::prost::alloc::string::String,
-    /// The call's gRPC status code. Absent while it runs, and for good if the member died
-    /// meanwhile.
+    /// The call's gRPC status code. Absent while it runs, and for good if the member died meanwhile.
     #[prost(int32, optional, tag = "10")]
     pub code: ::core::option::Option<i32>,
     /// What was done, or the error.
@@ -1824,8 +1818,8 @@ pub struct Certificate {
     /// company".
     #[prost(string, repeated, tag = "9")]
     pub used_by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The certificate in DER. Empty for an ACME certificate that has not been issued yet, which
-    /// has only `names`, `used_by` and `acme`.
+    /// The certificate in DER. Empty for an ACME certificate that has not been issued yet, which has
+    /// only `names`, `used_by` and `acme`.
     #[prost(bytes = "vec", tag = "10")]
     pub der: ::prost::alloc::vec::Vec<u8>,
     /// Set if the cluster orders this certificate by ACME.
@@ -2143,8 +2137,8 @@ pub struct UpdateResourceRequest {
     /// The conditions.
     #[prost(message, optional, tag = "6")]
     pub options: ::core::option::Option<ChangeOptions>,
-    /// The dotted keys to change, such as "children.net.local_ts". Those that `settings` lacks
-    /// return to their defaults. Without any, `settings` replaces all keys.
+    /// The dotted keys to change, such as "children.net.local_ts". Those that `settings` lacks return
+    /// to their defaults. Without any, `settings` replaces all keys.
     #[prost(string, repeated, tag = "7")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2314,8 +2308,8 @@ pub struct Takeover {
     /// The phases that are known, in the order in which they began. Phases may overlap.
     #[prost(message, repeated, tag = "9")]
     pub phases: ::prost::alloc::vec::Vec<TakeoverPhase>,
-    /// For how long at most no member carried the gateway's traffic, in microseconds. Absent while
-    /// the takeover is in progress, or if its start is unknown.
+    /// For how long at most no member carried the gateway's traffic, in microseconds. Absent while the
+    /// takeover is in progress, or if its start is unknown.
     #[prost(uint64, optional, tag = "10")]
     pub gap_us: ::core::option::Option<u64>,
     /// Whether the successor has begun to serve the gateway.
@@ -2359,8 +2353,8 @@ pub struct AddSiteRequest {
     /// The networks on this side; by default those of the gateway's inner addresses.
     #[prost(string, repeated, tag = "4")]
     pub local_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The address at which the other gateway reaches this one, which is also our identity; by
-    /// default the gateway's own. Behind a NAT, this is the public address.
+    /// The address at which the other gateway reaches this one, which is also our identity; by default
+    /// the gateway's own. Behind a NAT, this is the public address.
     #[prost(string, tag = "5")]
     pub address: ::prost::alloc::string::String,
     /// The other gateway's identity; by default `peer`, or else `name`.
@@ -2455,8 +2449,7 @@ pub struct PeerSettings {
     /// The settings: a file, commands, or a list of fields.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
-    /// Where the text goes and what else to know, in sentences. They say if the product was not
-    /// tried.
+    /// Where the text goes and what else to know, in sentences. They say if the product was not tried.
     #[prost(string, tag = "3")]
     pub instructions: ::prost::alloc::string::String,
 }
@@ -2610,8 +2603,8 @@ impl MemberStage {
 #[repr(i32)]
 pub enum RedirectOutcome {
     Unspecified = 0,
-    /// The peer deleted its IKE SA, and has its Child SAs at the other gateway. For a gateway
-    /// outside this cluster, only the deletion is known.
+    /// The peer deleted its IKE SA, and has its Child SAs at the other gateway. For a gateway outside
+    /// this cluster, only the deletion is known.
     Left = 1,
     /// The peer still has its IKE SA at the end of the wait.
     Stayed = 2,
@@ -2619,8 +2612,7 @@ pub enum RedirectOutcome {
     Skipped = 3,
     /// The peer's IKE SA ended for another reason.
     Closed = 4,
-    /// The peer deleted its IKE SA, and lacks Child SAs at the other gateway at the end of the
-    /// wait.
+    /// The peer deleted its IKE SA, and lacks Child SAs at the other gateway at the end of the wait.
     Lost = 5,
 }
 impl RedirectOutcome {
@@ -2851,8 +2843,8 @@ pub enum TunnelState {
     Connecting = 2,
     /// There is at least one SA whose peer is not unresponsive.
     Up = 3,
-    /// There are SAs, but each of their peers has left a request unanswered for some seconds, and
-    /// has sent nothing else.
+    /// There are SAs, but each of their peers has left a request unanswered for some seconds, and has
+    /// sent nothing else.
     Unresponsive = 4,
 }
 impl TunnelState {
@@ -2998,9 +2990,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetStatus"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the cluster's IKE SAs with their Child SAs, ordered by SPI. Data plane counters
-        /// are included for SAs this member serves, and for others on request. The list is read in
-        /// pieces: an SA that is created, rekeyed or deleted meanwhile may or may not be in it.
+        /// Lists the cluster's IKE SAs with their Child SAs, ordered by SPI. Data plane counters are
+        /// included for SAs this member serves, and for others on request. The list is read in pieces: an
+        /// SA that is created, rekeyed or deleted meanwhile may or may not be in it.
         pub async fn list_sas(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSasRequest>,
@@ -3025,10 +3017,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListSas"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Sets up a Child SA, and its IKE SA first if there is none. Returns once the Child SA is
-        /// up, or FAILED_PRECONDITION with the reason. The call's deadline only bounds the wait;
-        /// the attempt continues after it. NOT_FOUND if the connection or the child is not
-        /// configured.
+        /// Sets up a Child SA, and its IKE SA first if there is none. Returns once the Child SA is up, or
+        /// FAILED_PRECONDITION with the reason. The call's deadline only bounds the wait; the attempt
+        /// continues after it. NOT_FOUND if the connection or the child is not configured.
         pub async fn initiate(
             &mut self,
             request: impl tonic::IntoRequest<super::InitiateRequest>,
@@ -3053,10 +3044,10 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Initiate"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends IKE SAs or a Child SA. The decision is committed first: their packets stop one
-        /// second later at most, whatever their peers do and whichever member serves them. Returns
-        /// once they are closed. NOT_FOUND if nothing matches; UNAVAILABLE if there is no majority,
-        /// or if the owner of an SA has not confirmed its end within five seconds.
+        /// Ends IKE SAs or a Child SA. The decision is committed first: their packets stop one second
+        /// later at most, whatever their peers do and whichever member serves them. Returns once they are
+        /// closed. NOT_FOUND if nothing matches; UNAVAILABLE if there is no majority, or if the owner of
+        /// an SA has not confirmed its end within five seconds.
         pub async fn terminate(
             &mut self,
             request: impl tonic::IntoRequest<super::TerminateRequest>,
@@ -3081,8 +3072,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Terminate"));
             self.inner.unary(req, path, codec).await
         }
-        /// Rekeys an IKE SA or a Child SA. Returns once the new one is up, or FAILED_PRECONDITION
-        /// with the reason. NOT_FOUND if there is no such SA.
+        /// Rekeys an IKE SA or a Child SA. Returns once the new one is up, or FAILED_PRECONDITION with the
+        /// reason. NOT_FOUND if there is no such SA.
         pub async fn rekey(
             &mut self,
             request: impl tonic::IntoRequest<super::RekeyRequest>,
@@ -3104,14 +3095,13 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Rekey"));
             self.inner.unary(req, path, codec).await
         }
-        /// Captures an SA's packets: for a Child SA, cleartext and ESP; for an IKE SA, its messages
-        /// and the packets of all its Child SAs, including their replacements. The chunks form a
-        /// pcapng file, and the last one says why the capture ended. Packets not read in time are
-        /// omitted and counted; traffic is never delayed. Any member takes the call, and forwards
-        /// it to the member that serves the SA. NOT_FOUND if there is no such SA;
-        /// FAILED_PRECONDITION if the data plane does not see packets, or another member of version
-        /// 0.1.0 serves the SA; RESOURCE_EXHAUSTED if there are too many captures; UNAVAILABLE if
-        /// the serving member does not answer, also during the capture.
+        /// Captures an SA's packets: for a Child SA, cleartext and ESP; for an IKE SA, its messages and
+        /// the packets of all its Child SAs, including their replacements. The chunks form a pcapng file,
+        /// and the last one says why the capture ended. Packets not read in time are omitted and counted;
+        /// traffic is never delayed. Any member takes the call, and forwards it to the member that serves
+        /// the SA. NOT_FOUND if there is no such SA; FAILED_PRECONDITION if the data plane does not see
+        /// packets, or another member of version 0.1.0 serves the SA; RESOURCE_EXHAUSTED if there are too
+        /// many captures; UNAVAILABLE if the serving member does not answer, also during the capture.
         pub async fn capture(
             &mut self,
             request: impl tonic::IntoRequest<super::CaptureRequest>,
@@ -3136,8 +3126,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Capture"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Changes what this member logs, until its process ends. INVALID_ARGUMENT if the text is
-        /// not a filter; the one in force then stays.
+        /// Changes what this member logs, until its process ends. INVALID_ARGUMENT if the text is not a
+        /// filter; the one in force then stays.
         pub async fn set_log_filter(
             &mut self,
             request: impl tonic::IntoRequest<super::SetLogFilterRequest>,
@@ -3162,10 +3152,10 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "SetLogFilter"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces the policy tables (connections, secrets, pools and others) present in the
-        /// document. INVALID_ARGUMENT with one line per problem if it has errors; ABORTED if the
-        /// version is not the expected one; FAILED_PRECONDITION if it would remove items that have
-        /// IKE SAs. Established SAs stay.
+        /// Replaces the policy tables (connections, secrets, pools and others) present in the document.
+        /// INVALID_ARGUMENT with one line per problem if it has errors; ABORTED if the version is not the
+        /// expected one; FAILED_PRECONDITION if it would remove items that have IKE SAs. Established SAs
+        /// stay.
         pub async fn apply_config(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyConfigRequest>,
@@ -3190,8 +3180,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ApplyConfig"));
             self.inner.unary(req, path, codec).await
         }
-        /// The members of the cluster, as this one sees them. A follower asks the leader for what
-        /// only the leader knows, with a timeout of one second.
+        /// The members of the cluster, as this one sees them. A follower asks the leader for what only the
+        /// leader knows, with a timeout of one second.
         pub async fn list_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMembersRequest>,
@@ -3216,8 +3206,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListMembers"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reports what keeps this member from being ready, and the cluster from being healthy.
-        /// Queries all members, with a timeout of one second.
+        /// Reports what keeps this member from being ready, and the cluster from being healthy. Queries
+        /// all members, with a timeout of one second.
         pub async fn get_cluster_health(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClusterHealthRequest>,
@@ -3267,8 +3257,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListGateways"));
             self.inner.unary(req, path, codec).await
         }
-        /// Moves a virtual gateway to another member. Returns once that member owns it. NOT_FOUND
-        /// if there is no such gateway or member; FAILED_PRECONDITION if the member is not running.
+        /// Moves a virtual gateway to another member. Returns once that member owns it. NOT_FOUND if there
+        /// is no such gateway or member; FAILED_PRECONDITION if the member is not running.
         pub async fn move_gateway(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveGatewayRequest>,
@@ -3293,8 +3283,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "MoveGateway"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reports the virtual gateways that this process serves with a valid lease: at once, and
-        /// again after each change. A slow reader gets only the latest state.
+        /// Reports the virtual gateways that this process serves with a valid lease: at once, and again
+        /// after each change. A slow reader gets only the latest state.
         pub async fn watch_gateways(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchGatewaysRequest>,
@@ -3319,8 +3309,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "WatchGateways"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Moves all virtual gateways off a member and assigns it no more until undone. Returns
-        /// once it has none. NOT_FOUND if there is no such member.
+        /// Moves all virtual gateways off a member and assigns it no more until undone. Returns once it
+        /// has none. NOT_FOUND if there is no such member.
         pub async fn drain_member(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainMemberRequest>,
@@ -3345,9 +3335,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "DrainMember"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks established peers to go to another gateway (RFC 5685), whichever members serve
-        /// them, and reports each as soon as its outcome is known. No SA is deleted. Cancelling the
-        /// call spares the peers not yet asked. NOT_FOUND if something named does not exist.
+        /// Asks established peers to go to another gateway (RFC 5685), whichever members serve them, and
+        /// reports each as soon as its outcome is known. No SA is deleted. Cancelling the call spares the
+        /// peers not yet asked. NOT_FOUND if something named does not exist.
         pub async fn redirect(
             &mut self,
             request: impl tonic::IntoRequest<super::RedirectRequest>,
@@ -3372,8 +3362,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Redirect"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Makes virtual gateways redirect all new peers until undone. Use Redirect for the
-        /// established ones. FAILED_PRECONDITION if the peers would have nowhere to go.
+        /// Makes virtual gateways redirect all new peers until undone. Use Redirect for the established
+        /// ones. FAILED_PRECONDITION if the peers would have nowhere to go.
         pub async fn drain_gateways(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainGatewaysRequest>,
@@ -3423,8 +3413,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Diagnose"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the cluster's configuration, with secrets but without SAs, sealed with the
-        /// cluster key. UNAVAILABLE without a majority.
+        /// Returns the cluster's configuration, with secrets but without SAs, sealed with the cluster key.
+        /// UNAVAILABLE without a majority.
         pub async fn backup(
             &mut self,
             request: impl tonic::IntoRequest<super::BackupRequest>,
@@ -3449,8 +3439,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Backup"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Reports the release of each member, and the cluster's format. Queries all members, with
-        /// a timeout of one second.
+        /// Reports the release of each member, and the cluster's format. Queries all members, with a
+        /// timeout of one second.
         pub async fn get_upgrade_status(
             &mut self,
             request: impl tonic::IntoRequest<super::GetUpgradeStatusRequest>,
@@ -3472,9 +3462,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetUpgradeStatus"));
             self.inner.unary(req, path, codec).await
         }
-        /// Raises the replicated format to the version that all members support. Earlier releases
-        /// can no longer be used then. FAILED_PRECONDITION, with their names, if members run an
-        /// earlier release than others or do not answer.
+        /// Raises the replicated format to the version that all members support. Earlier releases can no
+        /// longer be used then. FAILED_PRECONDITION, with their names, if members run an earlier release
+        /// than others or do not answer.
         pub async fn finalize_upgrade(
             &mut self,
             request: impl tonic::IntoRequest<super::FinalizeUpgradeRequest>,
@@ -3571,8 +3561,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "PromoteMember"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a member after handing over its virtual gateways, or withdraws its token.
-        /// Returns once it is gone.
+        /// Removes a member after handing over its virtual gateways, or withdraws its token. Returns once
+        /// it is gone.
         pub async fn remove_member(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
@@ -3622,8 +3612,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetCaller"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates a bearer token that all members accept. FAILED_PRECONDITION if the name is
-        /// taken, or there are too many.
+        /// Creates a bearer token that all members accept. FAILED_PRECONDITION if the name is taken, or
+        /// there are too many.
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
@@ -3673,8 +3663,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListTokens"));
             self.inner.unary(req, path, codec).await
         }
-        /// Revokes a bearer token, and closes the connections that have used it. NOT_FOUND if there
-        /// is no such token.
+        /// Revokes a bearer token, and closes the connections that have used it. NOT_FOUND if there is no
+        /// such token.
         pub async fn revoke_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
@@ -3724,8 +3714,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "CreateSignInCode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Exchanges a sign-in code or a bearer token for a session. On the console's socket this
-        /// call needs no role. UNAUTHENTICATED if the credential is unknown, used or expired.
+        /// Exchanges a sign-in code or a bearer token for a session. On the console's socket this call
+        /// needs no role. UNAUTHENTICATED if the credential is unknown, used or expired.
         pub async fn sign_in(
             &mut self,
             request: impl tonic::IntoRequest<super::SignInRequest>,
@@ -3850,8 +3840,7 @@ pub mod admin_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Adds a user who logs in by EAP. FAILED_PRECONDITION if the name or a fixed address is
-        /// taken.
+        /// Adds a user who logs in by EAP. FAILED_PRECONDITION if the name or a fixed address is taken.
         pub async fn add_user(
             &mut self,
             request: impl tonic::IntoRequest<super::AddUserRequest>,
@@ -3873,8 +3862,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "AddUser"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes the fields of a user that the request has. NOT_FOUND if there is no such user,
-        /// unless the request disables it: then the user is added.
+        /// Changes the fields of a user that the request has. NOT_FOUND if there is no such user, unless
+        /// the request disables it: then the user is added.
         pub async fn update_user(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateUserRequest>,
@@ -3896,8 +3885,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "UpdateUser"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a user, and bars the name for every kind of authentication until it is added
-        /// again. The name need not be that of a user.
+        /// Removes a user, and bars the name for every kind of authentication until it is added again.
+        /// The name need not be that of a user.
         pub async fn remove_user(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveUserRequest>,
@@ -3922,8 +3911,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "RemoveUser"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the users of the API and of the policy, and the removed ones, without their
-        /// passwords.
+        /// Lists the users of the API and of the policy, and the removed ones, without their passwords.
         pub async fn list_users(
             &mut self,
             request: impl tonic::IntoRequest<super::ListUsersRequest>,
@@ -3948,9 +3936,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListUsers"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns what a user's client must know to connect. None of it is secret. NOT_FOUND if
-        /// the user or the connection is unknown; FAILED_PRECONDITION if no connection admits the
-        /// user.
+        /// Returns what a user's client must know to connect. None of it is secret. NOT_FOUND if the user
+        /// or the connection is unknown; FAILED_PRECONDITION if no connection admits the user.
         pub async fn get_client_settings(
             &mut self,
             request: impl tonic::IntoRequest<super::GetClientSettingsRequest>,
@@ -3997,9 +3984,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListAuditEntries"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns the events of the whole cluster in order. An event has the same number on all
-        /// members, so a reader can resume at any of them. OUT_OF_RANGE if the number is not of
-        /// this cluster's history; UNAVAILABLE, while following, once this member has no majority.
+        /// Returns the events of the whole cluster in order. An event has the same number on all members,
+        /// so a reader can resume at any of them. OUT_OF_RANGE if the number is not of this cluster's
+        /// history; UNAVAILABLE, while following, once this member has no majority.
         pub async fn watch_events(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchEventsRequest>,
@@ -4049,8 +4036,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListAlerts"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the configured connections and their children, with their state in the whole
-        /// cluster. NOT_FOUND if the one that is named is not configured.
+        /// Lists the configured connections and their children, with their state in the whole cluster.
+        /// NOT_FOUND if the one that is named is not configured.
         pub async fn list_connections(
             &mut self,
             request: impl tonic::IntoRequest<super::ListConnectionsRequest>,
@@ -4150,9 +4137,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListCertificates"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Has an ACME certificate ordered now, with a new key, also during the pause after a
-        /// failed order. Returns before the order ends; ListCertificates shows its state. NOT_FOUND
-        /// if the policy has no such certificate.
+        /// Has an ACME certificate ordered now, with a new key, also during the pause after a failed
+        /// order. Returns before the order ends; ListCertificates shows its state. NOT_FOUND if the policy
+        /// has no such certificate.
         pub async fn renew_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewCertificateRequest>,
@@ -4227,10 +4214,10 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListAlgorithms"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this member read its cluster keys and TLS files again, and fetch CRLs and OCSP
-        /// responses at their next use. A standalone member also applies the policy of its
-        /// configuration file; in a cluster only ApplyConfig changes the policy.
-        /// FAILED_PRECONDITION if the configuration file or the TLS files of this API are unusable.
+        /// Makes this member read its cluster keys and TLS files again, and fetch CRLs and OCSP responses
+        /// at their next use. A standalone member also applies the policy of its configuration file; in a
+        /// cluster only ApplyConfig changes the policy. FAILED_PRECONDITION if the configuration file or
+        /// the TLS files of this API are unusable.
         pub async fn reload_credentials(
             &mut self,
             request: impl tonic::IntoRequest<super::ReloadCredentialsRequest>,
@@ -4280,8 +4267,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListBlocked"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes all members forget the half-open and failed IKE SAs of a source, and the failed
-        /// logins of a source or a name.
+        /// Makes all members forget the half-open and failed IKE SAs of a source, and the failed logins of
+        /// a source or a name.
         pub async fn unblock(
             &mut self,
             request: impl tonic::IntoRequest<super::UnblockRequest>,
@@ -4356,8 +4343,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListResources"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns one resource. NOT_FOUND if there is none of this name, or the version is not
-        /// kept.
+        /// Returns one resource. NOT_FOUND if there is none of this name, or the version is not kept.
         pub async fn get_resource(
             &mut self,
             request: impl tonic::IntoRequest<super::GetResourceRequest>,
@@ -4404,8 +4390,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "CreateResource"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes some keys of a resource, or replaces all. NOT_FOUND if there is no such
-        /// resource.
+        /// Changes some keys of a resource, or replaces all. NOT_FOUND if there is no such resource.
         pub async fn update_resource(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateResourceRequest>,
@@ -4506,9 +4491,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetSchema"));
             self.inner.unary(req, path, codec).await
         }
-        /// Adds a site-to-site tunnel: a connection and its pre-shared key, in one version of the
-        /// policy. INVALID_ARGUMENT with a violation for each wrong field of the request; otherwise
-        /// as ApplyConfig.
+        /// Adds a site-to-site tunnel: a connection and its pre-shared key, in one version of the policy.
+        /// INVALID_ARGUMENT with a violation for each wrong field of the request; otherwise as
+        /// ApplyConfig.
         pub async fn add_site(
             &mut self,
             request: impl tonic::IntoRequest<super::AddSiteRequest>,
@@ -4533,9 +4518,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "AddSite"));
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a connection together with the pre-shared key of the same name, and the
-        /// interface of that name if only this connection uses it. NOT_FOUND if there is no such
-        /// connection.
+        /// Removes a connection together with the pre-shared key of the same name, and the interface of
+        /// that name if only this connection uses it. NOT_FOUND if there is no such connection.
         pub async fn remove_site(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveSiteRequest>,
@@ -4585,10 +4569,9 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ListVendors"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the settings for the other end of a site-to-site connection, with a placeholder
-        /// for the pre-shared key. NOT_FOUND if there is no such connection or vendor;
-        /// FAILED_PRECONDITION with the reason if the settings cannot be written for the
-        /// connection.
+        /// Returns the settings for the other end of a site-to-site connection, with a placeholder for the
+        /// pre-shared key. NOT_FOUND if there is no such connection or vendor; FAILED_PRECONDITION with
+        /// the reason if the settings cannot be written for the connection.
         pub async fn get_peer_settings(
             &mut self,
             request: impl tonic::IntoRequest<super::GetPeerSettingsRequest>,
@@ -4660,8 +4643,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetHistory"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the paths between members, and the single failures that would stop traffic.
-        /// Queries all members, with a timeout of one second.
+        /// Returns the paths between members, and the single failures that would stop traffic. Queries all
+        /// members, with a timeout of one second.
         pub async fn get_topology(
             &mut self,
             request: impl tonic::IntoRequest<super::GetTopologyRequest>,
@@ -4736,8 +4719,8 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "DiffRevisions"));
             self.inner.unary(req, path, codec).await
         }
-        /// Applies an earlier version of the policy again, as a new version. NOT_FOUND if it is not
-        /// kept; otherwise as ApplyConfig.
+        /// Applies an earlier version of the policy again, as a new version. NOT_FOUND if it is not kept;
+        /// otherwise as ApplyConfig.
         pub async fn roll_back_config(
             &mut self,
             request: impl tonic::IntoRequest<super::RollBackConfigRequest>,
@@ -4791,17 +4774,16 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// Lists the cluster's IKE SAs with their Child SAs, ordered by SPI. Data plane counters
-        /// are included for SAs this member serves, and for others on request. The list is read in
-        /// pieces: an SA that is created, rekeyed or deleted meanwhile may or may not be in it.
+        /// Lists the cluster's IKE SAs with their Child SAs, ordered by SPI. Data plane counters are
+        /// included for SAs this member serves, and for others on request. The list is read in pieces: an
+        /// SA that is created, rekeyed or deleted meanwhile may or may not be in it.
         async fn list_sas(
             &self,
             request: tonic::Request<super::ListSasRequest>,
         ) -> std::result::Result<tonic::Response<Self::ListSasStream>, tonic::Status>;
-        /// Sets up a Child SA, and its IKE SA first if there is none. Returns once the Child SA is
-        /// up, or FAILED_PRECONDITION with the reason. The call's deadline only bounds the wait;
-        /// the attempt continues after it. NOT_FOUND if the connection or the child is not
-        /// configured.
+        /// Sets up a Child SA, and its IKE SA first if there is none. Returns once the Child SA is up, or
+        /// FAILED_PRECONDITION with the reason. The call's deadline only bounds the wait; the attempt
+        /// continues after it. NOT_FOUND if the connection or the child is not configured.
         async fn initiate(
             &self,
             request: tonic::Request<super::InitiateRequest>,
@@ -4809,10 +4791,10 @@ pub mod admin_server {
             tonic::Response<super::InitiateResponse>,
             tonic::Status,
         >;
-        /// Ends IKE SAs or a Child SA. The decision is committed first: their packets stop one
-        /// second later at most, whatever their peers do and whichever member serves them. Returns
-        /// once they are closed. NOT_FOUND if nothing matches; UNAVAILABLE if there is no majority,
-        /// or if the owner of an SA has not confirmed its end within five seconds.
+        /// Ends IKE SAs or a Child SA. The decision is committed first: their packets stop one second
+        /// later at most, whatever their peers do and whichever member serves them. Returns once they are
+        /// closed. NOT_FOUND if nothing matches; UNAVAILABLE if there is no majority, or if the owner of
+        /// an SA has not confirmed its end within five seconds.
         async fn terminate(
             &self,
             request: tonic::Request<super::TerminateRequest>,
@@ -4820,8 +4802,8 @@ pub mod admin_server {
             tonic::Response<super::TerminateResponse>,
             tonic::Status,
         >;
-        /// Rekeys an IKE SA or a Child SA. Returns once the new one is up, or FAILED_PRECONDITION
-        /// with the reason. NOT_FOUND if there is no such SA.
+        /// Rekeys an IKE SA or a Child SA. Returns once the new one is up, or FAILED_PRECONDITION with the
+        /// reason. NOT_FOUND if there is no such SA.
         async fn rekey(
             &self,
             request: tonic::Request<super::RekeyRequest>,
@@ -4832,20 +4814,19 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// Captures an SA's packets: for a Child SA, cleartext and ESP; for an IKE SA, its messages
-        /// and the packets of all its Child SAs, including their replacements. The chunks form a
-        /// pcapng file, and the last one says why the capture ended. Packets not read in time are
-        /// omitted and counted; traffic is never delayed. Any member takes the call, and forwards
-        /// it to the member that serves the SA. NOT_FOUND if there is no such SA;
-        /// FAILED_PRECONDITION if the data plane does not see packets, or another member of version
-        /// 0.1.0 serves the SA; RESOURCE_EXHAUSTED if there are too many captures; UNAVAILABLE if
-        /// the serving member does not answer, also during the capture.
+        /// Captures an SA's packets: for a Child SA, cleartext and ESP; for an IKE SA, its messages and
+        /// the packets of all its Child SAs, including their replacements. The chunks form a pcapng file,
+        /// and the last one says why the capture ended. Packets not read in time are omitted and counted;
+        /// traffic is never delayed. Any member takes the call, and forwards it to the member that serves
+        /// the SA. NOT_FOUND if there is no such SA; FAILED_PRECONDITION if the data plane does not see
+        /// packets, or another member of version 0.1.0 serves the SA; RESOURCE_EXHAUSTED if there are too
+        /// many captures; UNAVAILABLE if the serving member does not answer, also during the capture.
         async fn capture(
             &self,
             request: tonic::Request<super::CaptureRequest>,
         ) -> std::result::Result<tonic::Response<Self::CaptureStream>, tonic::Status>;
-        /// Changes what this member logs, until its process ends. INVALID_ARGUMENT if the text is
-        /// not a filter; the one in force then stays.
+        /// Changes what this member logs, until its process ends. INVALID_ARGUMENT if the text is not a
+        /// filter; the one in force then stays.
         async fn set_log_filter(
             &self,
             request: tonic::Request<super::SetLogFilterRequest>,
@@ -4853,10 +4834,10 @@ pub mod admin_server {
             tonic::Response<super::SetLogFilterResponse>,
             tonic::Status,
         >;
-        /// Replaces the policy tables (connections, secrets, pools and others) present in the
-        /// document. INVALID_ARGUMENT with one line per problem if it has errors; ABORTED if the
-        /// version is not the expected one; FAILED_PRECONDITION if it would remove items that have
-        /// IKE SAs. Established SAs stay.
+        /// Replaces the policy tables (connections, secrets, pools and others) present in the document.
+        /// INVALID_ARGUMENT with one line per problem if it has errors; ABORTED if the version is not the
+        /// expected one; FAILED_PRECONDITION if it would remove items that have IKE SAs. Established SAs
+        /// stay.
         async fn apply_config(
             &self,
             request: tonic::Request<super::ApplyConfigRequest>,
@@ -4864,8 +4845,8 @@ pub mod admin_server {
             tonic::Response<super::ApplyConfigResponse>,
             tonic::Status,
         >;
-        /// The members of the cluster, as this one sees them. A follower asks the leader for what
-        /// only the leader knows, with a timeout of one second.
+        /// The members of the cluster, as this one sees them. A follower asks the leader for what only the
+        /// leader knows, with a timeout of one second.
         async fn list_members(
             &self,
             request: tonic::Request<super::ListMembersRequest>,
@@ -4873,8 +4854,8 @@ pub mod admin_server {
             tonic::Response<super::ListMembersResponse>,
             tonic::Status,
         >;
-        /// Reports what keeps this member from being ready, and the cluster from being healthy.
-        /// Queries all members, with a timeout of one second.
+        /// Reports what keeps this member from being ready, and the cluster from being healthy. Queries
+        /// all members, with a timeout of one second.
         async fn get_cluster_health(
             &self,
             request: tonic::Request<super::GetClusterHealthRequest>,
@@ -4890,8 +4871,8 @@ pub mod admin_server {
             tonic::Response<super::ListGatewaysResponse>,
             tonic::Status,
         >;
-        /// Moves a virtual gateway to another member. Returns once that member owns it. NOT_FOUND
-        /// if there is no such gateway or member; FAILED_PRECONDITION if the member is not running.
+        /// Moves a virtual gateway to another member. Returns once that member owns it. NOT_FOUND if there
+        /// is no such gateway or member; FAILED_PRECONDITION if the member is not running.
         async fn move_gateway(
             &self,
             request: tonic::Request<super::MoveGatewayRequest>,
@@ -4905,8 +4886,8 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// Reports the virtual gateways that this process serves with a valid lease: at once, and
-        /// again after each change. A slow reader gets only the latest state.
+        /// Reports the virtual gateways that this process serves with a valid lease: at once, and again
+        /// after each change. A slow reader gets only the latest state.
         async fn watch_gateways(
             &self,
             request: tonic::Request<super::WatchGatewaysRequest>,
@@ -4914,8 +4895,8 @@ pub mod admin_server {
             tonic::Response<Self::WatchGatewaysStream>,
             tonic::Status,
         >;
-        /// Moves all virtual gateways off a member and assigns it no more until undone. Returns
-        /// once it has none. NOT_FOUND if there is no such member.
+        /// Moves all virtual gateways off a member and assigns it no more until undone. Returns once it
+        /// has none. NOT_FOUND if there is no such member.
         async fn drain_member(
             &self,
             request: tonic::Request<super::DrainMemberRequest>,
@@ -4929,15 +4910,15 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// Asks established peers to go to another gateway (RFC 5685), whichever members serve
-        /// them, and reports each as soon as its outcome is known. No SA is deleted. Cancelling the
-        /// call spares the peers not yet asked. NOT_FOUND if something named does not exist.
+        /// Asks established peers to go to another gateway (RFC 5685), whichever members serve them, and
+        /// reports each as soon as its outcome is known. No SA is deleted. Cancelling the call spares the
+        /// peers not yet asked. NOT_FOUND if something named does not exist.
         async fn redirect(
             &self,
             request: tonic::Request<super::RedirectRequest>,
         ) -> std::result::Result<tonic::Response<Self::RedirectStream>, tonic::Status>;
-        /// Makes virtual gateways redirect all new peers until undone. Use Redirect for the
-        /// established ones. FAILED_PRECONDITION if the peers would have nowhere to go.
+        /// Makes virtual gateways redirect all new peers until undone. Use Redirect for the established
+        /// ones. FAILED_PRECONDITION if the peers would have nowhere to go.
         async fn drain_gateways(
             &self,
             request: tonic::Request<super::DrainGatewaysRequest>,
@@ -4959,21 +4940,21 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns the cluster's configuration, with secrets but without SAs, sealed with the
-        /// cluster key. UNAVAILABLE without a majority.
+        /// Returns the cluster's configuration, with secrets but without SAs, sealed with the cluster key.
+        /// UNAVAILABLE without a majority.
         async fn backup(
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
-        /// Reports the release of each member, and the cluster's format. Queries all members, with
-        /// a timeout of one second.
+        /// Reports the release of each member, and the cluster's format. Queries all members, with a
+        /// timeout of one second.
         async fn get_upgrade_status(
             &self,
             request: tonic::Request<super::GetUpgradeStatusRequest>,
         ) -> std::result::Result<tonic::Response<super::UpgradeStatus>, tonic::Status>;
-        /// Raises the replicated format to the version that all members support. Earlier releases
-        /// can no longer be used then. FAILED_PRECONDITION, with their names, if members run an
-        /// earlier release than others or do not answer.
+        /// Raises the replicated format to the version that all members support. Earlier releases can no
+        /// longer be used then. FAILED_PRECONDITION, with their names, if members run an earlier release
+        /// than others or do not answer.
         async fn finalize_upgrade(
             &self,
             request: tonic::Request<super::FinalizeUpgradeRequest>,
@@ -5002,8 +4983,8 @@ pub mod admin_server {
             tonic::Response<super::PromoteMemberResponse>,
             tonic::Status,
         >;
-        /// Removes a member after handing over its virtual gateways, or withdraws its token.
-        /// Returns once it is gone.
+        /// Removes a member after handing over its virtual gateways, or withdraws its token. Returns once
+        /// it is gone.
         async fn remove_member(
             &self,
             request: tonic::Request<super::RemoveMemberRequest>,
@@ -5019,8 +5000,8 @@ pub mod admin_server {
             tonic::Response<super::GetCallerResponse>,
             tonic::Status,
         >;
-        /// Creates a bearer token that all members accept. FAILED_PRECONDITION if the name is
-        /// taken, or there are too many.
+        /// Creates a bearer token that all members accept. FAILED_PRECONDITION if the name is taken, or
+        /// there are too many.
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -5036,8 +5017,8 @@ pub mod admin_server {
             tonic::Response<super::ListTokensResponse>,
             tonic::Status,
         >;
-        /// Revokes a bearer token, and closes the connections that have used it. NOT_FOUND if there
-        /// is no such token.
+        /// Revokes a bearer token, and closes the connections that have used it. NOT_FOUND if there is no
+        /// such token.
         async fn revoke_token(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
@@ -5053,8 +5034,8 @@ pub mod admin_server {
             tonic::Response<super::CreateSignInCodeResponse>,
             tonic::Status,
         >;
-        /// Exchanges a sign-in code or a bearer token for a session. On the console's socket this
-        /// call needs no role. UNAUTHENTICATED if the credential is unknown, used or expired.
+        /// Exchanges a sign-in code or a bearer token for a session. On the console's socket this call
+        /// needs no role. UNAUTHENTICATED if the credential is unknown, used or expired.
         async fn sign_in(
             &self,
             request: tonic::Request<super::SignInRequest>,
@@ -5095,20 +5076,19 @@ pub mod admin_server {
             tonic::Response<Self::WatchConsoleCertificateStream>,
             tonic::Status,
         >;
-        /// Adds a user who logs in by EAP. FAILED_PRECONDITION if the name or a fixed address is
-        /// taken.
+        /// Adds a user who logs in by EAP. FAILED_PRECONDITION if the name or a fixed address is taken.
         async fn add_user(
             &self,
             request: tonic::Request<super::AddUserRequest>,
         ) -> std::result::Result<tonic::Response<super::User>, tonic::Status>;
-        /// Changes the fields of a user that the request has. NOT_FOUND if there is no such user,
-        /// unless the request disables it: then the user is added.
+        /// Changes the fields of a user that the request has. NOT_FOUND if there is no such user, unless
+        /// the request disables it: then the user is added.
         async fn update_user(
             &self,
             request: tonic::Request<super::UpdateUserRequest>,
         ) -> std::result::Result<tonic::Response<super::User>, tonic::Status>;
-        /// Removes a user, and bars the name for every kind of authentication until it is added
-        /// again. The name need not be that of a user.
+        /// Removes a user, and bars the name for every kind of authentication until it is added again.
+        /// The name need not be that of a user.
         async fn remove_user(
             &self,
             request: tonic::Request<super::RemoveUserRequest>,
@@ -5122,15 +5102,13 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// Lists the users of the API and of the policy, and the removed ones, without their
-        /// passwords.
+        /// Lists the users of the API and of the policy, and the removed ones, without their passwords.
         async fn list_users(
             &self,
             request: tonic::Request<super::ListUsersRequest>,
         ) -> std::result::Result<tonic::Response<Self::ListUsersStream>, tonic::Status>;
-        /// Returns what a user's client must know to connect. None of it is secret. NOT_FOUND if
-        /// the user or the connection is unknown; FAILED_PRECONDITION if no connection admits the
-        /// user.
+        /// Returns what a user's client must know to connect. None of it is secret. NOT_FOUND if the user
+        /// or the connection is unknown; FAILED_PRECONDITION if no connection admits the user.
         async fn get_client_settings(
             &self,
             request: tonic::Request<super::GetClientSettingsRequest>,
@@ -5155,9 +5133,9 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// Returns the events of the whole cluster in order. An event has the same number on all
-        /// members, so a reader can resume at any of them. OUT_OF_RANGE if the number is not of
-        /// this cluster's history; UNAVAILABLE, while following, once this member has no majority.
+        /// Returns the events of the whole cluster in order. An event has the same number on all members,
+        /// so a reader can resume at any of them. OUT_OF_RANGE if the number is not of this cluster's
+        /// history; UNAVAILABLE, while following, once this member has no majority.
         async fn watch_events(
             &self,
             request: tonic::Request<super::WatchEventsRequest>,
@@ -5179,8 +5157,8 @@ pub mod admin_server {
             >
             + std::marker::Send
             + 'static;
-        /// Lists the configured connections and their children, with their state in the whole
-        /// cluster. NOT_FOUND if the one that is named is not configured.
+        /// Lists the configured connections and their children, with their state in the whole cluster.
+        /// NOT_FOUND if the one that is named is not configured.
         async fn list_connections(
             &self,
             request: tonic::Request<super::ListConnectionsRequest>,
@@ -5221,9 +5199,9 @@ pub mod admin_server {
             tonic::Response<Self::ListCertificatesStream>,
             tonic::Status,
         >;
-        /// Has an ACME certificate ordered now, with a new key, also during the pause after a
-        /// failed order. Returns before the order ends; ListCertificates shows its state. NOT_FOUND
-        /// if the policy has no such certificate.
+        /// Has an ACME certificate ordered now, with a new key, also during the pause after a failed
+        /// order. Returns before the order ends; ListCertificates shows its state. NOT_FOUND if the policy
+        /// has no such certificate.
         async fn renew_certificate(
             &self,
             request: tonic::Request<super::RenewCertificateRequest>,
@@ -5247,10 +5225,10 @@ pub mod admin_server {
             tonic::Response<super::ListAlgorithmsResponse>,
             tonic::Status,
         >;
-        /// Makes this member read its cluster keys and TLS files again, and fetch CRLs and OCSP
-        /// responses at their next use. A standalone member also applies the policy of its
-        /// configuration file; in a cluster only ApplyConfig changes the policy.
-        /// FAILED_PRECONDITION if the configuration file or the TLS files of this API are unusable.
+        /// Makes this member read its cluster keys and TLS files again, and fetch CRLs and OCSP responses
+        /// at their next use. A standalone member also applies the policy of its configuration file; in a
+        /// cluster only ApplyConfig changes the policy. FAILED_PRECONDITION if the configuration file or
+        /// the TLS files of this API are unusable.
         async fn reload_credentials(
             &self,
             request: tonic::Request<super::ReloadCredentialsRequest>,
@@ -5266,8 +5244,8 @@ pub mod admin_server {
             tonic::Response<super::ListBlockedResponse>,
             tonic::Status,
         >;
-        /// Makes all members forget the half-open and failed IKE SAs of a source, and the failed
-        /// logins of a source or a name.
+        /// Makes all members forget the half-open and failed IKE SAs of a source, and the failed logins of
+        /// a source or a name.
         async fn unblock(
             &self,
             request: tonic::Request<super::UnblockRequest>,
@@ -5294,8 +5272,7 @@ pub mod admin_server {
             tonic::Response<Self::ListResourcesStream>,
             tonic::Status,
         >;
-        /// Returns one resource. NOT_FOUND if there is none of this name, or the version is not
-        /// kept.
+        /// Returns one resource. NOT_FOUND if there is none of this name, or the version is not kept.
         async fn get_resource(
             &self,
             request: tonic::Request<super::GetResourceRequest>,
@@ -5308,8 +5285,7 @@ pub mod admin_server {
             tonic::Response<super::ApplyConfigResponse>,
             tonic::Status,
         >;
-        /// Changes some keys of a resource, or replaces all. NOT_FOUND if there is no such
-        /// resource.
+        /// Changes some keys of a resource, or replaces all. NOT_FOUND if there is no such resource.
         async fn update_resource(
             &self,
             request: tonic::Request<super::UpdateResourceRequest>,
@@ -5342,16 +5318,15 @@ pub mod admin_server {
             tonic::Response<super::GetSchemaResponse>,
             tonic::Status,
         >;
-        /// Adds a site-to-site tunnel: a connection and its pre-shared key, in one version of the
-        /// policy. INVALID_ARGUMENT with a violation for each wrong field of the request; otherwise
-        /// as ApplyConfig.
+        /// Adds a site-to-site tunnel: a connection and its pre-shared key, in one version of the policy.
+        /// INVALID_ARGUMENT with a violation for each wrong field of the request; otherwise as
+        /// ApplyConfig.
         async fn add_site(
             &self,
             request: tonic::Request<super::AddSiteRequest>,
         ) -> std::result::Result<tonic::Response<super::AddSiteResponse>, tonic::Status>;
-        /// Removes a connection together with the pre-shared key of the same name, and the
-        /// interface of that name if only this connection uses it. NOT_FOUND if there is no such
-        /// connection.
+        /// Removes a connection together with the pre-shared key of the same name, and the interface of
+        /// that name if only this connection uses it. NOT_FOUND if there is no such connection.
         async fn remove_site(
             &self,
             request: tonic::Request<super::RemoveSiteRequest>,
@@ -5367,10 +5342,9 @@ pub mod admin_server {
             tonic::Response<super::ListVendorsResponse>,
             tonic::Status,
         >;
-        /// Returns the settings for the other end of a site-to-site connection, with a placeholder
-        /// for the pre-shared key. NOT_FOUND if there is no such connection or vendor;
-        /// FAILED_PRECONDITION with the reason if the settings cannot be written for the
-        /// connection.
+        /// Returns the settings for the other end of a site-to-site connection, with a placeholder for the
+        /// pre-shared key. NOT_FOUND if there is no such connection or vendor; FAILED_PRECONDITION with
+        /// the reason if the settings cannot be written for the connection.
         async fn get_peer_settings(
             &self,
             request: tonic::Request<super::GetPeerSettingsRequest>,
@@ -5391,8 +5365,8 @@ pub mod admin_server {
             tonic::Response<super::GetHistoryResponse>,
             tonic::Status,
         >;
-        /// Returns the paths between members, and the single failures that would stop traffic.
-        /// Queries all members, with a timeout of one second.
+        /// Returns the paths between members, and the single failures that would stop traffic. Queries all
+        /// members, with a timeout of one second.
         async fn get_topology(
             &self,
             request: tonic::Request<super::GetTopologyRequest>,
@@ -5416,8 +5390,8 @@ pub mod admin_server {
             tonic::Response<super::DiffRevisionsResponse>,
             tonic::Status,
         >;
-        /// Applies an earlier version of the policy again, as a new version. NOT_FOUND if it is not
-        /// kept; otherwise as ApplyConfig.
+        /// Applies an earlier version of the policy again, as a new version. NOT_FOUND if it is not kept;
+        /// otherwise as ApplyConfig.
         async fn roll_back_config(
             &self,
             request: tonic::Request<super::RollBackConfigRequest>,
