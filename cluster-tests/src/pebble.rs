@@ -86,4 +86,17 @@ impl Pebble {
         let marks = ["accounts in memory", "Added order", "Issued certificate"];
         Ok(marks.map(|mark| log.matches(mark).count()))
     }
+
+    /// For each order so far: whether its certificate was issued, and whether it became invalid.
+    /// Both can be true (findings/pebble-invalidates-an-order-after-issuing.sh).
+    pub fn outcomes(&self) -> Result<Vec<(bool, bool)>> {
+        let log = fs::read_to_string(self.server.log_path())?;
+        let added = log.split("Added order \"").skip(1);
+        let ids = added.filter_map(|rest| Some(rest.split_once('"')?.0));
+        let outcome = |id| {
+            let [issued, invalid] = [format!("for order {id}"), format!("order {id} set INVALID")];
+            (log.contains(&issued), log.contains(&invalid))
+        };
+        Ok(ids.map(outcome).collect())
+    }
 }

@@ -128,7 +128,15 @@ fn a_successor_completes_the_renewal_under_a_tunnel() -> Result<()> {
     trio.lab
         .exec(&ca.host, &["nft", "delete table inet hold"])?;
     certificate_after(&trio.members[other], &first["serial"])?;
-    assert_eq!(ca.counts()?, [1, 3 + timed_out(&trio.members)?, 2]);
+    ensure!(ca.counts()?[0] == 1, "another account was made");
+    let (renewals, failed) = (ca.outcomes()?.split_off(2), timed_out(&trio.members)?);
+    // The successor has completed the owner's order. Only the CA can have given cause for another.
+    let is_completed = match renewals.get(failed..) {
+        Some([(issued, _)]) => *issued,
+        Some([(true, true), (true, _)]) => true,
+        _ => false,
+    };
+    ensure!(is_completed, "{renewals:?}, of which {failed} timed out");
     ensure!(trio.members[other].status()?["policy_version"] == version);
 
     // From now on, a client accepts only the new certificate.
