@@ -3,7 +3,7 @@
 use super::{
     machine::Raft,
     member_list::{KnownMembers, MemberList},
-    types::{Membership, NodeId, RaftNode, is_arbiter},
+    types::{Membership, NodeId, RaftNode, change_failure, is_arbiter},
 };
 use crate::context::ReplicaContext;
 use evergate_catalog::log;
@@ -325,5 +325,5 @@ async fn readmit(
     let changed = raft.change_membership(change, false).await;
     changed
         .map(drop)
-        .map_err(|e| EnrolmentError::Unavailable(e.to_string()))
+        .map_err(|e| EnrolmentError::Unavailable(change_failure(&e)))
 }

@@ -12,7 +12,7 @@ use super::{
         EnrolmentHandler, ForwardHandler, LeaseHandler, MemberClients, RelayHandler, Services,
         StepDownHandler,
     },
-    types::{NodeId, RaftNode, is_arbiter},
+    types::{NodeId, RaftNode, change_failure, is_arbiter},
 };
 use crate::context::ReplicaContext;
 use bytes::Bytes;
@@ -381,14 +381,14 @@ impl Cluster {
     pub(super) async fn add_learner(&self, id: NodeId, node: RaftNode) -> Result<(), ClusterError> {
         let raft = self.0.raft.clone();
         let added = raft.add_learner(id, node, false).await;
-        added.map(drop).map_err(failed)
+        added.map(drop).map_err(|e| failed(change_failure(&e)))
     }
 
     /// Demotes a voter to a learner. Returns once committed.
     pub(super) async fn demote(&self, id: NodeId) -> Result<(), ClusterError> {
         let change = ChangeMembers::RemoveVoters([id].into());
         let changed = self.0.raft.change_membership(change, true).await;
-        changed.map(drop).map_err(failed)
+        changed.map(drop).map_err(|e| failed(change_failure(&e)))
     }
 
     /// Changes the membership. Returns once committed.
@@ -398,7 +398,7 @@ impl Cluster {
     ) -> Result<(), ClusterError> {
         let raft = self.0.raft.clone();
         let changed = raft.change_membership(change, false).await;
-        changed.map(drop).map_err(failed)
+        changed.map(drop).map_err(|e| failed(change_failure(&e)))
     }
 
     /// If this member leads, transfers leadership to the most up-to-date voter. This member must

@@ -6,7 +6,10 @@
 use bytes::Bytes;
 pub(crate) use evergate_ownership::election::{NodeId, RaftNode};
 use evergate_store::seal::BlobPosition;
-use openraft::alias;
+use openraft::{
+    alias,
+    errors::{ChangeMembershipError, ClientWriteError, RaftError},
+};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -81,4 +84,18 @@ pub(super) const ARBITER_BIT: NodeId = 1 << 63;
 /// Whether a node is an arbiter.
 pub fn is_arbiter(node: NodeId) -> bool {
     node & ARBITER_BIT != 0
+}
+
+/// Why a change of the membership has failed. The library's own texts have Rust values in them.
+pub(crate) fn change_failure(
+    error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
+) -> String {
+    use ClientWriteError::{ForwardToLeader, LogEntryDiscarded};
+    match error.api_error() {
+        Some(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))) => {
+            "another change of the membership is in progress".to_owned()
+        }
+        Some(ForwardToLeader(_) | LogEntryDiscarded(_)) => "the leader has changed".to_owned(),
+        _ => error.to_string(),
+    }
 }
