@@ -1,6 +1,7 @@
-//! Counter mode and hybrid key exchanges, with either side as initiator: a tunnel, traffic, rekeys
-//! of both kinds from both sides, and the end. The rows of a table come one after the other on the
-//! same processes. All other algorithms are in `cluster-tests/tests/interop/algorithms.rs`.
+//! Every family of ciphers, every key exchange method and every pseudo-random
+//! function that strongSwan has, with either side as initiator: a tunnel,
+//! traffic, rekeys of both kinds from both sides, and the end. The rows of a
+//! table come one after the other on the same processes.
 
 use crate::establish::both_families;
 use anyhow::Context as _;
@@ -16,10 +17,42 @@ use evergate_cluster_tests::{Result, secs, until};
 /// IKE and ESP proposal.
 type Row = (&'static str, &'static str);
 
+/// Ciphers of IKE and ESP, and integrity algorithms.
+const CIPHERS: [Row; 12] = [
+    ("aes192gcm16-prfsha256-x25519", "aes192gcm16"),
+    ("aes256gcm12-prfsha256-x25519", "aes256gcm12"),
+    ("aes128gcm8-prfsha256-x25519", "aes128gcm8"),
+    ("aes256ccm16-prfsha256-x25519", "aes256ccm16"),
+    ("aes192ccm12-prfsha256-x25519", "aes192ccm12"),
+    ("aes128ccm8-prfsha256-x25519", "aes128ccm8"),
+    ("aes128-sha256-x25519", "aes128-sha256"),
+    ("aes192-sha384-x25519", "aes192-sha384"),
+    ("aes256-sha512-x25519", "aes256-sha512"),
+    ("aes128-sha1-x25519", "aes128-sha1"),
+    ("aes256-aesxcbc-x25519", "aes256-aesxcbc"),
+    ("aes128-aescmac-x25519", "aes128-aescmac"),
+];
+
 /// Counter mode, for IKE.
 const COUNTER_MODE: [Row; 2] = [
     ("aes128ctr-sha256-x25519", "aes128-sha256"),
     ("aes256ctr-sha512-x25519", "aes256-sha512"),
+];
+
+const GROUPS: [Row; 7] = [
+    ("aes256gcm16-prfsha384-modp3072", "aes256gcm16-modp3072"),
+    ("aes256gcm16-prfsha384-modp4096", "aes256gcm16-modp4096"),
+    ("aes256gcm16-prfsha384-modp6144", "aes256gcm16"),
+    ("aes256gcm16-prfsha384-modp8192", "aes256gcm16"),
+    ("aes256gcm16-prfsha384-ecp384", "aes256gcm16-ecp384"),
+    ("aes256gcm16-prfsha384-ecp521", "aes256gcm16-ecp521"),
+    ("aes256gcm16-prfsha384-x448", "aes256gcm16-x448"),
+];
+
+const PRFS: [Row; 3] = [
+    ("aes128gcm16-prfsha1-x25519", "aes128gcm16-x25519"),
+    ("aes128gcm16-prfaesxcbc-x25519", "aes128gcm16-x25519"),
+    ("aes128gcm16-prfaescmac-x25519", "aes128gcm16-x25519"),
 ];
 
 /// Additional key exchanges, and ML-KEM alone.
@@ -95,14 +128,24 @@ fn changed(duo: &Duo, before: &Spis, done: impl Fn(&Spis, &Spis) -> bool) -> Res
     duo.agree_on(1, |now| done(now, before))
 }
 
-#[test]
-fn counter_mode_by_the_peer() -> Result<()> {
-    table(Esp::InUdp, By::Peer, &COUNTER_MODE).map(drop)
+macro_rules! tables {
+    ($($name:ident: $esp:expr, $by:expr, $rows:expr;)*) => {$(
+        #[test]
+        fn $name() -> Result<()> {
+            table($esp, $by, &$rows).map(drop)
+        }
+    )*};
 }
 
-#[test]
-fn counter_mode_by_the_member() -> Result<()> {
-    table(Esp::Plain, By::Member, &COUNTER_MODE).map(drop)
+tables! {
+    ciphers_by_the_peer: Esp::InUdp, By::Peer, CIPHERS;
+    ciphers_by_the_member: Esp::Plain, By::Member, CIPHERS;
+    counter_mode_by_the_peer: Esp::InUdp, By::Peer, COUNTER_MODE;
+    counter_mode_by_the_member: Esp::Plain, By::Member, COUNTER_MODE;
+    groups_by_the_peer: Esp::Plain, By::Peer, GROUPS;
+    groups_by_the_member: Esp::InUdp, By::Member, GROUPS;
+    prfs_by_the_peer: Esp::InUdp, By::Peer, PRFS;
+    prfs_by_the_member: Esp::Plain, By::Member, PRFS;
 }
 
 /// Runs the rows with additional key exchanges and checks that these took place.

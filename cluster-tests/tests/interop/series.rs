@@ -3,7 +3,7 @@
 
 use crate::page::Line;
 use crate::play;
-use crate::scenario::{By, Case, Version};
+use crate::scenario::{Case, Version};
 use anyhow::Context;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::connection::Connection;
@@ -99,13 +99,9 @@ fn one(duo: &Duo, peer: &Connection, case: Case, (ike, esp): (&str, &str)) -> Re
         ..peer.clone()
     }])?;
     play::initiate(duo, case.by)?;
-    let mut spis = duo.agree(1)?;
+    let first = duo.agree(1)?;
     play::between_networks(duo)?;
-    // Each side rekeys each kind of SA.
-    for by in [By::Peer, By::Member] {
-        play::rekey(duo, 1, by, &spis)?;
-        spis = duo.agree(1)?;
-    }
+    play::rekey(duo, 1, case.by, &first)?;
     play::between_networks(duo)?;
     play::end(duo, case.by)
 }
