@@ -50,11 +50,6 @@ impl Capture {
         })
     }
 
-    /// Stops capturing without a verdict, for a measurement that needs the CPU time.
-    pub fn abandon(&mut self) -> Result<()> {
-        self.tcpdump.stop(Signal::SIGINT).map(drop)
-    }
-
     /// The frames up to now, while the capture goes on.
     pub fn so_far(&self) -> Result<Vec<Frame>> {
         let (asked, end) = (now(), Instant::now() + secs(5));

@@ -112,8 +112,6 @@ pub(super) struct ClientSettings {
     pub(super) local_net: Option<IpNet>,
     /// Ask for a virtual address.
     pub(super) vip: bool,
-    /// Ask for resumption tickets.
-    pub(super) tickets: bool,
 }
 
 impl ClientSettings {
@@ -197,9 +195,6 @@ impl Clients {
         let config = config.map_err(|problems| Error::msg(render("configuration", &problems)))?;
         let mut policy = config.policy;
         policy.retransmit = RETRANSMIT;
-        for connection in &mut policy.connections {
-            connection.session_resumption = common.tickets;
-        }
         if let Proof::Psk(secret) = &common.proof {
             policy.secrets = vec![SharedSecret {
                 name: CONNECTION.to_owned(),

@@ -125,12 +125,6 @@ pub(super) struct Options {
     /// Each client asks for a virtual address
     #[arg(long)]
     vip: bool,
-    /// Each client asks for a resumption ticket (RFC 5723)
-    #[arg(long)]
-    tickets: bool,
-    /// Connect all clients, make them forget everything but their tickets, and measure their return
-    #[arg(long)]
-    power_cut: bool,
     /// Stop starting and waiting for handshakes after this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout: u64,
@@ -204,12 +198,6 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Report> {
         false => Usage::of(&options.responder_pids).map(Some),
     };
 
-    if options.power_cut {
-        let deadline = Instant::now() + options.timeout();
-        on_threads(&mut loads, |load| load.connect_all(deadline))?;
-        loads.iter_mut().for_each(Load::lose_power);
-        thread::sleep(SETTLE);
-    }
     let (usage_before, own_before) = (usage()?, own_cpu());
     let began = Instant::now();
     let deadline = began + Duration::from_secs(options.timeout);
@@ -291,7 +279,6 @@ fn plans(options: &Options) -> anyhow::Result<Vec<Plan>> {
         remote_ts: options.remote_ts.clone(),
         local_net: options.local_net,
         vip: options.vip,
-        tickets: options.tickets,
     };
     let total = usize::from(options.concurrency);
     let first_spi = SystemEntropy.next_u32();

@@ -9,7 +9,7 @@ use super::{
 };
 use anyhow::Context;
 use evergate_ike::{
-    record::{AnyPhase, ChildRecord, CloseReason, HeldTicket, Phase, Record},
+    record::{ChildRecord, CloseReason, Phase, Record},
     sa::{
         Effect, Env, IkeEvent, IkeSa, Input, IvCounter, MemoryTickets, Question, RecordChange,
         SaCommand, Step, initiate,
@@ -150,8 +150,6 @@ pub(super) struct Load<'s> {
     /// Cache of private keys.
     keys: KeyStore,
     sas: HashMap<SaId, Client>,
-    /// Clients that have lost their SA, by number, with their tickets.
-    returning: Vec<(u32, Option<HeldTicket>)>,
     timers: BinaryHeap<Reverse<(UnixMillis, SaId)>>,
     /// Number of handshakes or deletions in progress.
     busy: usize,
@@ -181,7 +179,6 @@ impl<'s> Load<'s> {
             concurrency: plan.concurrency,
             keys: KeyStore::default(),
             sas: HashMap::new(),
-            returning: Vec::new(),
             timers: BinaryHeap::new(),
             busy: 0,
             buffer: vec![0; BUFFER],
@@ -197,11 +194,10 @@ impl<'s> Load<'s> {
         loop {
             let mut started = 0;
             while self.busy < self.concurrency && started < STARTS_PER_TURN {
-                let new_peer = || Some((self.shared.take_number()?, None));
-                let Some((number, ticket)) = self.returning.pop().or_else(new_peer) else {
+                let Some(number) = self.shared.take_number() else {
                     break;
                 };
-                self.start(number, ticket)?;
+                self.start(number)?;
                 started += 1;
             }
             if self.busy == 0 {
@@ -213,14 +209,6 @@ impl<'s> Load<'s> {
             }
             self.turn(started > 0, deadline)?;
         }
-    }
-
-    /// Drops all SAs silently and resets the counters. [`Load::connect_all`] brings the clients
-    /// back.
-    pub(super) fn lose_power(&mut self) {
-        let left = |(_, c): (_, Client)| (c.number, c.sa.record().held_ticket().cloned());
-        self.returning = self.sas.drain().map(left).collect();
-        self.tally = Tally::default();
     }
 
     /// Deletes established SAs until none is left or the deadline passes.
@@ -253,7 +241,7 @@ impl<'s> Load<'s> {
     /// Starts `count` handshakes beyond the configured count.
     pub(super) fn begin_more(&mut self, count: u32) -> anyhow::Result<()> {
         for _ in 0..count {
-            self.start(self.next_number(), None)?;
+            self.start(self.next_number())?;
             self.more += 1;
         }
         Ok(())
@@ -348,7 +336,7 @@ impl<'s> Load<'s> {
         self.tally
     }
 
-    fn start(&mut self, number: u32, held: Option<HeldTicket>) -> anyhow::Result<()> {
+    fn start(&mut self, number: u32) -> anyhow::Result<()> {
         let link = number as usize % self.links.len();
         let now = self.shared.clock.now();
         let policy = self.clients.policy_of(number)?;
@@ -362,10 +350,7 @@ impl<'s> Load<'s> {
             rng: &mut SystemEntropy,
             spis: &mut self.spis,
             nat_port: self.links[link].nat_port(),
-            tickets: &MemoryTickets {
-                held,
-                ..MemoryTickets::default()
-            },
+            tickets: &MemoryTickets::default(),
             addresses: &[],
             taken: &|_| false,
         };
@@ -626,9 +611,7 @@ impl<'s> Load<'s> {
                     link.send(ends.local.port(), &datagram)
                 }
                 Effect::Keepalive { .. } => link.send_keepalive(),
-                Effect::Report(
-                    IkeEvent::Failed { what } | IkeEvent::NotResumed { why: what, .. },
-                ) => {
+                Effect::Report(IkeEvent::Failed { what }) => {
                     client.failure = Some(reason(&what));
                     Ok(())
                 }
@@ -664,12 +647,6 @@ impl<'s> Load<'s> {
                 self.busy -= 1;
                 self.tally.retransmits += client.timed_sends.saturating_sub(1);
                 if up && !record.children().is_empty() {
-                    self.tally.resumed += u64::from(
-                        record
-                            .phase
-                            .established()
-                            .is_some_and(|e| e.resumed.is_some()),
-                    );
                     self.tally
                         .succeed(client.started, record.path.encapsulated());
                 } else {

@@ -12,7 +12,6 @@ mod load;
 mod packets;
 mod report;
 mod scale;
-mod takeover;
 #[cfg(test)]
 mod tests;
 mod traffic;
@@ -37,8 +36,6 @@ struct Cli {
 enum BenchCommand {
     /// Set up many IKE SAs with any IKEv2 responder and report the rate
     Handshake(Box<handshake::Options>),
-    /// Send through many IKE SAs, kill a process, and report when each SA passes traffic again
-    Takeover(Box<takeover::Options>),
     /// Keep traffic on many SAs while members are killed or drained, and report each SA's outage
     /// and loss. Controlled from standard input
     Traffic(Box<traffic::Options>),
@@ -79,7 +76,6 @@ fn main() -> ExitCode {
 fn run(what: BenchCommand) -> anyhow::Result<()> {
     match what {
         BenchCommand::Handshake(options) => handshake::run(&options),
-        BenchCommand::Takeover(options) => takeover::run(&options),
         BenchCommand::Traffic(options) => traffic::run(&options),
         BenchCommand::Scale(options) => scale::run(&options),
         BenchCommand::Esp(options) => esp::run(&options),

@@ -22,7 +22,6 @@ pub(super) struct Tally {
     pub(super) send_errors: u64,
     pub(super) lost: u64,
     pub(super) deleted: u64,
-    pub(super) resumed: u64,
     encapsulated: u64,
     latencies: Vec<Duration>,
     last: Option<Instant>,
@@ -65,7 +64,6 @@ impl Tally {
         self.send_errors += other.send_errors;
         self.lost += other.lost;
         self.deleted += other.deleted;
-        self.resumed += other.resumed;
         self.encapsulated += other.encapsulated;
         self.latencies.extend(other.latencies);
         self.last = self.last.max(other.last);
@@ -121,8 +119,6 @@ pub(super) struct Report {
     esp_proposals: Vec<String>,
     /// IKE SAs with a Child SA that were set up.
     pub(super) established: u64,
-    /// Those that were set up from a ticket.
-    resumed: u64,
     failed: u64,
     /// Handshakes not started by the deadline.
     not_started: u64,
@@ -183,7 +179,6 @@ impl Report {
             proposals: measured.proposals,
             esp_proposals: measured.esp_proposals,
             established,
-            resumed: tally.resumed,
             failed: tally.failed(),
             not_started: u64::from(measured.count).saturating_sub(tally.started),
             failures: tally.failures,
@@ -252,9 +247,6 @@ impl fmt::Display for Report {
             "established       {} of {}, {} at a time, {} with UDP encapsulation",
             self.established, self.count, self.concurrency, self.encapsulated
         )?;
-        if self.resumed > 0 {
-            writeln!(f, "resumed           {}", self.resumed)?;
-        }
         if self.failed + self.not_started + self.lost > 0 {
             writeln!(
                 f,

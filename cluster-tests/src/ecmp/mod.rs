@@ -44,7 +44,7 @@ pub enum Gateways {
     Ordinary,
 }
 
-/// The cluster and its routers, which hash by addresses unless [`Ecmp::hash_ports`] is called.
+/// The cluster and its routers, which hash by addresses.
 #[derive(Debug)]
 pub struct Ecmp {
     /// The members, and strongSwan on `peer1`, which has the connection `c1`.
@@ -187,17 +187,6 @@ impl Ecmp {
     pub fn narrow_path(&self, mtu: u16) -> Result<()> {
         let route = format!("route add 192.0.2.1/32 dev up0 mtu lock {mtu}");
         self.trio.lab.ip(OUTER_ROUTER, &route)
-    }
-
-    /// Has both routers hash by protocol and ports too.
-    pub fn hash_ports(&self) -> Result<()> {
-        // Policy 1 would reuse the hash that the sender's socket has chosen, which a veth keeps.
-        let settings = [
-            "net.ipv4.fib_multipath_hash_fields=0x37",
-            "net.ipv4.fib_multipath_hash_policy=3",
-        ];
-        self.trio.lab.sysctl(OUTER_ROUTER, &settings)?;
-        self.trio.lab.sysctl(INNER_ROUTER, &settings)
     }
 
     /// The index of the member that serves each established IKE SA, by the peer's identity, as

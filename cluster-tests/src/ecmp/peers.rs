@@ -2,16 +2,14 @@
 
 use super::{ADDRESS, Ecmp, TO_GATEWAY};
 use crate::connection::{Connection, SECRET};
-use crate::crowd::Bench;
 use crate::flow::Flow;
 use crate::lab::{Lab, PROTECTED};
-use crate::member::{bench_binary, binary};
+use crate::member::binary;
 use crate::process::{Process, run};
 use crate::sa::{Endpoint, Spis};
 use crate::{Result, secs, until};
 use anyhow::ensure;
-use std::fs::{self, File};
-use std::process::Command;
+use std::fs;
 use std::time::Duration;
 
 /// The user of all Windows clients.
@@ -62,40 +60,6 @@ impl Ecmp {
         let own = inside_branch(n);
         let (a, b) = (("peer1", own.as_str()), ("host", PROTECTED[0]));
         Flow::start(&self.trio.lab, a, b, interval, size)
-    }
-
-    /// Connects `count` peers of `evergate-bench traffic` from a host, each from ports of its own
-    /// and with an inner address in `network`. Each sends an echo request every `interval`.
-    pub fn bench(
-        &self,
-        host: &str,
-        network: &str,
-        count: u16,
-        interval: Duration,
-    ) -> Result<Bench> {
-        let (lab, interval) = (&self.trio.lab, interval.as_millis());
-        let options = format!(
-            "traffic --against {ADDRESS} --id-template {host}-%d.test --local-net {network} \
-             --remote-ts 10.10.2.0/24 --to {} --count {count} --sockets {count} --timeout 300 \
-             --close 0 --interval {interval}",
-            PROTECTED[0]
-        );
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "--", "prlimit", "--nofile=4096"]);
-        command.args([
-            "ip",
-            "netns",
-            "exec",
-            &lab.namespace(host),
-            &bench_binary()?,
-        ]);
-        command.args(options.split(' '));
-        command.env("EVERGATE_BENCH_PSK", SECRET);
-        let log = File::create(lab.dir_of(host)?.join("bench.log"))?;
-        let mut bench = Bench::start(command.stderr(log))?;
-        let up = bench.line(secs(330))?;
-        ensure!(up["sas"] == count, "not all SAs came up: {up}");
-        Ok(bench)
     }
 }
 

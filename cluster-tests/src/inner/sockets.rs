@@ -45,7 +45,7 @@ impl Kind {
 }
 
 /// Opens a connection, and tells the server its kind.
-pub(super) fn connect(from: IpAddr, to: SocketAddr, kind: Kind) -> Result<TcpStream> {
+fn connect(from: IpAddr, to: SocketAddr, kind: Kind) -> Result<TcpStream> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
     setsockopt(&socket, IpBindAddressNoPort, &true)?;
     socket.bind(&SocketAddr::new(from, 0).into())?;

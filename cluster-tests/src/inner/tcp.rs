@@ -1,15 +1,14 @@
 //! Many TCP connections between two hosts, and the count of those that still work.
 
 use super::new_port;
-use super::sockets::{Kind, Sockets, Worker, connect};
+use super::sockets::{Kind, Sockets, Worker};
 use crate::flow::End;
 use crate::lab::Lab;
 use crate::{Result, patience, secs, until};
 use anyhow::ensure;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// File descriptors that are left for the rest of the process.
 const OTHER_FILES: usize = 512;
@@ -20,7 +19,6 @@ const OTHER_FILES: usize = 512;
 pub struct TcpConnections {
     client: Worker,
     server: Worker,
-    from: IpAddr,
     to: SocketAddr,
     count: usize,
 }
@@ -63,7 +61,6 @@ impl TcpConnections {
         let connections = Self {
             client,
             server,
-            from,
             to,
             count,
         };
@@ -116,15 +113,6 @@ impl TcpConnections {
         self.survived("their last data")
     }
 
-    /// Opens `count` further connections at `rate` per second. Each carries one byte, and is closed
-    /// after `lifetime`. Returns the time that the opening took, which is longer than planned if
-    /// the path cannot keep up.
-    pub fn churn(&self, count: u32, rate: u32, lifetime: Duration) -> Result<Duration> {
-        let (from, to) = (self.from, self.to);
-        self.client
-            .call(move |_| churn(from, to, count, secs(1) / rate.max(1), lifetime))?
-    }
-
     fn at_both_ends(&self, call: impl Fn(&mut Sockets) + Copy + Send + 'static) -> Result<()> {
         self.client.call(call)?;
         self.server.call(call)
@@ -140,28 +128,4 @@ impl TcpConnections {
         outcome.hung = self.count - outcome.survived - outcome.reset;
         Ok(outcome)
     }
-}
-
-fn churn(
-    from: IpAddr,
-    to: SocketAddr,
-    count: u32,
-    interval: Duration,
-    lifetime: Duration,
-) -> Result<Duration> {
-    let started = Instant::now();
-    let sleep_until = |time: Duration| std::thread::sleep(time.saturating_sub(started.elapsed()));
-    let mut open = VecDeque::new();
-    for n in 0..count {
-        sleep_until(interval * n);
-        let stream = connect(from, to, Kind(0))?;
-        open.push_back((started.elapsed() + lifetime, stream));
-        let due = open.partition_point(|(end, _)| *end <= started.elapsed());
-        open.drain(..due);
-    }
-    let took = started.elapsed();
-    for (end, _stream) in open {
-        sleep_until(end);
-    }
-    Ok(took)
 }

@@ -1,5 +1,5 @@
 //! Connections inside a tunnel survive moves and kills, through a stateful firewall and through
-//! masquerading. `cargo xtask measure connections` does the same with 10,000.
+//! masquerading.
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{MEMBERS, Pace, Trio, host};

@@ -1,5 +1,5 @@
 //! Invariant 11: an SA ends whatever its peer does. The peers are those of
-//! `cluster-tests/devices/resist.py`; `cargo xtask measure withdrawal` has the exact times.
+//! `cluster-tests/devices/resist.py`.
 
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::Pace;

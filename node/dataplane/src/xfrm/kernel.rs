@@ -252,7 +252,3 @@ fn final_report(message: &mut state::DelGetMessage) -> Option<StateReport> {
 #[cfg(test)]
 #[path = "tests/kernel.rs"]
 mod tests;
-
-#[cfg(test)]
-#[path = "tests/measure.rs"]
-mod measure;
