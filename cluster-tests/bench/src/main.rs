@@ -4,7 +4,6 @@ mod cipher;
 mod clients;
 mod clock;
 mod echo;
-mod esp;
 mod handshake;
 mod ivs;
 mod links;
@@ -42,9 +41,6 @@ enum BenchCommand {
     /// Run liveness checks from a growing number of peers, and bursts of new ones. Controlled from
     /// standard input
     Scale(Box<scale::Options>),
-    /// Send through two Evergate data planes and report throughput and CPU cost. Needs root and
-    /// iproute2
-    Esp(esp::Options),
     /// Report the cycles per byte of ciphers beside those of `openssl speed`, and which of the
     /// processor's extensions they use
     Cipher(cipher::Options),
@@ -57,9 +53,6 @@ enum BenchCommand {
     /// The process whose instructions the cipher benchmark counts
     #[command(hide = true)]
     CipherProbe(cipher::ProbeOptions),
-    /// One end of the ESP benchmark
-    #[command(hide = true)]
-    EspEnd(esp::EndOptions),
 }
 
 fn main() -> ExitCode {
@@ -78,12 +71,10 @@ fn run(what: BenchCommand) -> anyhow::Result<()> {
         BenchCommand::Handshake(options) => handshake::run(&options),
         BenchCommand::Traffic(options) => traffic::run(&options),
         BenchCommand::Scale(options) => scale::run(&options),
-        BenchCommand::Esp(options) => esp::run(&options),
         BenchCommand::Cipher(options) => cipher::run(&options),
         BenchCommand::Imix(options) => packets::run_imix(&options),
         BenchCommand::Floor(options) => packets::run_floor(&options),
         BenchCommand::CipherProbe(options) => cipher::run_probe(&options),
-        BenchCommand::EspEnd(options) => esp::run_end(&options),
     }
 }
 
