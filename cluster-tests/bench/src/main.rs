@@ -1,6 +1,5 @@
-//! `evergate-bench`: puts load on a responder or on two data planes, and measures the cost.
+//! `evergate-bench`: the simulated peers and the packet loads that measurements and drills start.
 
-mod cipher;
 mod clients;
 mod clock;
 mod echo;
@@ -23,7 +22,7 @@ use std::{
     thread,
 };
 
-/// Benchmarks for Evergate and other IKEv2 responders.
+/// Load for Evergate and other IKEv2 responders.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 100)]
 struct Cli {
@@ -41,18 +40,12 @@ enum BenchCommand {
     /// Run liveness checks from a growing number of peers, and bursts of new ones. Controlled from
     /// standard input
     Scale(Box<scale::Options>),
-    /// Report the cycles per byte of ciphers beside those of `openssl speed`, and which of the
-    /// processor's extensions they use
-    Cipher(cipher::Options),
     /// The IMIX load of `cargo xtask bench table`
     #[command(hide = true)]
     Imix(packets::ImixOptions),
     /// A minimal forwarder of `cargo xtask bench table`
     #[command(hide = true)]
     Floor(packets::FloorOptions),
-    /// The process whose instructions the cipher benchmark counts
-    #[command(hide = true)]
-    CipherProbe(cipher::ProbeOptions),
 }
 
 fn main() -> ExitCode {
@@ -71,10 +64,8 @@ fn run(what: BenchCommand) -> anyhow::Result<()> {
         BenchCommand::Handshake(options) => handshake::run(&options),
         BenchCommand::Traffic(options) => traffic::run(&options),
         BenchCommand::Scale(options) => scale::run(&options),
-        BenchCommand::Cipher(options) => cipher::run(&options),
         BenchCommand::Imix(options) => packets::run_imix(&options),
         BenchCommand::Floor(options) => packets::run_floor(&options),
-        BenchCommand::CipherProbe(options) => cipher::run_probe(&options),
     }
 }
 
