@@ -40,10 +40,10 @@ enum BenchCommand {
     /// Run liveness checks from a growing number of peers, and bursts of new ones. Controlled from
     /// standard input
     Scale(Box<scale::Options>),
-    /// The IMIX load of `cargo xtask bench table`
+    /// The IMIX load of `cargo xtask measure table`
     #[command(hide = true)]
     Imix(packets::ImixOptions),
-    /// A minimal forwarder of `cargo xtask bench table`
+    /// A minimal forwarder of `cargo xtask measure table`
     #[command(hide = true)]
     Floor(packets::FloorOptions),
 }

@@ -3,7 +3,6 @@
 use super::{MEMBERS, Pace, Trio, host, place};
 use crate::duo::C1;
 use crate::lab::Family::V4;
-use crate::member::binary;
 use crate::process::{Process, run};
 use crate::sa::Endpoint;
 use crate::{Result, secs, until};
@@ -43,13 +42,7 @@ impl Conditions {
 
     /// Starts a cluster, which has these conditions from the beginning.
     pub fn start(&self) -> Result<ImpairedCluster> {
-        self.start_program(&binary()?)
-    }
-
-    /// The same with members that run this program.
-    pub fn start_program(&self, program: &str) -> Result<ImpairedCluster> {
         let mut trio = Trio::with_defaults()?;
-        (trio.members.iter_mut()).for_each(|member| member.use_program(program));
         if self.arbiter {
             trio.make_arbiter(true)?;
         }

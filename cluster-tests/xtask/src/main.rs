@@ -7,9 +7,7 @@
 // The output is meant for humans.
 #![allow(clippy::print_stdout)]
 
-mod bench;
 mod binaries;
-mod compare;
 mod coverage;
 mod freeze;
 mod fuzz;
@@ -113,15 +111,11 @@ enum Task {
         #[arg(long, value_name = "DIR", value_parser = absolute)]
         source: Option<PathBuf>,
     },
-    /// Compare Evergate with other implementations
-    #[command(subcommand)]
-    Bench(bench::Task),
-    /// Measure Evergate; docs/reference/performance.md has results
-    #[command(subcommand)]
-    Measure(measure::Task),
-    /// Compare two versions of Evergate
-    #[command(subcommand)]
-    Compare(compare::Task),
+    /// Measure Evergate; docs/reference/performance.md has the methods and results
+    ///
+    /// Each measurement shows its progress, and then prints one table. The status tells whether all
+    /// cases could be measured; a missed target does not affect it.
+    Measure(measure::Args),
     /// Run a command beside two busy loops and a writer to the disk
     BesideLoad(load::Args),
     /// Install programs that tests need; cluster-tests/run does so by itself
@@ -152,9 +146,7 @@ fn main() -> Result<ExitCode> {
                 .arg(gateway.release()?)
                 .args(source),
         ),
-        Task::Bench(task) => task.run(),
-        Task::Measure(task) => task.run(),
-        Task::Compare(task) => task.run(),
+        Task::Measure(args) => args.run(),
         Task::Install(args) => args.run(),
     }?;
     Ok(ExitCode::SUCCESS)

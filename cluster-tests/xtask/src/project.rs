@@ -128,12 +128,6 @@ pub(crate) fn need_root() -> Result<()> {
     Ok(())
 }
 
-/// A list as a shell variable holds it.
-pub(crate) fn words(list: &[impl ToString]) -> String {
-    let words: Vec<_> = list.iter().map(ToString::to_string).collect();
-    words.join(" ")
-}
-
 /// Values as they are spelt on the command line.
 pub(crate) fn names(values: &[impl ValueEnum]) -> Vec<String> {
     let values = values.iter().filter_map(ValueEnum::to_possible_value);

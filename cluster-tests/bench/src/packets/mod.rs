@@ -1,5 +1,5 @@
-//! The programs of `cargo xtask bench table` that handle packets: its IMIX load, and the minimal
-//! forwarders that are its floors. `cluster-tests/scripts/table/lab.py` makes their network.
+//! The programs of `cargo xtask measure table` that handle packets: its IMIX load, and the minimal
+//! forwarders that are its floors. `cluster-tests/scripts/cases/lab.py` makes their network.
 
 mod floor;
 mod frame;

@@ -3,9 +3,8 @@
 //! The time is that of the member's process. It includes nftables, because the kernel forwards a
 //! packet, and here also its echo, within the call that writes the packet to the TUN device.
 
-use super::say;
+use super::results::{Results, Target};
 use crate::binaries;
-use crate::compare::{median, ratio};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::crowd::Bench;
 use evergate_cluster_tests::lab::{Lab, PROTECTED};
@@ -24,14 +23,14 @@ const PASSWORD: &str = "the-password-of-all";
 const RULES_PER_GROUP: u32 = 5;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(super) struct Args {
     /// Number of users, each with an SA
     #[arg(long, default_value_t = 10_000)]
     users: u32,
     /// Number of access rules
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(20..))]
     rules: u32,
-    /// Number of turns of each member
+    /// Number of rounds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Duration of a turn
@@ -148,7 +147,7 @@ impl Gateway {
     }
 }
 
-pub(super) fn run(args: &Args) -> Result<()> {
+pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     args.binaries.release()?;
     let pki = Pki::new("root", Key::P256)?;
     let certificate = pki.issue("gw.test", Key::P256)?;
@@ -156,22 +155,16 @@ pub(super) fn run(args: &Args) -> Result<()> {
         Gateway::start(args, &certificate, false).context("without rules")?,
         Gateway::start(args, &certificate, true).context("with rules")?,
     ];
-    let mut costs = [Vec::new(), Vec::new()];
-    for round in 0..args.rounds {
-        // They take turns at being first.
-        for n in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
-            costs[n].push(gateways[n].turn(secs(args.seconds))?);
-        }
+    let cases = ["no rules".to_owned(), format!("{} rules", args.rules)];
+    results.rounds(args.rounds, &cases, |turn| {
+        let cost = gateways[turn.case].turn(secs(args.seconds))?;
+        turn.add("CPU µs per packet", cost)
+    });
+    let mut lines = results.lines(&cases[1], Some(&cases[0]));
+    for line in &mut lines {
+        line.target = Some(Target::AtMost(1.1));
     }
-    let (mean, error) = ratio(&costs[0], &costs[1]);
-    for (costs, rules) in costs.iter().zip([0, args.rules]) {
-        let (users, median) = (args.users, median(costs));
-        say(&format!(
-            "{users} users, {rules} rules: {median:.2} µs of CPU per packet"
-        ))?;
-    }
-    let error = error.map_or_else(String::new, |error| format!(" ± {error:.3}"));
-    say(&format!("with rules / without: {mean:.3}{error}"))?;
+    results.print(&lines)?;
     gateways[1].depends_on_the_rules(args.users)?;
     gateways.iter_mut().for_each(|gateway| gateway.lab.passed());
     Ok(())

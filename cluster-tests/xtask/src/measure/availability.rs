@@ -2,8 +2,8 @@
 //!
 //! The peer is strongSwan as shipped.
 
+use super::results::{Results, Turn};
 use crate::binaries;
-use anyhow::anyhow;
 use evergate_cluster_tests::cluster::{MEMBERS, Trio};
 use evergate_cluster_tests::lab::{Family::V4, Lab, PROTECTED};
 use evergate_cluster_tests::member::binary;
@@ -11,7 +11,6 @@ use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
 use evergate_cluster_tests::{Result, millis, secs, until};
 use std::{
-    io::Write,
     net::UdpSocket,
     thread,
     time::{Duration, Instant},
@@ -20,9 +19,18 @@ use std::{
 const G: &str = "g1";
 const SECRET: &str = "7c1f0b9e54d2a86f3e90c4b7d15a62f8";
 
+// The cases. The name of the last one is its setting.
+const NEW: &str = "three members";
+const OLD: &str = "the earlier build";
+const ONE_BOX: &str = "one strongSwan";
+const STOPPING: &str = "without_quorum = 'stop'";
+
 /// Time for which traffic is counted after the majority's return. strongSwan repeats a refused
 /// rekey within it.
 const AFTERWARDS: Duration = Duration::from_secs(40);
+
+/// The figures of one outage.
+type Figures = Vec<(&'static str, f64)>;
 
 /// The tunnels, and the time without a majority.
 #[derive(Clone, Copy)]
@@ -69,7 +77,7 @@ impl Outage {
         (1..=self.tunnels).map(connection).collect()
     }
 
-    fn of_cluster(self, program: &str) -> Result<String> {
+    fn of_cluster(self, program: &str) -> Result<Figures> {
         let mut trio = Trio::with_defaults()?;
         for member in &mut trio.members {
             member.use_program(program);
@@ -78,16 +86,15 @@ impl Outage {
         trio.start_members(&[])?;
         let owner = trio.active(G)?;
         let switch = |state: &str| trio.lab.ip("gw", &format!("link set raft {state}"));
-        let figures = self.measure(&trio.lab, &trio.peer, switch)?;
+        let mut figures = self.measure(&trio.lab, &trio.peer, switch)?;
         let has_moved = trio.active(G)? != owner;
+        figures.push(("moves of the gateway", f64::from(has_moved)));
         trio.finish()?;
-        Ok(format!(
-            "{figures}; gateway moved: {has_moved}; no IV twice"
-        ))
+        Ok(figures)
     }
 
     /// One box has no switch between members that could fail.
-    fn of_one_box(self) -> Result<String> {
+    fn of_one_box(self) -> Result<Figures> {
         let mut lab = Lab::new(1500)?;
         lab.add_peer(1)?;
         let gateway = StrongSwan::shipped(&lab, "gw", Esp::InUdp, &self.swanctl(false))?;
@@ -103,7 +110,7 @@ impl Outage {
         lab: &Lab,
         peer: &StrongSwan,
         switch: impl Fn(&str) -> Result<()>,
-    ) -> Result<String> {
+    ) -> Result<Figures> {
         peer.load_text(&self.swanctl(true))?;
         let bind = |host, address: &str| lab.on(host, || Ok(UdpSocket::bind((address, 7))?));
         let mut clients = Vec::new();
@@ -121,22 +128,37 @@ impl Outage {
         switch("up")?;
         let afterwards = echo(&clients, &server, AFTERWARDS)?;
         let after = Spis::of(&peer.sas()?);
-        Ok(format!(
-            "{during} echoed in the outage, {afterwards} after it; {} of {} IKE SAs kept; {} Child SAs rekeyed after {} refusals; {} liveness checks",
-            after.ike.intersection(&before.ike).count(),
-            before.ike.len(),
-            after.child.difference(&before.child).count(),
-            peer.logged("N(TEMP_FAIL)")?,
-            peer.logged("sending DPD request")?,
-        ))
+        let counts = [
+            ("sent in the outage", during.sent),
+            ("lost in the outage", during.lost),
+            ("sent after it", afterwards.sent),
+            ("lost after it", afterwards.lost),
+            ("IKE SAs before", before.ike.len()),
+            ("IKE SAs kept", after.ike.intersection(&before.ike).count()),
+            (
+                "Child SAs rekeyed",
+                after.child.difference(&before.child).count(),
+            ),
+            ("rekeys refused", peer.logged("N(TEMP_FAIL)")?),
+            ("liveness checks", peer.logged("sending DPD request")?),
+        ];
+        Ok(counts.map(|(figure, count)| (figure, count as f64)).into())
     }
 }
 
-/// Sends about two datagrams a second from each client, and says how many were echoed.
-fn echo(clients: &[UdpSocket], server: &UdpSocket, time: Duration) -> Result<String> {
+/// Numbers of datagrams.
+struct Datagrams {
+    sent: usize,
+    lost: usize,
+}
+
+/// Sends about two datagrams a second from each client, and counts those that are not echoed.
+fn echo(clients: &[UdpSocket], server: &UdpSocket, time: Duration) -> Result<Datagrams> {
     (clients.iter().chain([server])).try_for_each(|socket| socket.set_nonblocking(true))?;
     let pause = millis(500) / u32::try_from(clients.len())?;
-    let (end, mut sent, mut echoed) = (Instant::now() + time, 0, 0);
+    let end = Instant::now() + time;
+    let mut sent: usize = 0;
+    let mut echoed = 0;
     let turns = clients.iter().cycle();
     for client in turns.take_while(|_| Instant::now() < end + secs(2)) {
         if Instant::now() < end {
@@ -152,11 +174,12 @@ fn echo(clients: &[UdpSocket], server: &UdpSocket, time: Duration) -> Result<Str
             echoed += 1;
         }
     }
-    Ok(format!("{echoed} of {sent}"))
+    let lost = sent.saturating_sub(echoed);
+    Ok(Datagrams { sent, lost })
 }
 
-/// Returns the datagrams that each cut of the owner costs, at one each way every 2 ms.
-fn cut_off(program: &str, settings: &str, cuts: usize) -> Result<Vec<u64>> {
+/// Adds the datagrams that each cut of the owner costs, at one each way every 2 ms.
+fn cut_off(program: &str, settings: &str, cuts: usize, turn: &mut Turn<'_>) -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     for member in &mut trio.members {
         member.use_program(program);
@@ -164,7 +187,6 @@ fn cut_off(program: &str, settings: &str, cuts: usize) -> Result<Vec<u64>> {
     }
     trio.start_members(&[])?;
     trio.up(G)?;
-    let mut losses = Vec::new();
     for _ in 0..cuts {
         let (owner, flow) = (trio.active(G)?, trio.traffic(V4, 2)?);
         flow.runs(500, secs(10))?;
@@ -174,15 +196,16 @@ fn cut_off(program: &str, settings: &str, cuts: usize) -> Result<Vec<u64>> {
         })?;
         flow.runs(500, secs(10))?;
         let report = flow.stop();
-        losses.push(report.forth.lost + report.back.lost);
+        let lost = report.forth.lost + report.back.lost;
+        turn.add("lost when the owner is cut off", lost as f64)?;
         trio.cut(owner, false)?;
         trio.doctor_says(owner, &["nothing is wrong"])?;
     }
-    trio.finish().map(|_| losses)
+    trio.finish().map(drop)
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(super) struct Args {
     /// Duration of the time without a majority
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     outage: u64,
@@ -199,39 +222,29 @@ pub(crate) struct Args {
     gateway: binaries::Gateway,
 }
 
-pub(super) fn run(args: Args) -> Result<()> {
+pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     args.gateway.for_drills()?;
     let outage = Outage {
         tunnels: args.tunnels,
         lasts: secs(args.outage),
     };
-    let mut runs = vec![
-        (
-            "this build",
-            thread::spawn(move || outage.of_cluster(&binary()?)),
-        ),
-        ("one strongSwan", thread::spawn(move || outage.of_one_box())),
-    ];
-    let mut cuts = vec![
-        ("this build", binary()?, ""),
-        ("with \"stop\"", binary()?, "without_quorum = 'stop'"),
-    ];
-    if let Some(program) = args.old_binary {
-        cuts.push(("the earlier build", program.clone(), ""));
-        runs.push((
-            "the earlier build",
-            thread::spawn(move || outage.of_cluster(&program)),
-        ));
-    }
-    let mut out = std::io::stdout();
-    for (name, run) in runs {
-        let figures = run.join().unwrap_or_else(|_| Err(anyhow!("a panic")));
-        let figures = figures.unwrap_or_else(|e| format!("failed: {e:#}"));
-        writeln!(out, "{name}: {figures}")?;
-    }
-    for (name, program, settings) in cuts {
-        let lost = cut_off(&program, settings, args.cuts)?;
-        writeln!(out, "owner cut off, {name}: {lost:?} datagrams lost")?;
-    }
-    Ok(())
+    let new = binary()?;
+    let old = args.old_binary.as_deref();
+    let mut cases = vec![ONE_BOX, NEW];
+    cases.extend(old.map(|_| OLD));
+    let program = |case: &str| old.filter(|_| case == OLD).unwrap_or(&new);
+    results.at_once(&cases, |case| match cases[case] {
+        ONE_BOX => outage.of_one_box(),
+        case => outage.of_cluster(program(case)),
+    });
+    // One box has no owner that could be cut off.
+    cases[0] = STOPPING;
+    results.rounds(1, &cases, |turn| match cases[turn.case] {
+        STOPPING => cut_off(&new, STOPPING, args.cuts, turn),
+        case => cut_off(program(case), "", args.cuts, turn),
+    });
+    let mut lines = results.lines(NEW, Some(ONE_BOX));
+    lines.extend(results.lines(STOPPING, None));
+    lines.extend(results.lines(OLD, Some(ONE_BOX)));
+    results.print(&lines)
 }

@@ -1,24 +1,20 @@
 //! Measures what moves and kills cost traffic that BGP routes through a tunnel.
 
-use super::say;
-use crate::{binaries, project::absolute};
-use anyhow::{Result, anyhow, ensure};
-use evergate_cluster_tests::bgp::{self, Daemon, Event, Outcome, Routers};
+use super::{ms, results::Results};
+use crate::binaries;
+use anyhow::Result;
+use evergate_cluster_tests::bgp::{self, Daemon, Event, Routers};
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::secs;
-use std::{path::PathBuf, thread};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(super) struct Args {
     /// Number of moves, and of kills. Every second move is a return to the last owner
     #[arg(default_value_t = 5)]
     events: usize,
     /// Only the setups whose title contains this, such as "far Frr" or "no BFD"
     #[arg(long, value_name = "TEXT", default_value = "")]
     only: String,
-    /// Another evergate binary, which is measured beside this one
-    #[arg(long, value_name = "FILE", value_parser = absolute)]
-    old_binary: Option<PathBuf>,
     /// Number of clusters that run side by side
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
@@ -29,69 +25,44 @@ pub(crate) struct Args {
     gateway: binaries::Gateway,
 }
 
-/// One cluster.
-struct Setup {
-    title: String,
-    routers: Routers,
-    program: Option<String>,
-}
-
-pub(super) fn run(args: &Args) -> Result<()> {
+pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     args.gateway.release()?;
-    let mut failures = 0;
-    for together in setups(args).chunks(usize::from(args.jobs)) {
-        let reports: Vec<_> = thread::scope(|scope| {
-            let runs = together
-                .iter()
-                .map(|setup| scope.spawn(move || measure(setup, args)));
-            let runs: Vec<_> = runs.collect();
-            runs.into_iter().map(|run| run.join()).collect()
-        });
-        for (setup, report) in together.iter().zip(reports) {
-            let report = report.unwrap_or_else(|_| Err(anyhow!("it has panicked")));
-            failures += usize::from(report.is_err());
-            let report = report.unwrap_or_else(|error| format!("  failed: {error:#}"));
-            say(&format!("{}\n{report}\n", setup.title))?;
-        }
+    let (titles, setups): (Vec<_>, Vec<_>) = setups(&args.only).into_iter().unzip();
+    let jobs = usize::from(args.jobs);
+    for (titles, setups) in titles.chunks(jobs).zip(setups.chunks(jobs)) {
+        results.at_once(titles, |case| measure(&setups[case], args));
     }
-    ensure!(failures == 0, "{failures} setups have failed");
-    Ok(())
+    results.print_each(&titles)
 }
 
-fn setups(args: &Args) -> Vec<Setup> {
+/// The setups whose title contains this text, with their titles.
+fn setups(text: &str) -> Vec<(String, Routers)> {
     use Daemon::{Bird, Frr};
-    let old = args.old_binary.as_ref();
-    let old = old.map(|path| ("old", Some(path.display().to_string())));
+    let no = |has: bool| if has { "" } else { "no " };
     let mut all = Vec::new();
-    for (build, program) in [("new", None)].into_iter().chain(old) {
-        for (ours, far) in [(Frr, Bird), (Frr, Frr), (Bird, Bird), (Bird, Frr)] {
-            for (helps, bfd) in [(true, false), (true, true), (false, false), (false, true)] {
-                let no = |has: bool| if has { "" } else { "no " };
-                all.push(Setup {
-                    title: format!(
-                        "{build} build, ours {ours:?}, far {far:?}, {}graceful restart, {}BFD",
-                        no(helps),
-                        no(bfd)
-                    ),
-                    routers: Routers {
-                        ours,
-                        far,
-                        helps,
-                        bfd,
-                    },
-                    program: program.clone(),
-                });
-            }
+    for (ours, far) in [(Frr, Bird), (Frr, Frr), (Bird, Bird), (Bird, Frr)] {
+        for (helps, bfd) in [(true, false), (true, true), (false, false), (false, true)] {
+            let title = format!(
+                "ours {ours:?}, far {far:?}, {}graceful restart, {}BFD",
+                no(helps),
+                no(bfd)
+            );
+            let routers = Routers {
+                ours,
+                far,
+                helps,
+                bfd,
+            };
+            all.push((title, routers));
         }
     }
-    all.retain(|setup| setup.title.contains(&args.only));
+    all.retain(|(title, _)| title.contains(text));
     all
 }
 
-/// Returns a line for each event.
-fn measure(setup: &Setup, args: &Args) -> Result<String> {
-    let mut trio = bgp::cluster(Pace::Usual, setup.program.as_deref())?;
-    let daemons = setup.routers.start(&mut trio)?;
+fn measure(routers: &Routers, args: &Args) -> Result<Vec<(&'static str, f64)>> {
+    let mut trio = bgp::cluster(Pace::Usual, None)?;
+    let daemons = routers.start(&mut trio)?;
     let first = trio.active("g1")?;
     bgp::flood(&trio.lab, first, args.routes)?;
     let away = |n: usize| {
@@ -103,25 +74,17 @@ fn measure(setup: &Setup, args: &Args) -> Result<String> {
     };
     let moves = (0..args.events).map(|n| Event::Move((first + away(n)) % MEMBERS));
     // The old BFD session expires some seconds after the event.
-    let after = secs(if setup.routers.bfd { 8 } else { 2 });
-    let mut lines = Vec::new();
+    let after = secs(if routers.bfd { 8 } else { 2 });
+    let mut figures = Vec::new();
     for event in moves.chain(std::iter::repeat_n(Event::Kill, args.events)) {
-        lines.push(line(event, &bgp::undergo(&mut trio, event, after)?));
+        let outcome = bgp::undergo(&mut trio, event, after)?;
+        figures.push(match event {
+            Event::Move(_) => ("lost in a move", outcome.lost() as f64),
+            Event::Kill => ("gap in a kill, ms", ms(outcome.gap())),
+        });
+        figures.push(("until the new session, ms", ms(outcome.session)));
     }
     drop(daemons);
     trio.lab.passed();
-    Ok(lines.join("\n"))
-}
-
-fn line(event: Event, outcome: &Outcome) -> String {
-    let event = match event {
-        Event::Move(to) => format!("move to m{}", to + 1),
-        Event::Kill => "kill".to_owned(),
-    };
-    format!(
-        "  {event:<11} gap {:>6} ms, {:>5} lost, new session after {:>6} ms",
-        outcome.gap().as_millis(),
-        outcome.lost(),
-        outcome.session.as_millis()
-    )
+    Ok(figures)
 }

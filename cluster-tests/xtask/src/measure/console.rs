@@ -3,7 +3,7 @@
 //!
 //! There are three members. The console is beside the one that serves the gateway.
 
-use super::say;
+use super::results::{Results, Target, Turn};
 use crate::{binaries, project::absolute};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::browser::Browser;
@@ -32,11 +32,12 @@ const CONSOLES: u32 = 10;
 /// The interval at which a page refreshes itself, and the length of a transfer.
 const REFRESH: Duration = secs(5);
 
-/// The pages that are timed, as [`page_times`] returns them.
-const PAGES: [&str; 4] = ["first page", "later page", "search", "overview"];
+/// The figures of the pages of tunnels, which may take twice as long with the many SAs.
+const FIRST_PAGE: &str = "first page, ms";
+const LATER_PAGE: &str = "later page, ms";
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(super) struct Args {
     /// Number of IKE SAs
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(101..))]
     sas: u32,
@@ -50,7 +51,7 @@ pub(crate) struct Args {
     binaries: binaries::Both,
 }
 
-pub(super) fn run(args: &Args) -> Result<()> {
+pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     args.binaries.release()?;
     let probe = Connection::peer(3, Family::V4);
     // The peers and the transfer leave the members little CPU time for their leases.
@@ -78,34 +79,44 @@ pub(super) fn run(args: &Args) -> Result<()> {
     ];
     let mut peers = crowd.bench("scale", &options)?;
     peers.line(secs(600))?;
-    let (at_first, few) = (crowd.sas(owner)?.0, page_times(&people[0], false)?);
-    peers.say(&format!("connect {} 0", args.sas - FEW))?;
-    peers.line(secs(3600))?;
-    // Snapshots may still be in progress.
-    thread::sleep(secs(3));
-    let (at_last, many) = (crowd.sas(owner)?.0, page_times(&people[0], true)?);
-    ensure!(at_last >= u64::from(args.sas), "only {at_last} SAs are up");
-    say(&format!(
-        "median ms at SAs{at_first:>9}{at_last:>9}    ratio"
-    ))?;
-    for ((name, few), many) in PAGES.iter().zip(few).zip(many) {
-        let ratio = many / few;
-        say(&format!("{name:<16}{few:>9.2}{many:>9.2}{ratio:>9.2}"))?;
-    }
-    say("The target for the first and the later page is a ratio of at most 2.\n")?;
-
+    let sizes = [FEW, args.sas].map(|count| format!("{count} SAs"));
+    results.rounds(1, &sizes, |turn| {
+        let has_many = turn.case == 1;
+        if has_many {
+            peers.say(&format!("connect {} 0", args.sas - FEW))?;
+            peers.line(secs(3600))?;
+            // Snapshots may still be in progress.
+            thread::sleep(secs(3));
+            let up = crowd.sas(owner)?.0;
+            ensure!(up >= u64::from(args.sas), "only {up} SAs are up");
+        }
+        time_pages(&people[0], has_many, turn)
+    });
     if let Some(dir) = &args.screenshots {
         let link = console.link(&crowd.members[owner], "alice", "administrator")?;
         photograph(&crowd.lab, &console, &link, dir)?;
     }
-    compare(&mut crowd, &people, args.rounds)?;
+    let pids = (0..MEMBERS).map(|n| crowd.pid(n));
+    let pids = pids.collect::<Result<Vec<_>>>()?;
+    let consoles = ["no console".to_owned(), format!("{CONSOLES} consoles")];
+    results.rounds(args.rounds, &consoles, |turn| {
+        let watchers = if turn.case == 1 { &people[..] } else { &[] };
+        watched_transfer(&crowd.lab, &pids, watchers, turn)
+    });
+
+    let mut lines = results.lines(&sizes[1], Some(&sizes[0]));
+    for line in &mut lines {
+        let is_of_tunnels = [FIRST_PAGE, LATER_PAGE].contains(&line.own.figure.as_str());
+        line.target = is_of_tunnels.then_some(Target::AtMost(2.0));
+    }
+    lines.extend(results.lines(&consoles[1], Some(&consoles[0])));
+    results.print(&lines)?;
     ensure!(crowd.active()? == owner, "the gateway has moved meanwhile");
     crowd.lab.passed();
     Ok(())
 }
 
-/// The median times of [`PAGES`], in milliseconds.
-fn page_times(client: &Client, has_many: bool) -> Result<[f64; 4]> {
+fn time_pages(client: &Client, has_many: bool, turn: &mut Turn<'_>) -> Result<()> {
     // The tenth page, or the last if there are fewer.
     let mut later = "/tunnels".to_owned();
     for _ in 1..10 {
@@ -116,13 +127,11 @@ fn page_times(client: &Client, has_many: bool) -> Result<[f64; 4]> {
     }
     let is_paged = later != "/tunnels" || !has_many;
     ensure!(is_paged, "/tunnels has no link to a next page");
-    Ok([
-        median(client, "/tunnels")?,
-        median(client, &later)?,
-        // The worst case: no SA matches, so all are read.
-        median(client, "/tunnels?search=nothing")?,
-        median(client, "/")?,
-    ])
+    turn.add(FIRST_PAGE, median(client, "/tunnels")?)?;
+    turn.add(LATER_PAGE, median(client, &later)?)?;
+    // The worst case: no SA matches, so all are read.
+    turn.add("search, ms", median(client, "/tunnels?search=nothing")?)?;
+    turn.add("overview, ms", median(client, "/")?)
 }
 
 /// The query of a page's link to the next one.
@@ -168,35 +177,18 @@ fn photograph(lab: &Lab, console: &Console, link: &str, dir: &Path) -> Result<()
     Ok(())
 }
 
-/// Runs transfers with and without open consoles in turns, and prints what they differ in.
-fn compare(crowd: &mut Crowd, people: &[Client], rounds: u32) -> Result<()> {
-    let pids = (0..MEMBERS).map(|n| crowd.pid(n));
-    let pids = pids.collect::<Result<Vec<_>>>()?;
-    let (mut throughput, mut cpu) = (Vec::new(), Vec::new());
-    say("consoles   Mbit/s  members' CPU s per GB")?;
-    for round in 0..rounds {
-        let mut results = [(0.0, 0.0); 2];
-        // They take turns at being first.
-        for with in [round % 2 == 0, round % 2 != 0] {
-            let watchers = if with { people } else { &[] };
-            let mut clients = watch(&crowd.lab, watchers, round)?;
-            let before = Usage::of(&pids)?.cpu;
-            let (bytes, took) = transfer(&crowd.lab)?;
-            let cost = (Usage::of(&pids)?.cpu - before).as_secs_f64() * 1e9 / bytes;
-            for client in &mut clients {
-                let log = process::tail(client.log_path(), 5);
-                ensure!(client.ended()?.is_none(), "a client has ended: {log}");
-            }
-            let rate = bytes * 8.0 / 1e6 / took.as_secs_f64();
-            say(&format!("{:>8}{rate:>9.0}{cost:>23.2}", watchers.len()))?;
-            results[usize::from(with)] = (rate, cost);
-        }
-        throughput.push(results[1].0 / results[0].0);
-        cpu.push(results[1].1 / results[0].1);
+/// Measures a transfer while these people have the overview open. `pids` are the members.
+fn watched_transfer(lab: &Lab, pids: &[u32], people: &[Client], turn: &mut Turn<'_>) -> Result<()> {
+    let mut clients = watch(lab, people, turn.round)?;
+    let before = Usage::of(pids)?.cpu;
+    let (bytes, took) = transfer(lab)?;
+    let cpu = Usage::of(pids)?.cpu - before;
+    for client in &mut clients {
+        let log = process::tail(client.log_path(), 5);
+        ensure!(client.ended()?.is_none(), "a client has ended: {log}");
     }
-    say("\nWith consoles / without, as a mean with two standard errors")?;
-    say(&format!("throughput       {}", mean(&throughput)))?;
-    say(&format!("CPU time per GB  {}", mean(&cpu)))
+    turn.add("Mbit/s", bytes * 8.0 / 1e6 / took.as_secs_f64())?;
+    turn.add("members' CPU s per GB", cpu.as_secs_f64() * 1e9 / bytes)
 }
 
 /// Starts clients that do what the overview's script does, evenly spread over its interval.
@@ -237,13 +229,4 @@ fn transfer(lab: &Lab) -> Result<(f64, Duration)> {
     let took = began.elapsed();
     sending.join().ok().context("the sender has panicked")??;
     Ok((bytes as f64, took))
-}
-
-/// The mean of ratios, and twice its standard error.
-fn mean(ratios: &[f64]) -> String {
-    let count = ratios.len() as f64;
-    let mean = ratios.iter().sum::<f64>() / count;
-    let squares: f64 = ratios.iter().map(|ratio| (ratio - mean).powi(2)).sum();
-    let error = (squares / (count - 1.0) / count).sqrt();
-    format!("{mean:.3} ± {:.3}", 2.0 * error)
 }

@@ -1,6 +1,10 @@
 //! Measures what it costs to judge many IKE SAs again after a change that takes the access of a
 //! few away.
 
+use super::{
+    ms,
+    results::{Key, Results},
+};
 use crate::binaries;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::crowd::Crowd;
@@ -8,11 +12,12 @@ use evergate_cluster_tests::flow::Flow;
 use evergate_cluster_tests::lab::{PROTECTED, inside};
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::{Result, secs, until};
-use std::io::Write;
 use std::time::Duration;
 
+/// The name of the only case.
+const CASE: &str = "a change";
 /// Changes of the policy.
-const ROUNDS: usize = 5;
+const ROUNDS: u32 = 5;
 /// Other sites that each change adds, with a connection and a pre-shared key for each.
 const SITES: usize = 250;
 /// Peers whose pre-shared key each change replaces.
@@ -21,7 +26,7 @@ const LOSERS: usize = 4;
 const INTERVAL: Duration = Duration::from_micros(500);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(super) struct Args {
     /// Number of IKE SAs
     #[arg(default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(21..))]
     sas: u32,
@@ -29,28 +34,28 @@ pub(crate) struct Args {
     binaries: binaries::Both,
 }
 
-pub(super) fn run(args: Args) -> Result<()> {
+pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     args.binaries.release()?;
     let (crowd, _peers, _prober) = Crowd::standalone_with(&args.sas.to_string())?;
     // A snapshot may still be in progress.
     std::thread::sleep(secs(3));
-    measure(crowd)
+    measure(crowd, results)
 }
 
-fn measure(mut crowd: Crowd) -> Result<()> {
-    let (member, mut out) = (&crowd.members[0], std::io::stdout());
-    let ids = Vec::from_iter((1..=ROUNDS * LOSERS).map(|n| format!("'client-{n}.test'")));
+fn measure(mut crowd: Crowd, results: &mut Results) -> Result<()> {
+    let member = &crowd.members[0];
     let ends = (("peer3", &*inside(3)[0]), ("host", PROTECTED[0]));
     let flow = Flow::start(&crowd.lab, ends.0, ends.1, INTERVAL, 200)?;
     flow.runs(1000, secs(60))?;
-    let head =
-        "SAs judged  judging ms  `ctl config apply` ms  SAs ended  longest delay of others ms";
-    writeln!(out, "{head}")?;
-    for (round, losers) in ids.chunks(LOSERS).enumerate() {
+    results.rounds(ROUNDS, &[CASE], |turn| {
+        let round = turn.round as usize;
+        let id = |n| format!("'client-{}.test'", round * LOSERS + n);
+        let losers: Vec<_> = (1..=LOSERS).map(id).collect();
         add_sites(member, round * SITES)?;
-        let (before, began) = (member.log()?.len(), flow.elapsed());
-        replace_keys(member, losers)?;
-        let applying = (flow.elapsed() - began).as_millis();
+        let before = member.log()?.len();
+        let began = flow.elapsed();
+        replace_keys(member, &losers)?;
+        let applying = flow.elapsed() - began;
         let mut log = String::new();
         until(secs(600), "the SAs are judged", || {
             log = member.log()?.split_off(before);
@@ -63,18 +68,16 @@ fn measure(mut crowd: Crowd) -> Result<()> {
             .filter(|(at, _)| time.contains(at));
         let longest = delays.map(|(_, delay)| delay).max().unwrap_or_default();
         let ended = log.matches("access-withdrawn").count();
-        writeln!(
-            out,
-            "{:>10}{:>12.1}{applying:>23}{ended:>11}{:>28.3}",
-            field(&log, "sas")?,
-            field(&log, "micros")? / 1000.0,
-            longest.as_secs_f64() * 1000.0,
-        )?;
         ensure!(ended == LOSERS, "{log}");
-    }
+        turn.add("SAs judged", field(&log, "sas")?)?;
+        turn.add("judging, ms", field(&log, "micros")? / 1000.0)?;
+        turn.add("`ctl config apply`, ms", ms(applying))?;
+        turn.add("longest delay in another tunnel, ms", ms(longest))
+    });
     let report = flow.stop();
     let lost = report.forth.lost + report.back.lost;
-    writeln!(out, "{lost} packets of another tunnel lost")?;
+    results.add(Key::new(CASE, "packets lost in that tunnel"), lost as f64)?;
+    results.print_each(&[CASE])?;
     crowd.lab.passed();
     Ok(())
 }

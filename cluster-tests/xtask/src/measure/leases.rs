@@ -1,6 +1,9 @@
 //! Counts the leases that clusters lose while nothing fails, with several durations side by side.
 
-use super::say;
+use super::{
+    reported,
+    results::{Key, Results, Turn},
+};
 use crate::binaries;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
@@ -10,7 +13,6 @@ use evergate_cluster_tests::process;
 use evergate_cluster_tests::{Result, millis, secs, until};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::{Pid, gettid};
-use serde_json::Value;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{sleep, spawn};
 use std::time::Instant;
@@ -22,11 +24,14 @@ const EVENTS: [&[&str]; 3] = [
     &["assigning"],
 ];
 
+/// The case that has the figures of the machine.
+const MACHINE: &str = "each minute";
+
 /// The longest stall of a CPU since it was last read, in milliseconds.
 static STALL_MS: AtomicU64 = AtomicU64::new(0);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(super) struct Args {
     /// Duration of the measurement
     #[arg(default_value_t = 60)]
     minutes: u64,
@@ -41,7 +46,7 @@ pub(crate) struct Args {
     binaries: binaries::Both,
 }
 
-pub(super) fn run(args: Args) -> Result<()> {
+pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     // Copies are measured, so that the tree may be built meanwhile.
     let (gateway, bench) = args.binaries.release()?;
     let copies = tempfile::tempdir()?;
@@ -59,20 +64,25 @@ pub(super) fn run(args: Args) -> Result<()> {
         cluster.before = cluster.counts()?;
     }
     let began = Instant::now();
-    say("so far: leases lost, elections, takeovers; in each minute: the longest stall of a CPU")?;
+    eprintln!("so far: leases lost, elections, takeovers");
     for minute in 1..=args.minutes {
         sleep(secs(60 * minute).saturating_sub(began.elapsed()));
         let mut line = format!("{minute:>4} min");
         for cluster in &clusters {
             line += &format!("   {}: {:?}", cluster.name, cluster.counts()?);
         }
+        eprintln!("{line}");
         let stall = STALL_MS.swap(0, Ordering::Relaxed);
+        results.add(Key::new(MACHINE, "longest stall, ms"), stall as f64)?;
         let load = std::fs::read_to_string("/proc/loadavg")?;
         let load = load.split(' ').next().unwrap_or_default();
-        say(&format!("{line}   stall {stall} ms, load {load}"))?;
+        results.add(Key::new(MACHINE, "load average"), load.parse()?)?;
     }
     let hours = began.elapsed().as_secs_f64() / 3600.0;
-    clusters.into_iter().try_for_each(|c| c.finish(hours))
+    results.rounds(1, &args.lease, |turn| {
+        clusters[turn.case].finish(hours, turn)
+    });
+    results.print_each(&[&args.lease[..], &[MACHINE.to_owned()]].concat())
 }
 
 /// Three members with a gateway each.
@@ -118,18 +128,19 @@ impl Watched {
         Ok(std::array::from_fn(|n| sum(EVENTS[n]) - self.before[n]))
     }
 
-    fn finish(mut self, hours: f64) -> Result<()> {
+    fn finish(&mut self, hours: f64, turn: &mut Turn<'_>) -> Result<()> {
         let [lost, elections, takeovers] = self.counts()?.map(|count| count as f64 / hours);
-        let window: Value = self.bench.ask("quit")?;
-        say(&format!(
-            "\n{}: in an hour {lost:.1} leases lost, {elections:.1} elections, {takeovers:.1} takeovers; {} of {} echo requests unanswered",
-            self.name, window["unanswered"], window["requests"]
-        ))?;
+        turn.add("leases lost in an hour", lost)?;
+        turn.add("elections in an hour", elections)?;
+        turn.add("takeovers in an hour", takeovers)?;
+        let window = self.bench.ask("quit")?;
+        turn.add("echo requests", reported(&window, "/requests")?)?;
+        turn.add("unanswered", reported(&window, "/unanswered")?)?;
         // A member that has ended loses no lease, so all must answer.
         for member in &self.crowd.members {
             member.status()?;
         }
-        say(self.crowd.members[0].ctl(&["doctor"])?.trim_end())?;
+        eprint!("{}", self.crowd.members[0].ctl(&["doctor"])?);
         self.crowd.lab.passed();
         Ok(())
     }
@@ -155,7 +166,7 @@ fn watch_cpus() -> Result<()> {
         only.set(cpu)?;
         sched_setaffinity(thread, &only)?;
         if let Err(error) = process::run(&["chrt", "--fifo", "--pid", "20", &thread.to_string()]) {
-            say(&format!("stalls include waits for other programs: {error}"))?;
+            eprintln!("stalls include waits for other programs: {error}");
         }
     }
     Ok(())

@@ -1,25 +1,50 @@
-//! Measurements of whole gateways.
+//! `cargo xtask measure`. Each measurement gives its figures to [`Results`], which runs the rounds
+//! and prints the table.
 
 mod access;
 mod availability;
 mod bgp;
+mod builds;
+mod case;
+mod compiles;
 mod console;
 mod distance;
 mod judging;
 mod kills;
 mod leases;
+mod results;
 mod scale;
+mod table;
 
 use anyhow::{Context, Result};
-use serde::{Serialize, de::DeserializeOwned};
-use std::{
-    fs::{self, OpenOptions},
-    io::Write,
-    path::Path,
-};
+use results::Results;
+use serde_json::Value;
+use std::path::PathBuf;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    measurement: Measurement,
+    /// Append each value to this file, as a line of JSON
+    #[arg(long, global = true, value_name = "FILE")]
+    results: Option<PathBuf>,
+}
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Task {
+enum Measurement {
+    /// Packets, handshakes, memory and idle cost beside peers and floors, with the targets
+    ///
+    /// A round takes about four minutes, on a machine that should be otherwise idle. Needs python3,
+    /// iperf3, ethtool, nftables, ping, and Debian's charon-systemd, strongswan-swanctl and
+    /// libcharon-extra-plugins.
+    Table(table::Args),
+    /// Packets, handshakes and takeovers of two binaries, as ratios with their error
+    ///
+    /// Naming one binary twice shows what the machine can resolve. Needs what `table` needs, and
+    /// strongswan-pki.
+    Builds(builds::Args),
+    /// Compile times of HEAD and an earlier commit, and of `cargo check` after a change
+    Compiles(compiles::Args),
     /// Gaps and losses in repeated kills and drains, with traffic on a thousand SAs
     ///
     /// A kill takes five to ten seconds. The killed member is started again and rejoins.
@@ -27,7 +52,7 @@ pub(crate) enum Task {
     /// Gaps and losses of traffic that BGP routes, in moves and kills; needs bird2 and frr
     ///
     /// BIRD and FRR at either end, with and without graceful restart and BFD: 16 setups of about a
-    /// minute each. An old binary may take a minute for each event.
+    /// minute each.
     Bgp(bgp::Args),
     /// The gap after the death of the owner's host, with distant members and slow disks
     Distance(distance::Args),
@@ -42,9 +67,6 @@ pub(crate) enum Task {
     /// The cost of a growing number of peers: setup, memory, disk, liveness checks and bursts
     Scale(scale::Args),
     /// CPU time per packet with many users, with access rules and without
-    ///
-    /// Two members take turns, each with an SA for every user. The ratio is a geometric mean with
-    /// two standard errors.
     Access(access::Args),
     /// The time to check many IKE SAs against a changed policy, and the delay of packets meanwhile
     Judging(judging::Args),
@@ -52,38 +74,33 @@ pub(crate) enum Task {
     Console(console::Args),
 }
 
-impl Task {
+impl Args {
     pub(crate) fn run(self) -> Result<()> {
-        match self {
-            Self::Kills(args) => kills::run(args),
-            Self::Bgp(args) => bgp::run(&args),
-            Self::Distance(args) => distance::run(args),
-            Self::Availability(args) => availability::run(args),
-            Self::Leases(args) => leases::run(args),
-            Self::Scale(args) => scale::run(args),
-            Self::Access(args) => access::run(&args),
-            Self::Judging(args) => judging::run(args),
-            Self::Console(args) => console::run(&args),
+        let results = &mut Results::new(self.results.as_deref())?;
+        match &self.measurement {
+            Measurement::Table(args) => table::run(args, results),
+            Measurement::Builds(args) => builds::run(args, results),
+            Measurement::Compiles(args) => compiles::run(args, results),
+            Measurement::Kills(args) => kills::run(args, results),
+            Measurement::Bgp(args) => bgp::run(args, results),
+            Measurement::Distance(args) => distance::run(args, results),
+            Measurement::Availability(args) => availability::run(args, results),
+            Measurement::Leases(args) => leases::run(args, results),
+            Measurement::Scale(args) => scale::run(args, results),
+            Measurement::Access(args) => access::run(args, results),
+            Measurement::Judging(args) => judging::run(args, results),
+            Measurement::Console(args) => console::run(args, results),
         }
     }
 }
 
-/// Prints a line. A closed pipe is an error instead of a panic.
-fn say(line: &str) -> Result<()> {
-    Ok(writeln!(std::io::stdout(), "{line}")?)
+/// The number at a path in a report of `evergate-bench`.
+fn reported(report: &Value, path: &str) -> Result<f64> {
+    let value = report.pointer(path).and_then(Value::as_f64);
+    value.with_context(|| format!("no {path} in {report}"))
 }
 
-/// Appends a result to a file, as one line of JSON.
-pub(crate) fn append_line(path: &Path, result: &impl Serialize) -> Result<()> {
-    let file = OpenOptions::new().create(true).append(true).open(path);
-    let mut file = file.with_context(|| path.display().to_string())?;
-    Ok(writeln!(file, "{}", serde_json::to_string(result)?)?)
-}
-
-/// Reads a file of results, one line of JSON each.
-pub(crate) fn read_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>> {
-    let name = || path.display().to_string();
-    let text = fs::read_to_string(path).with_context(name)?;
-    let results = serde_json::Deserializer::from_str(&text).into_iter();
-    results.collect::<Result<_, _>>().with_context(name)
+/// A duration in milliseconds.
+fn ms(time: std::time::Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
 }

@@ -1,13 +1,16 @@
 //! Measures the cost of a growing number of peers on three members.
 
-use super::{append_line, say};
+use super::{
+    reported,
+    results::{Results, Turn},
+};
 use crate::binaries;
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::{Bench, Crowd};
 use evergate_cluster_tests::lab::walk;
 use evergate_cluster_tests::{Result, secs};
 use evergate_testkit::usage::Usage;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// Interval between a peer's liveness checks, in milliseconds.
@@ -15,35 +18,32 @@ const DELAY: u64 = 5000;
 /// Duration of each load.
 const SPAN: u64 = 10;
 /// Rates of new SAs per second, for one-second bursts.
-const BURSTS: [u32; 5] = [125, 250, 500, 1000, 2000];
+const BURSTS: [u32; 2] = [500, 2000];
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub(super) struct Args {
     /// Numbers of peers, ascending
     #[arg(default_values_t = [1000, 3000, 10_000, 30_000])]
     sizes: Vec<u32>,
-    /// Append the result of each step to this file, as a line of JSON
-    #[arg(long, value_name = "FILE")]
-    results: Option<std::path::PathBuf>,
     #[command(flatten)]
     binaries: binaries::Both,
 }
 
-pub(super) fn run(args: Args) -> Result<()> {
+pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     args.binaries.release()?;
     let mut scale = Scale::start()?;
-    let mut lines = Vec::new();
-    for size in args.sizes {
-        for line in scale.stage(size)? {
-            say(&line.to_string())?;
-            if let Some(file) = &args.results {
-                append_line(file, &line)?;
-            }
-            lines.push(line);
-        }
-    }
+    let cases = Vec::from_iter(args.sizes.iter().map(|size| format!("{size} SAs")));
+    results.rounds(1, &cases, |turn| {
+        scale.fill(args.sizes[turn.case], turn)?;
+        // Snapshots may still be in progress.
+        std::thread::sleep(secs(3));
+        scale.memory(turn)?;
+        scale.checks(turn)?;
+        scale.bursts(turn)
+    });
+    results.print_each(&cases)?;
     scale.crowd.lab.passed();
-    report(&lines)
+    Ok(())
 }
 
 struct Scale {
@@ -56,7 +56,6 @@ struct Scale {
 }
 
 /// A member's resource usage.
-#[derive(Clone, Copy, Debug)]
 struct Resources {
     /// CPU time in seconds.
     cpu: f64,
@@ -64,7 +63,18 @@ struct Resources {
     disk_bytes: u64,
     /// Bytes sent to other members, including all headers.
     wire_bytes: u64,
-    entries: u64,
+    commits: Histogram,
+}
+
+/// The answer of the peers to one command, and what the members have used for it.
+struct Step {
+    report: Value,
+    /// CPU time in seconds.
+    active_cpu: f64,
+    all_cpu: f64,
+    wire_bytes: f64,
+    /// The commits of the active member.
+    commits: Histogram,
 }
 
 impl Scale {
@@ -80,76 +90,97 @@ impl Scale {
             empty: Vec::new(),
         };
         scale.crowd.place(true)?;
-        scale.empty = scale.resources()?.0;
+        scale.empty = scale.resources()?;
         Ok(scale)
     }
 
-    fn stage(&mut self, size: u32) -> Result<Vec<Value>> {
+    /// Connects peers until there are so many.
+    fn fill(&mut self, size: u32, turn: &mut Turn<'_>) -> Result<()> {
+        self.crowd.place(true)?;
         let more = size.saturating_sub(self.held);
-        self.held = self.held.max(size);
-        let mut lines = vec![self.measure("fill", &format!("connect {more} 0"))?];
-        // Snapshots may still be in progress.
-        std::thread::sleep(secs(3));
-        lines.push(self.memory()?);
-        lines.push(self.measure("idle", &format!("check 3600000 {SPAN}"))?);
-        lines.push(self.measure("check", &format!("check {DELAY} {SPAN}"))?);
+        self.held += more;
+        let step = self.step(&format!("connect {more} 0"))?;
+        let done = reported(&step.report, "/succeeded")?;
+        turn.add(
+            "new SAs a second",
+            done / reported(&step.report, "/seconds")?,
+        )?;
+        turn.add(
+            "new SA, CPU ms of the active member",
+            step.active_cpu * 1e3 / done,
+        )?;
+        turn.add("new SA, CPU ms of all members", step.all_cpu * 1e3 / done)?;
+        turn.add("new SA, bytes between members", step.wire_bytes / done)?;
+        step.add_times("new SA", turn)
+    }
+
+    fn memory(&mut self, turn: &mut Turn<'_>) -> Result<()> {
+        let now = self.resources()?;
+        let active = self.crowd.active()?;
+        let standby = (active + 1) % MEMBERS;
+        let each = |n: usize, what: fn(&Resources) -> u64| {
+            what(&now[n]).saturating_sub(what(&self.empty[n])) as f64 / f64::from(self.held)
+        };
+        turn.add("KiB per SA, active", each(active, |r| r.resident_kib))?;
+        turn.add("KiB per SA, standby", each(standby, |r| r.resident_kib))?;
+        turn.add("bytes per SA on disk", each(active, |r| r.disk_bytes))
+    }
+
+    /// The cost of liveness checks, beyond that of an idle cluster.
+    fn checks(&mut self, turn: &mut Turn<'_>) -> Result<()> {
+        let idle = self.step(&format!("check 3600000 {SPAN}"))?;
+        let step = self.step(&format!("check {DELAY} {SPAN}"))?;
+        let begun = reported(&step.report, "/begun")?;
+        let active = (step.active_cpu - idle.active_cpu) * 1e6;
+        let all = (step.all_cpu - idle.all_cpu) * 1e6;
+        let bytes = step.wire_bytes - idle.wire_bytes;
+        turn.add(
+            "checks a second",
+            begun / reported(&step.report, "/seconds")?,
+        )?;
+        turn.add("check, CPU µs of the active member", active / begun)?;
+        turn.add("check, CPU µs of all members", all / begun)?;
+        turn.add("check, bytes between members", bytes / begun)?;
+        step.add_times("check", turn)
+    }
+
+    fn bursts(&mut self, turn: &mut Turn<'_>) -> Result<()> {
         // If the active member is not the leader, each commit is forwarded to the leader first.
-        for leads in [true, false] {
+        for (leads, role) in [(true, "leader"), (false, "follower")] {
             self.crowd.place(leads)?;
             for rate in BURSTS {
-                let mut line = self.measure("burst", &format!("burst {rate} {rate}"))?;
-                line["rate"] = rate.into();
-                lines.push(line);
+                let step = self.step(&format!("burst {rate} {rate}"))?;
+                step.add_times(&format!("burst of {rate} at a {role}"), turn)?;
             }
         }
-        self.crowd.place(true)?;
-        Ok(lines)
+        Ok(())
     }
 
-    /// Runs one command and returns its result and cost.
-    fn measure(&mut self, what: &str, command: &str) -> Result<Value> {
-        let (before, commits) = self.resources()?;
+    /// Gives the peers a command.
+    fn step(&mut self, command: &str) -> Result<Step> {
+        let before = self.resources()?;
         self.bench.say(command)?;
-        let said = self.bench.line(secs(3600))?;
-        let (after, commits_after) = self.resources()?;
+        let report = self.bench.line(secs(3600))?;
+        let after = self.resources()?;
         let active = self.crowd.active()?;
-        let leads = self.crowd.leader()? == active;
-        let cpu: Vec<f64> = before
-            .iter()
-            .zip(&after)
-            .map(|(b, a)| a.cpu - b.cpu)
-            .collect();
-        let wire: u64 = before
-            .iter()
-            .zip(&after)
-            .map(|(b, a)| a.wire_bytes - b.wire_bytes)
-            .sum();
-        Ok(json!({
-            "stage": what, "held": self.held, "bench": said, "active_leads": leads,
-            "active_cpu": cpu[active], "all_cpu": cpu.iter().sum::<f64>(),
-            "wire_bytes": wire, "entries": after[active].entries - before[active].entries,
-            "commits": between(&commits[active], &commits_after[active]),
-        }))
+        let cpu = |n: usize| after[n].cpu - before[n].cpu;
+        let sent = |n: usize| (after[n].wire_bytes - before[n].wire_bytes) as f64;
+        let mut commits = after[active].commits.clone();
+        for (took, count) in &mut commits {
+            *count -= before[active].commits.get(took).unwrap_or(&0);
+        }
+        Ok(Step {
+            report,
+            active_cpu: cpu(active),
+            all_cpu: (0..MEMBERS).map(cpu).sum(),
+            wire_bytes: (0..MEMBERS).map(sent).sum(),
+            commits,
+        })
     }
 
-    fn memory(&mut self) -> Result<Value> {
-        let now = self.resources()?.0;
-        let active = self.crowd.active()?;
-        let per = |n: u64| n as f64 / f64::from(self.held);
-        let of = |n: usize, what: fn(&Resources) -> u64| {
-            per(what(&now[n]).saturating_sub(what(&self.empty[n])))
-        };
-        let standby = (active + 1) % MEMBERS;
-        Ok(json!({
-            "stage": "memory", "held": self.held,
-            "active_kib": of(active, |r| r.resident_kib), "standby_kib": of(standby, |r| r.resident_kib),
-            "disk_bytes": of(active, |r| r.disk_bytes),
-        }))
-    }
-
-    /// Returns each member's resource usage and commit latency histogram.
-    fn resources(&mut self) -> Result<(Vec<Resources>, Vec<Histogram>)> {
-        let (mut all, mut commits) = (Vec::new(), Vec::new());
+    /// Returns each member's resource usage.
+    fn resources(&mut self) -> Result<Vec<Resources>> {
+        let mut all = Vec::new();
         for n in 0..MEMBERS {
             let status = self.crowd.members[n].status()?;
             let usage = Usage::of(&[self.crowd.pid(n)?])?;
@@ -162,11 +193,23 @@ impl Scale {
                 resident_kib: usage.rss_kib,
                 disk_bytes: sizes.sum(),
                 wire_bytes: wire.trim().parse()?,
-                entries: status["commits"]["entries"].as_u64().unwrap_or(0),
+                commits: histogram(&status["commits"]["latencies_us"]),
             });
-            commits.push(histogram(&status["commits"]["latencies_us"]));
         }
-        Ok((all, commits))
+        Ok(all)
+    }
+}
+
+impl Step {
+    /// Adds the failures, and the times of requests and of commits.
+    fn add_times(&self, what: &str, turn: &mut Turn<'_>) -> Result<()> {
+        let mut add = |figure: &str, value: f64| turn.add(&format!("{what}, {figure}"), value);
+        add("failed", reported(&self.report, "/failed")?)?;
+        add("sent again", reported(&self.report, "/retransmits")?)?;
+        add("median ms", reported(&self.report, "/median_ms")?)?;
+        add("99 % ms", reported(&self.report, "/p99_ms")?)?;
+        add("commit, median ms", percentile(&self.commits, 50))?;
+        add("commit, 99 % ms", percentile(&self.commits, 99))
     }
 }
 
@@ -180,99 +223,13 @@ fn histogram(value: &Value) -> Histogram {
         .collect()
 }
 
-/// Summarises the samples added between two readings, in milliseconds.
-fn between(before: &Histogram, after: &Histogram) -> Value {
-    let counts = after
-        .iter()
-        .map(|(took, n)| (*took, n - before.get(took).unwrap_or(&0)));
-    let counts: Vec<(u64, u64)> = counts.filter(|(_, n)| *n > 0).collect();
-    let total: u64 = counts.iter().map(|(_, n)| n).sum();
-    let percentile = |percent: u64| {
-        let mut below = 0;
-        let found = counts.iter().find(|(_, n)| {
-            below += n;
-            below * 100 >= total * percent
-        });
-        found.map_or(0.0, |(took, _)| *took as f64 / 1000.0)
-    };
-    json!({ "count": total, "median_ms": percentile(50), "p99_ms": percentile(99), "worst_ms": percentile(100) })
-}
-
-fn report(lines: &[Value]) -> Result<()> {
-    let of =
-        |stage: &str| -> Vec<&Value> { lines.iter().filter(|l| l["stage"] == *stage).collect() };
-    let n = |v: &Value| v.as_f64().unwrap_or(f64::NAN);
-    say(
-        "\nSetting up, 32 at a time\n    SAs   SAs/s  CPU ms, active    all  latency ms    99 %  commit ms    99 %  SAs/entry  bytes between members/SA",
-    )?;
-    for l in of("fill") {
-        let b = &l["bench"];
-        let done = n(&b["succeeded"]).max(1.0);
-        say(&format!(
-            "{:>7}{:>8.0}{:>16.2}{:>7.2}{:>12.1}{:>8.1}{:>11.1}{:>8.1}{:>11.1}{:>12.0}",
-            n(&l["held"]),
-            done / n(&b["seconds"]),
-            n(&l["active_cpu"]) * 1000.0 / done,
-            n(&l["all_cpu"]) * 1000.0 / done,
-            n(&b["median_ms"]),
-            n(&b["p99_ms"]),
-            n(&l["commits"]["median_ms"]),
-            n(&l["commits"]["p99_ms"]),
-            done / n(&l["entries"]).max(1.0),
-            n(&l["wire_bytes"]) / done,
-        ))?;
-    }
-    say("\nHeld\n    SAs  KiB/SA active  standby  bytes/SA on disk")?;
-    for l in of("memory") {
-        say(&format!(
-            "{:>7}{:>15.1}{:>9.1}{:>18.0}",
-            n(&l["held"]),
-            n(&l["active_kib"]),
-            n(&l["standby_kib"]),
-            n(&l["disk_bytes"])
-        ))?;
-    }
-    say(
-        "\nLiveness checks every 5 s\n    SAs  checks/s  answered %  latency ms    99 %   worst  CPU µs, active    all  bytes between members/check",
-    )?;
-    for (l, idle) in of("check").into_iter().zip(of("idle")) {
-        let b = &l["bench"];
-        let begun = n(&b["begun"]).max(1.0);
-        let cpu = |key: &str| (n(&l[key]) - n(&idle[key])) * 1e6 / begun;
-        say(&format!(
-            "{:>7}{:>10.0}{:>12.2}{:>12.1}{:>8.1}{:>8.1}{:>16.1}{:>7.1}{:>12.1}",
-            n(&l["held"]),
-            begun / n(&b["seconds"]),
-            n(&b["succeeded"]) * 100.0 / begun,
-            n(&b["median_ms"]),
-            n(&b["p99_ms"]),
-            n(&b["worst_ms"]),
-            cpu("active_cpu"),
-            cpu("all_cpu"),
-            (n(&l["wire_bytes"]) - n(&idle["wire_bytes"])) / begun,
-        ))?;
-    }
-    say(
-        "\nBursts of a second\n    SAs leads  new SAs/s  up    failed  sent again  seconds  latency ms    99 %   worst  commit ms    99 %  SAs/entry",
-    )?;
-    for l in of("burst") {
-        let b = &l["bench"];
-        say(&format!(
-            "{:>7}{:>6}{:>11}{:>8}{:>6}{:>10}{:>10.2}{:>12.1}{:>8.1}{:>8.1}{:>11.1}{:>8.1}{:>11.1}",
-            n(&l["held"]),
-            l["active_leads"].to_string(),
-            n(&l["rate"]),
-            n(&b["succeeded"]),
-            n(&b["failed"]),
-            n(&b["retransmits"]),
-            n(&b["seconds"]),
-            n(&b["median_ms"]),
-            n(&b["p99_ms"]),
-            n(&b["worst_ms"]),
-            n(&l["commits"]["median_ms"]),
-            n(&l["commits"]["p99_ms"]),
-            n(&b["succeeded"]) / n(&l["entries"]).max(1.0),
-        ))?;
-    }
-    Ok(())
+/// A percentile in milliseconds, or 0 without samples.
+fn percentile(histogram: &Histogram, percent: u64) -> f64 {
+    let total: u64 = histogram.values().sum();
+    let mut below = 0;
+    let found = histogram.iter().find(|(_, count)| {
+        below += **count;
+        below > 0 && below * 100 >= total * percent
+    });
+    found.map_or(0.0, |(took, _)| *took as f64 / 1000.0)
 }

@@ -1,14 +1,13 @@
 """What three members with one tunnel use when it is idle, and when it carries little."""
 
-import json
 import re
 import time
 from pathlib import Path
 
 from . import gateways
+from .gateways import MEMBERS
 from .lab import Failure, Lab, cpu_seconds, profiled, run
 
-MEMBERS = ["m1", "m2", "m3"]
 PACKETS_PER_SECOND = 20
 
 
@@ -21,34 +20,18 @@ def cluster(lab, binary):
     lab.bridge("raft", *((host, "raft") for host in MEMBERS))
     lab.ip("a", "addr add 10.10.1.1/24 dev lan", "addr add 192.0.2.1/24 dev wan")
     lab.hosts_with_addresses()
-    ca = lab.directory / "ca"
-    run(binary, "pki", "init", ca)
-    members = ", ".join(f'{{ name = "{m}", address = "10.77.0.{m[1]}:4510" }}' for m in MEMBERS)
     for number, host in enumerate(MEMBERS, 1):
         networks = {"wan": "192.0.2.10", "lan": "10.10.2.10", "raft": "10.77.0."}
         lab.ip(host, *(f"addr add {net}{number}/24 dev {name}" for name, net in networks.items()))
         lab.ip(host, "route add 10.20.0.0/16 via 10.10.2.2")
-        run(binary, "pki", "issue", "--name", host, ca)
-        tables = f"""
-[cluster]
-listen = "10.77.0.{number}:4510"
-ca = "{ca}/ca.pem"
-cert = "{ca}/{host}.pem"
-key = "{ca}/{host}.key"
-members = [{members}]
+    tables = '[gateways.g1]\nouter = ["192.0.2.2/24"]\ninner = ["10.10.2.1/24"]\n'
+    tables += gateways.connection("t", gateways.B, gateways.A, start=False)
+    gateways.start_cluster(lab, binary, tables)
 
-[gateways.g1]
-outer = ["192.0.2.2/24"]
-inner = ["10.10.2.1/24"]
-"""
-        tables += gateways.connection("t", gateways.B, gateways.A, start=False)
-        gateways.start_member(lab, binary, host, tables)
+    def is_served():
+        return any(gateways.is_active(lab, binary, host) for host in MEMBERS)
 
-    def is_active(host):
-        status = json.loads(gateways.ctl(lab, binary, host, "status", "--json"))
-        return any(gateway.get("active") for gateway in status["gateways"])
-
-    lab.wait("an active member", lambda: any(map(is_active, MEMBERS)), pause=0.2)
+    lab.wait("an active member", is_served, pause=0.2)
     gateways.start_member(lab, binary, "a", gateways.connection("t", gateways.A, gateways.B, True))
     lab.wait_for_ping()
 
@@ -85,9 +68,9 @@ def rates_during(lab, activity):
     }
 
 
-def idle(settings, binary):
+def idle(settings):
     with Lab() as lab:
-        cluster(lab, binary)
+        cluster(lab, settings.binary)
         # What the start and the handshake have set off ends first.
         time.sleep(2)
         with profiled(settings):
@@ -95,14 +78,14 @@ def idle(settings, binary):
     return {"percent": rates["cpu"] * 100, "wake_ups": rates["wake-ups"]}
 
 
-def disk(settings, binary):
+def disk(settings):
     count = 5 * settings.seconds * PACKETS_PER_SECOND
     ping = ["ping", "-q", "-c", count, "-i", 1 / PACKETS_PER_SECOND, "10.20.0.1"]
     output = []
     with Lab() as lab:
         if run("stat", "--file-system", "--format=%T", lab.directory).strip() == "tmpfs":
             raise Failure("the state would be in memory: set TMPDIR to a directory on a disk")
-        cluster(lab, binary)
+        cluster(lab, settings.binary)
         time.sleep(1)
         with profiled(settings):
             rates = rates_during(lab, lambda: output.append(lab.run("source", *ping, timeout=None)))

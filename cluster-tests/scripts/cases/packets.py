@@ -110,14 +110,14 @@ def imix(settings, floor=None, dataplane=""):
     return figures
 
 
-def latency(settings, binary):
+def latency(settings):
     """One-way delays. The source has a CPU of its own, and does not wait for arrivals."""
     if len(CPUS) < 2:
         raise Failure("this needs two CPUs")
     apart = ["taskset", "--cpu-list", CPUS[0]]
     with Lab() as lab:
         concentrator(lab)
-        gateways.evergate(lab, binary, gateways.peers(), wrapper=PINNED)
+        gateways.evergate(lab, settings.binary, gateways.peers(), wrapper=PINNED)
         warm_up(lab, settings)
         full = send(lab, settings, settings.seconds / 4, wrapper=apart)
         # A closed loop leaves the gateways' CPU idle at times, so its own rate is too low.

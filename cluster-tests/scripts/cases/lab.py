@@ -66,10 +66,10 @@ def profiled(settings):
     if not settings.perf:
         yield
         return
-    settings.perf.mkdir(parents=True, exist_ok=True)
-    output = settings.perf / f"{settings.measurement}.data"
+    Path(settings.perf).parent.mkdir(parents=True, exist_ok=True)
     record = "perf record --quiet --all-cpus -g --event cpu-clock --freq 4999 --no-buildid-cache"
-    perf = subprocess.Popen([*record.split(), "--output", output], stdin=subprocess.DEVNULL)
+    command = [*record.split(), "--output", settings.perf]
+    perf = subprocess.Popen(command, stdin=subprocess.DEVNULL)
     try:
         time.sleep(1)
         yield

@@ -1,6 +1,7 @@
 """What forwards between the hosts `a` and `b`: Evergate, wireguard-go, a floor or the kernel."""
 
 import hashlib
+import json
 import shutil
 import socket
 from pathlib import Path
@@ -23,6 +24,8 @@ WIREGUARD_KEYS = {
 # The ends of a tunnel: outer address, and protected network.
 A = ("192.0.2.1", "10.10.1.0/24")
 B = ("192.0.2.2", "10.20.0.0/16")
+MEMBERS = ["m1", "m2", "m3"]
+SECRET = "correct horse battery staple"
 
 
 def connection(name, local, remote, start, encap=True):
@@ -60,9 +63,32 @@ key_file = "{key}"
 admin_socket = "{lab.directory}/{host}.sock"
 
 [secrets.all]
-secret = "correct horse battery staple"
+secret = "{SECRET}"
 {tables}""")
     lab.start(host, *wrapper, binary, "run", "--config", file)
+
+
+def start_cluster(lab, binary, tables):
+    """Starts the `MEMBERS`, which reach each other at 10.77.0.1 and the next addresses."""
+    ca = lab.directory / "ca"
+    run(binary, "pki", "init", ca)
+    members = ", ".join(f'{{ name = "{m}", address = "10.77.0.{m[1]}:4510" }}' for m in MEMBERS)
+    for number, host in enumerate(MEMBERS, 1):
+        run(binary, "pki", "issue", "--name", host, ca)
+        own = f"""
+[cluster]
+listen = "10.77.0.{number}:4510"
+ca = "{ca}/ca.pem"
+cert = "{ca}/{host}.pem"
+key = "{ca}/{host}.key"
+members = [{members}]
+"""
+        start_member(lab, binary, host, own + tables)
+
+
+def is_active(lab, binary, host):
+    status = json.loads(ctl(lab, binary, host, "status", "--json"))
+    return any(gateway.get("active") for gateway in status["gateways"])
 
 
 def evergate(lab, binary, ends, dataplane="", encap=True, wrapper=BATCHED):
@@ -111,7 +137,7 @@ def wireguard_program(settings):
     """The named wireguard-go, or else the pinned one of Debian forky, which is only unpacked."""
     if settings.wireguard_go:
         return settings.wireguard_go
-    root = settings.tools / f"wireguard-go-{WIREGUARD_VERSION}"
+    root = Path(settings.tools) / f"wireguard-go-{WIREGUARD_VERSION}"
     if not root.exists():
         mirror = run("apt-get", "indextargets", "--no-release-info", "--format", "$(REPO_URI)")
         mirror = next((uri for uri in mirror.split() if "security" not in uri), "")
