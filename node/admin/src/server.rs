@@ -53,13 +53,14 @@ pub struct Listeners<'a> {
     pub tcp: Option<&'a AdminConfig>,
 }
 
-/// Serves the API until the member stops, then removes the socket.
+/// Serves the API until the member stops, then removes the socket. A simulated member has no
+/// `host_environment`.
 ///
 /// # Errors
 /// If the socket or the port cannot be opened, or the TLS files are unusable.
 pub async fn serve(
     node: Arc<RunningMember>,
-    host_environment: HostEnvironment,
+    host_environment: impl Into<Option<HostEnvironment>>,
     listeners: Listeners<'_>,
     signals: ReloadSignals,
 ) -> anyhow::Result<()> {
@@ -76,7 +77,7 @@ pub async fn serve(
         .map(Arc::new);
     let doctor = Arc::new(Doctor {
         tls: tls.clone(),
-        environment: Some(host_environment),
+        environment: host_environment.into(),
         ..Doctor::default()
     });
     forwarded::answer_others(&node, &doctor);
