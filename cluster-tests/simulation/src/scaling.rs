@@ -25,7 +25,7 @@ const STEADY: u64 = 10;
 const PATIENCE: u64 = 300 * SECOND;
 
 /// Measures one cluster, and prints its figures.
-pub(crate) fn measure(members: u8, peers: u16, log: &str) -> ExitCode {
+pub fn measure(members: u8, peers: u16, log: &str) -> ExitCode {
     let Some(directory) = play::open(SEED, false, log, None) else {
         return ExitCode::FAILURE;
     };

@@ -15,13 +15,17 @@ use std::{
 };
 
 /// The seeds to run, and their options.
-pub(crate) struct Range<'a> {
-    pub(crate) from: u64,
-    pub(crate) count: u64,
-    pub(crate) jobs: Option<usize>,
-    pub(crate) log: &'a str,
+pub struct Range<'a> {
+    /// The first seed.
+    pub from: u64,
+    /// The number of seeds.
+    pub count: u64,
+    /// The number of parallel runs, if it is not one for each CPU.
+    pub jobs: Option<usize>,
+    /// The log filter of all processes.
+    pub log: &'a str,
     /// The expected violation, if any.
-    pub(crate) expect: Option<&'a str>,
+    pub expect: Option<&'a str>,
 }
 
 /// Number of findings after which the run stops.
@@ -38,7 +42,7 @@ const TOO_LONG: Duration = Duration::from_secs(300);
 const DIRECTORY: &str = "EVERGATE_SIMULATION_DIRECTORY";
 
 /// Runs one seed in this process.
-pub(crate) fn one(seed: u64, loud: bool, log: &str) -> ExitCode {
+pub fn one(seed: u64, loud: bool, log: &str) -> ExitCode {
     fix_addresses();
     let directory = std::env::var_os(DIRECTORY).map(PathBuf::from);
     play::play(seed, loud, log, directory.as_deref())
@@ -46,7 +50,7 @@ pub(crate) fn one(seed: u64, loud: bool, log: &str) -> ExitCode {
 
 /// Disables address space randomisation, so that addresses cannot change any ordering between runs.
 #[allow(unsafe_code)]
-pub(crate) fn fix_addresses() {
+pub fn fix_addresses() {
     const FIXED: &str = "EVERGATE_SIMULATION_FIXED";
     if std::env::var_os(FIXED).is_some() {
         return;
@@ -156,8 +160,8 @@ fn stay_on(command: &mut Command, processor: usize) {
     }
 }
 
-/// Pins this process to its current CPU, for the same reason as [`stay_on`].
-pub(crate) fn stay_on_this_processor() {
+/// Pins this thread and its future children to the current CPU, for the same reason as `stay_on`.
+pub fn stay_on_this_processor() {
     let mut set = CpuSet::new();
     if sched_getcpu().and_then(|own| set.set(own)).is_ok() {
         let _ = sched_setaffinity(Pid::from_raw(0), &set);
@@ -165,7 +169,7 @@ pub(crate) fn stay_on_this_processor() {
 }
 
 /// Runs a range of seeds and reports the findings.
-pub(crate) fn many(range: &Range<'_>) -> ExitCode {
+pub fn many(range: &Range<'_>) -> ExitCode {
     let processors = processors();
     let jobs = range.jobs.unwrap_or(processors.len()).max(1);
     let began = Instant::now();
