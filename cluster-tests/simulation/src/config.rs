@@ -103,6 +103,16 @@ impl Peer {
         }
     }
 
+    /// The peer of a directed run: a site whose packets are dense enough to measure gaps.
+    pub(crate) fn of_site(gateway: &Gateway, called: bool) -> Self {
+        Self {
+            interval: (2, 4),
+            gateway: gateway.address,
+            called,
+            ..Self::of_crowd(2)
+        }
+    }
+
     pub(crate) fn draw(n: u8, gateways: &[Gateway], random: &mut Random) -> Self {
         let life = |random: &mut Random| (random.range(4000, 15_000), random.range(2500, 9000));
         let lives = [life(random), life(random)];
@@ -234,6 +244,11 @@ pub(crate) fn with_any_lease(text: &str, random: &mut Random) -> String {
     let timers = [USUAL_TIMERS, "lease = '350ms'\n", "lease = '2s'\n"];
     let chosen: &&str = random.pick(&timers);
     text.replace(USUAL_TIMERS, chosen)
+}
+
+/// A member's configuration with the default lease and timers.
+pub(crate) fn with_default_lease(text: &str) -> String {
+    text.replace(USUAL_TIMERS, "")
 }
 
 /// Renders a member's configuration. The initial members form the cluster; later ones join it.

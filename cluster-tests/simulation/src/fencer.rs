@@ -56,7 +56,8 @@ const FAULTS: [(FencerFault, &str); 10] = [
 
 /// Runs the fencer of a process that has just died, as a process of its own.
 pub(crate) fn start(world: &World, host: HostId, proof: FenceProof) {
-    let chosen = world.scene().next_fencer.take();
+    let usual = world.is_directed().then_some(FencerFault::Prompt);
+    let chosen = world.scene().next_fencer.take().or(usual);
     let chosen = FAULTS.iter().find(|(fault, _)| Some(*fault) == chosen);
     let (fault, what) = *chosen.unwrap_or_else(|| world.scene().random.pick(&FAULTS));
     world.count(what);

@@ -105,6 +105,13 @@ impl Claims {
         self.of(address, host).is_defended = false;
     }
 
+    /// The addresses that a host has taken.
+    pub(crate) fn addresses_of(&self, host: HostId) -> Vec<IpAddr> {
+        let all = self.0.iter();
+        let own = all.filter(|((_, at), claim)| *at == host && claim.is_defended);
+        own.map(|((address, _), _)| *address).collect()
+    }
+
     /// Whether a host watches any address, as it does without a lease.
     pub(crate) fn is_watching(&self, host: HostId) -> bool {
         self.0

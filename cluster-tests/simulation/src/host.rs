@@ -94,6 +94,12 @@ pub(crate) struct Host {
     pub(crate) disk: Disk,
     /// Clock drift in parts per million.
     pub(crate) ppm: i64,
+    /// Nanoseconds by which the wall clock of each new process is ahead.
+    pub(crate) clock_ahead: i64,
+    /// Whether the machine is powered off.
+    pub(crate) is_off: bool,
+    /// The time of its last datagram that reached the network.
+    pub(crate) last_sent: u64,
     pub(crate) part: HostMembership,
     /// Time of the last request to remove it; zero if there was none.
     pub(crate) asked: u64,
@@ -135,6 +141,8 @@ impl Host {
         }
         let process = conductor::new_process();
         conductor::drift(process, this.ppm);
+        conductor::jump(process, this.clock_ahead);
+        this.is_off = false;
         this.process = Some(process);
         this.door = Some(Arc::default());
         this.disk.repair();
@@ -208,6 +216,7 @@ impl Host {
         let fence_order = this.fence_order.take().filter(|_| !machine);
         this.is_switch_held |= fence_order.is_some();
         if machine {
+            this.is_off = true;
             this.off.insert(process);
             scene.taken.retain(|_, at| *at != host);
         }
@@ -261,7 +270,11 @@ async fn start(machine: &SimulatedMachine, config: &Config) -> anyhow::Result<St
     }
     let key = ClusterKey::from_bytes([7; 32]);
     let member = start_on(config, key.into(), machine, &faults).await?;
-    evergate_admin::answer_others(&member);
+    let api = world().scene().direction.as_ref().map(|d| d.api);
+    match api {
+        Some(serve) => serve(Arc::clone(&member)).await?,
+        None => evergate_admin::answer_others(&member),
+    }
     Ok(Started::Member(member))
 }
 
@@ -286,8 +299,8 @@ async fn serve(
     let failing = async {
         member.health.failed().await;
         until_room(host).await;
-        // An operator stops a member that was removed.
-        if !member.replica.is_excluded() {
+        // An operator stops a member that was removed. In a directed run the test is the operator.
+        if !member.replica.is_excluded() || world().is_directed() {
             failure::until_curable(&member).await;
         }
     };
@@ -345,17 +358,22 @@ fn live(
         }
     });
     // Restart the process, whatever made it exit.
-    let again = world().scene().random.range(200, 1500) * conductor::MILLI;
-    world().schedule(
-        conductor::now() + again,
-        Event::Act(Act::Start(machine.host)),
-    );
+    if !world().is_directed() {
+        let again = world().scene().random.range(200, 1500) * conductor::MILLI;
+        world().schedule(
+            conductor::now() + again,
+            Event::Act(Act::Start(machine.host)),
+        );
+    }
     Host::kill(world(), machine.host, false);
 }
 
 /// Handles a failed start as an operator would, by following the error message.
 fn not_started(machine: &SimulatedMachine, why: &str) {
     let world = world();
+    if world.is_directed() {
+        return;
+    }
     let mut scene = world.scene();
     let host = &mut scene.hosts[machine.host];
     if host.damaged {
@@ -379,25 +397,18 @@ fn not_started(machine: &SimulatedMachine, why: &str) {
 
 /// Adds a host to the cluster and starts it.
 async fn add(member: Arc<RunningMember>, host: HostId, replaces: Option<HostId>) {
-    let (name, address, file, old) = {
+    let (name, address, directory, old) = {
         let scene = world().scene();
         let this = &scene.hosts[host];
         let old = replaces.map(|old| scene.hosts[old].name.clone());
-        let file = this.directory.join(TOKEN);
-        (this.name.clone(), this.listens.join(","), file, old)
+        let directory = this.directory.clone();
+        (this.name.clone(), this.listens.join(","), directory, old)
     };
     let is_learner = host >= MAX_VOTERS;
     let added =
         evergate_admin::add_member(&member, &name, &address, old.as_deref(), is_learner).await;
     match added {
-        Ok(token) => {
-            let mut options = std::fs::OpenOptions::new();
-            options.write(true).create(true).truncate(true).mode(0o600);
-            let written = options
-                .open(&file)
-                .and_then(|mut f| f.write_all(token.as_bytes()));
-            written.expect("the file of a token");
-        }
+        Ok(token) => write_token(&directory, &token),
         // An earlier attempt succeeded, but its response was lost.
         Err(e) if e.to_string().contains("member already") => {}
         Err(e) => {
@@ -419,6 +430,16 @@ async fn add(member: Arc<RunningMember>, host: HostId, replaces: Option<HostId>)
     }
     drop(scene);
     world().schedule(conductor::now(), Event::Act(Act::Start(host)));
+}
+
+/// Puts a join token into a host's directory.
+pub(crate) fn write_token(directory: &Path, token: &str) {
+    let mut options = std::fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let written = options
+        .open(directory.join(TOKEN))
+        .and_then(|mut f| f.write_all(token.as_bytes()));
+    written.expect("the file of a token");
 }
 
 /// Requests a host's removal. Success is detected later from the member list.
@@ -510,6 +531,8 @@ impl Machine for SimulatedMachine {
     }
 
     fn address_control(&self, policy: &Policy, alone: bool) -> anyhow::Result<AddressControl> {
+        // A sole founder has addresses that will move.
+        let alone = alone && policy.gateways.is_empty();
         while world().scene().hosts[self.host].is_switch_held {
             conductor::sleep_until(conductor::now() + 10 * conductor::MILLI);
         }

@@ -2,6 +2,7 @@
 
 use crate::{
     conductor::{MILLI, Random},
+    directed::{Setup, nanos},
     network::HostId,
 };
 
@@ -67,6 +68,17 @@ impl Layout {
             changes_lease: false,
             is_shared: true,
             misdelivers: false,
+        }
+    }
+
+    /// The layout of a directed run.
+    pub(crate) fn of(setup: &Setup) -> Self {
+        Self {
+            has_arbiter: setup.has_arbiter,
+            is_routed: setup.is_routed,
+            round_trip: nanos(setup.round_trip),
+            is_shared: false,
+            ..Self::shared(setup.founders)
         }
     }
 

@@ -2,11 +2,12 @@
 //!
 //! - `conductor`: runs the threads of all processes one at a time, in an order determined by the
 //!   seed.
-//! - `host`, `plane`, `packet`, `wire`, `network`, `fencer`: the parts of a simulated machine.
-//!   `world`, `routing`, `traffic`: connect the machines.
+//! - `host`, `plane`, `packet`, `wire`, `network`, `fencer`, `probes`: the parts of a simulated
+//!   machine. `world`, `routing`, `traffic`: connect the machines.
 //! - `layout`, `config`, `script`: the participants and the faults. `trial`: single faults whose
 //!   cost is bounded. `resistance`: a peer that resists the end of its SAs.
 //! - `checks`, `holdover`, `secrecy`, `agreement`, `relaying`: the invariants.
+//! - `directed`: runs in which a test decides what happens.
 //! - `scaling`: figures for clusters of any size.
 
 // The output is meant for humans, and bugs in the simulation itself panic.
@@ -16,6 +17,7 @@ mod agreement;
 mod checks;
 mod conductor;
 mod config;
+pub mod directed;
 mod fencer;
 mod holdover;
 mod host;
@@ -24,6 +26,7 @@ mod network;
 mod packet;
 mod plane;
 mod play;
+mod probes;
 mod relaying;
 mod resistance;
 mod routing;

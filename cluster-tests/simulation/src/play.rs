@@ -92,7 +92,7 @@ fn happened(world: &World) -> String {
 }
 
 /// Looks for keys on all disks.
-fn search_disks(world: &World) {
+pub(crate) fn search_disks(world: &World) {
     let disks: Vec<Disk> = world.scene().hosts.iter().map(|h| h.disk.clone()).collect();
     for blob in disks.iter().flat_map(Disk::content) {
         secrecy::search("a disk", &blob);
@@ -123,12 +123,7 @@ fn begin(
         .collect();
     let mut hosts = member_hosts(members, &layout, &gateways, &peers, directory, random)?;
     for (n, peer) in (1..).zip(&peers) {
-        let directory = place(directory, &format!("peer{n}"))?;
-        hosts.push(Host {
-            text: peer.text(n, &directory),
-            address: Some(peer.address.into()),
-            ..host(format!("peer{n}"), directory, random)
-        });
+        hosts.push(peer_host(n, peer, directory, random)?);
     }
     say!(
         "{layout:?}, {} gateways, {} peers: {peers:?}",
@@ -194,6 +189,21 @@ pub(crate) fn member_hosts(
     Ok(hosts)
 }
 
+/// Creates the host of the peer with this number.
+pub(crate) fn peer_host(
+    n: usize,
+    peer: &Peer,
+    directory: &Path,
+    random: &mut Random,
+) -> anyhow::Result<Host> {
+    let directory = place(directory, &format!("peer{n}"))?;
+    Ok(Host {
+        text: peer.text(n, &directory),
+        address: Some(peer.address.into()),
+        ..host(format!("peer{n}"), directory, random)
+    })
+}
+
 pub(crate) fn place(directory: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let place = directory.join(name);
     std::fs::create_dir(&place).with_context(|| format!("cannot make {}", place.display()))?;
@@ -207,6 +217,9 @@ pub(crate) fn host(name: String, directory: PathBuf, random: &mut Random) -> Hos
         name,
         directory,
         ppm,
+        clock_ahead: 0,
+        is_off: false,
+        last_sent: 0,
         is_member: false,
         is_arbiter: false,
         arbiter: None,

@@ -86,13 +86,14 @@ impl Ledger {
         }
     }
 
-    /// Records a packet that a data plane has accepted after this many visits.
-    pub(crate) fn accepted(&mut self, esp: &Esp, visits: u8, at_member: bool) {
+    /// Records a packet that a data plane has accepted after this many visits. If it `is_checked`,
+    /// no data plane may have accepted it before.
+    pub(crate) fn accepted(&mut self, esp: &Esp, visits: u8, is_checked: bool) {
         if self.spis.insert(esp.spi) {
             self.newest_sa = conductor::now();
         }
         self.is_relayed.insert(esp.flow(), visits > 1);
-        if !self.accepted.insert(esp.number()) && at_member {
+        if !self.accepted.insert(esp.number()) && is_checked {
             if !self.duplicated.contains(&esp.number()) {
                 violated(TWICE, &format!("{esp:x?} was accepted before"));
             }

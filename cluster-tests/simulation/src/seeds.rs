@@ -38,14 +38,33 @@ const SOME: u64 = 500;
 /// total; a few seconds are normal. Elapsed time is meaningless on a busy machine.
 const TOO_LONG: Duration = Duration::from_secs(300);
 
+/// The interval between looks at running simulations.
+const POLL: Duration = Duration::from_millis(5);
+
 /// The variable that gives a simulation its directory.
 const DIRECTORY: &str = "EVERGATE_SIMULATION_DIRECTORY";
 
 /// Runs one seed in this process.
 pub fn one(seed: u64, loud: bool, log: &str) -> ExitCode {
     fix_addresses();
-    let directory = std::env::var_os(DIRECTORY).map(PathBuf::from);
-    play::play(seed, loud, log, directory.as_deref())
+    play::play(seed, loud, log, given_directory().as_deref())
+}
+
+/// The directory of this process, if another has started it to be a simulation.
+pub(crate) fn given_directory() -> Option<PathBuf> {
+    std::env::var_os(DIRECTORY).map(PathBuf::from)
+}
+
+/// Runs a simulation to its end. Returns the outcome, which is empty on success.
+pub(crate) fn supervise(command: Command) -> std::io::Result<String> {
+    let mut running = Running::spawn(command, None)?;
+    loop {
+        if let Some(outcome) = running.outcome() {
+            running.child.wait()?;
+            return Ok(outcome);
+        }
+        thread::sleep(POLL);
+    }
 }
 
 /// Disables address space randomisation, so that addresses cannot change any ordering between runs.
@@ -91,12 +110,16 @@ struct Running {
 
 impl Running {
     fn start(seed: u64, range: &Range<'_>, processor: Option<usize>) -> std::io::Result<Self> {
-        let directory = play::new_directory()?;
         let mut command = Command::new(std::env::current_exe()?);
         command
             .args(["--quiet", "--seed", &seed.to_string(), "--log", range.log])
-            .env(DIRECTORY, directory.path())
             .stdout(Stdio::piped());
+        Self::spawn(command, processor)
+    }
+
+    fn spawn(mut command: Command, processor: Option<usize>) -> std::io::Result<Self> {
+        let directory = play::new_directory()?;
+        command.env(DIRECTORY, directory.path());
         if let Some(processor) = processor {
             stay_on(&mut command, processor);
         }
@@ -196,7 +219,7 @@ pub fn many(range: &Range<'_>) -> ExitCode {
             }
             next += 1;
         }
-        thread::sleep(Duration::from_millis(5));
+        thread::sleep(POLL);
         let seeds: Vec<u64> = running.keys().copied().collect();
         for seed in seeds {
             let Some(over) = running.get_mut(&seed).and_then(Running::outcome) else {

@@ -18,12 +18,15 @@ struct Trace {
     lines: VecDeque<String>,
     /// Whether lines are also printed immediately.
     loud: bool,
+    /// All lines with their times and the names of their processes, if a test may ask for them.
+    logs: Option<Vec<(u64, String, String)>>,
 }
 
 static TRACE: Mutex<Trace> = Mutex::new(Trace {
     names: Vec::new(),
     lines: VecDeque::new(),
     loud: false,
+    logs: None,
 });
 
 /// The directory of this run.
@@ -92,6 +95,21 @@ pub(crate) fn line(text: &str) {
         trace.lines.pop_front();
     }
     trace.lines.push_back(line);
+    if let Some(logs) = &mut trace.logs {
+        logs.push((now, name, text));
+    }
+}
+
+/// Keeps all lines from now on, for [`log_of`].
+pub(crate) fn keep_logs() {
+    trace().logs = Some(Vec::new());
+}
+
+/// The lines of all processes of this name, with their times.
+pub(crate) fn log_of(name: &str) -> Vec<(u64, String)> {
+    let trace = trace();
+    let own = trace.logs.iter().flatten().filter(|line| line.1 == name);
+    own.map(|(at, _, text)| (*at, text.clone())).collect()
 }
 
 /// The last lines.

@@ -76,21 +76,35 @@ pub(crate) fn send(world: &World, at: usize) {
         (Some(there), (inner, PROTECTED), flow_from(at)),
         (here, (PROTECTED, inner), flow_from(at) + 1),
     ];
-    for (host, (from, to), flow) in ways {
-        let Some(host) = host else { continue };
-        let (plane, process) = {
-            let scene = world.scene();
-            (scene.hosts[host].plane.clone(), scene.hosts[host].process)
-        };
-        let (Some(plane), Some(process)) = (plane, process) else {
-            continue;
-        };
-        if conductor::paused_until(process).is_none() {
-            let packet = Inner::new(world.next_id(flow), from, to);
-            if let Some(datagram) = plane.outbound(packet, false, &mut random) {
-                world.leave(datagram, false);
-            }
+    for (host, ends, flow) in ways {
+        if !host.is_some_and(|host| offer(world, host, ends, flow, &mut random)) {
+            world.scene().unsent += 1;
         }
-        conductor::leak_foreign(plane);
     }
+}
+
+/// Gives a packet to a host's data plane. Returns false if no process runs there.
+fn offer(
+    world: &World,
+    host: HostId,
+    (from, to): (Ipv4Addr, Ipv4Addr),
+    flow: u32,
+    random: &mut Random,
+) -> bool {
+    let (plane, process) = {
+        let scene = world.scene();
+        (scene.hosts[host].plane.clone(), scene.hosts[host].process)
+    };
+    let (Some(plane), Some(process)) = (plane, process) else {
+        return false;
+    };
+    let runs = conductor::paused_until(process).is_none();
+    if runs {
+        let packet = Inner::new(world.next_id(flow), from, to);
+        if let Some(datagram) = plane.outbound(packet, false, random) {
+            world.leave(datagram, false);
+        }
+    }
+    conductor::leak_foreign(plane);
+    runs
 }

@@ -22,6 +22,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Time for which data may stay unacknowledged before the connection is dropped, as in production.
 const UNACKNOWLEDGED: u64 = SECOND;
 
+/// Time for which TCP sends new data without acknowledgements: its least retransmission timeout.
+const ONE_WAY: u64 = 200 * MILLI;
+
 /// TCP retransmission interval.
 const AGAIN: u64 = 25 * MILLI;
 
@@ -96,13 +99,16 @@ impl Connection {
     pub(crate) fn arrive(self: &Arc<Self>, side: usize, world: &World) {
         let (from, to) = (self.ends[side], self.ends[1 - side]);
         let reachable = world.connects(from.0, to.0, self.path) && !world.is_off(to);
+        let one_way = world.delivers_one_way(from.0, to.0, self.path) && !world.is_off(to);
         let now = conductor::now();
         let mut both = self.both();
         if both.broken {
             return;
         }
-        if !reachable {
-            let since = *both.ways[side].stalled.get_or_insert(now);
+        let since = both.ways[side].stalled.unwrap_or(now);
+        both.ways[side].stalled = (!reachable).then_some(since);
+        let is_delivered = reachable || (one_way && now - since < ONE_WAY);
+        if !is_delivered {
             drop(both);
             if now - since > UNACKNOWLEDGED {
                 self.break_off();
@@ -112,7 +118,6 @@ impl Connection {
             return;
         }
         let way = &mut both.ways[side];
-        way.stalled = None;
         match way.under_way.pop_front() {
             Some(bytes) if bytes.is_empty() => way.ended = true,
             Some(bytes) => way.arrived.extend(bytes),

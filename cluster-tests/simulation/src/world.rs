@@ -4,6 +4,7 @@ use crate::{
     checks::{self, Checks},
     conductor::{self, MICRO, Pid, Random},
     config::{Peer, SHARED},
+    directed::Direction,
     fencer,
     holdover::Claims,
     host::{Host, HostMembership},
@@ -97,6 +98,10 @@ pub(crate) struct WorldState {
     pub(crate) next_fencer: Option<fencer::FencerFault>,
     /// The number of the last inner packet.
     pub(crate) ids: u32,
+    /// Inner packets for which there was no running host to send them.
+    pub(crate) unsent: usize,
+    /// What only a directed run has.
+    pub(crate) direction: Option<Direction>,
 }
 
 impl WorldState {
@@ -161,12 +166,19 @@ impl World {
             has_bursts: false,
             next_fencer: None,
             ids: 0,
+            unsent: 0,
+            direction: None,
         };
         WORLD.get_or_init(|| Self {
             scene: Mutex::new(scene),
             peers,
             layout,
         })
+    }
+
+    /// Whether a test decides what happens, so that no operator and no supervisor is simulated.
+    pub(crate) fn is_directed(&self) -> bool {
+        self.scene().direction.is_some()
     }
 
     /// All peers.
@@ -287,6 +299,13 @@ impl World {
     pub(crate) fn connects(&self, one: HostId, other: HostId, path: usize) -> bool {
         let cuts = &self.scene().cuts;
         !cuts.is_cut(one, other) && !cuts.is_cut(other, one) && cuts.path != Some(path)
+    }
+
+    /// Whether a path delivers the bytes of a stream for a moment, although no acknowledgement
+    /// returns. Only directed runs tell that from a cut in both directions.
+    pub(crate) fn delivers_one_way(&self, from: HostId, to: HostId, path: usize) -> bool {
+        let scene = self.scene();
+        scene.direction.is_some() && !scene.cuts.is_cut(from, to) && scene.cuts.path != Some(path)
     }
 
     /// Whether the process's machine was powered off while it ran, so that no kernel responds for
@@ -418,6 +437,7 @@ impl World {
             }
             return;
         }
+        scene_.hosts[datagram.host].last_sent = conductor::now();
         let network_conditions = scene_.network_conditions;
         let arrivals = network_conditions.arrivals(&mut scene_.random);
         if let Some(esp) = &datagram.esp {
@@ -487,8 +507,12 @@ impl World {
     pub(crate) fn delivered(&self, host: HostId, esp: Esp, visits: u8) {
         let mut scene = self.scene();
         scene.carried(host, &esp);
-        let at_member = scene.hosts[host].is_member;
-        scene.ledger.accepted(&esp, visits, at_member);
+        // A peer may accept a packet again after a restart, which directed runs do not excuse.
+        let is_checked = scene.hosts[host].is_member || scene.direction.is_some();
+        scene.ledger.accepted(&esp, visits, is_checked);
+        if let Some(direction) = &mut scene.direction {
+            direction.deliveries.push((conductor::now(), esp));
+        }
         scene.delivered.insert(esp.flow(), conductor::now());
     }
 

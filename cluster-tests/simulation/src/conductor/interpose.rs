@@ -21,13 +21,13 @@ use std::{
 };
 
 /// The original libc functions.
-pub(super) mod real {
+pub(crate) mod real {
     use super::*;
 
     /// Defines a wrapper that resolves a libc function on first use.
     macro_rules! real {
         ($name:ident: fn($($arg:ident: $type:ty),*) -> $result:ty) => {
-            pub(in super::super) unsafe fn $name($($arg: $type),*) -> $result {
+            pub(crate) unsafe fn $name($($arg: $type),*) -> $result {
                 static FOUND: AtomicUsize = AtomicUsize::new(0);
                 let mut found = FOUND.load(Ordering::Relaxed);
                 if found == 0 {
@@ -54,6 +54,9 @@ pub(super) mod real {
     real!(sched_getaffinity: fn(process: libc::pid_t, size: size_t, set: *mut libc::cpu_set_t) -> c_int);
     real!(pthread_create: fn(thread: *mut pthread_t, attributes: *const pthread_attr_t, start: Start, argument: *mut c_void) -> c_int);
     real!(pthread_join: fn(thread: pthread_t, value: *mut *mut c_void) -> c_int);
+    real!(connect: fn(fd: c_int, address: *const libc::sockaddr, length: libc::socklen_t) -> c_int);
+    real!(getifaddrs: fn(list: *mut *mut libc::ifaddrs) -> c_int);
+    real!(statvfs: fn(path: *const c_char, disk: *mut libc::statvfs) -> c_int);
 
     pub(in super::super) unsafe fn futex_wait(word: &'static AtomicU32) {
         let operation = libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG;
@@ -75,13 +78,15 @@ const PROCESSORS: usize = 2;
 
 type Start = extern "C" fn(*mut c_void) -> *mut c_void;
 
-fn fail(error: c_int) -> c_long {
+/// Sets errno, and returns the result of a failed call.
+pub(crate) fn fail(error: c_int) -> c_long {
     // SAFETY: errno is local to this thread.
     unsafe { *libc::__errno_location() = error };
     -1
 }
 
-fn simulated() -> bool {
+/// Whether this thread is part of the simulation.
+pub(crate) fn simulated() -> bool {
     threads::me().is_some()
 }
 

@@ -15,6 +15,7 @@ mod interpose;
 mod random;
 mod threads;
 
+pub(crate) use interpose::{fail, real, simulated};
 pub(crate) use random::Random;
 pub(crate) use threads::{Pid, WORLD};
 
@@ -52,6 +53,11 @@ pub(crate) fn begin(seed: u64) {
     // SAFETY: no other simulated thread is running yet.
     unsafe { *CORE.0.get() = Some(Core::new(seed)) };
     threads::adopt(0);
+}
+
+/// Ends a simulation. The calling thread returns to the real world, and no other ever runs again.
+pub(crate) fn end() {
+    threads::release();
 }
 
 /// Virtual time, in nanoseconds since the simulation began.

@@ -117,6 +117,11 @@ pub(super) fn adopt(index: usize) {
     ME.set(index + 1);
 }
 
+/// Takes the calling thread out of the simulation.
+pub(super) fn release() {
+    ME.set(0);
+}
+
 /// Returns this thread's index, if it is simulated.
 pub(super) fn me() -> Option<usize> {
     ME.get().checked_sub(1)
