@@ -1,0 +1,7 @@
+//! Scenarios: directed tests of real members and their admin API, in one process and in virtual
+//! time (`docs/internals/simulation.md`).
+
+mod access;
+mod doctor;
+mod harness;
+mod policy;
