@@ -4,4 +4,5 @@
 mod access;
 mod doctor;
 mod harness;
+mod membership;
 mod policy;

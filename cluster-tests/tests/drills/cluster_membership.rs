@@ -2,13 +2,10 @@
 
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::{Pace, Trio};
-use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::invariant;
 use evergate_cluster_tests::lab::Family::V4;
-use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
-use std::{fs, thread, time::Duration};
 
 const G: &str = "g1";
 
@@ -45,43 +42,6 @@ fn ends_with(trio: &mut Trio, n: usize, why: &str) -> Result<()> {
 }
 
 #[test]
-fn one_member_grows_to_three_and_the_first_dies() -> Result<()> {
-    let mut trio = Trio::start_with_one(Pace::Patient, Esp::InUdp, 3)?;
-    let up = trio.up(G)?;
-    let flow = trio.traffic(V4, 5)?;
-    flow.runs(50, secs(10))?;
-    grow(&mut trio, 1..3)?;
-    flow.runs(50, secs(10))?;
-    flow.stop().is_lossless()?;
-
-    let flow = trio.traffic(V4, 5)?;
-    flow.runs(50, secs(10))?;
-    trio.members[0].kill9()?;
-    let successor = trio.active(G)?;
-    flow.runs(50, secs(10))?;
-    flow.stop().has_no_duplicate()?;
-    trio.keeps(G, &up)?;
-
-    // Two of three are left: only the dead member may be removed.
-    refused(
-        &trio,
-        successor,
-        &["member", "remove", "m2"],
-        "only 1 answer",
-    )?;
-    trio.members[successor].ctl(&["member", "remove", "m1"])?;
-    trio.has_voters(1, &["m2", "m3"])?;
-    // Its stored state still lists it as a member, but the others have removed it.
-    trio.members[0].spawn(&[])?;
-    ends_with(&mut trio, 0, "was removed from the cluster")?;
-    ensure!(trio.active(G)? == successor);
-    let flow = trio.traffic(V4, 5)?;
-    flow.runs(50, secs(10))?;
-    flow.stop().is_lossless()?;
-    trio.finish().map(drop)
-}
-
-#[test]
 fn a_member_is_replaced_and_no_packet_is_lost() -> Result<()> {
     let mut trio = Trio::start_with_one(Pace::Patient, Esp::InUdp, 4)?;
     grow(&mut trio, 1..3)?;
@@ -115,48 +75,6 @@ fn a_member_is_replaced_and_no_packet_is_lost() -> Result<()> {
 }
 
 #[test]
-fn a_token_that_is_no_good_lets_nobody_in() -> Result<()> {
-    let mut trio = Trio::start_with_one(Pace::Patient, Esp::InUdp, 3)?;
-    let token = |trio: &Trio, arguments: &[&str]| -> Result<String> {
-        let said = trio.members[0].ctl(&[&["member"], arguments].concat())?;
-        Ok(said.lines().next().context("no token")?.to_owned())
-    };
-    let comes = |trio: &mut Trio, n: usize, token: &str, why: &str| -> Result<()> {
-        trio.give_token(n, token)?;
-        trio.members[n].spawn(&[])?;
-        ends_with(trio, n, why)
-    };
-    let of_m2 = token(&trio, &["add", "m2", &address(1)])?;
-    comes(&mut trio, 2, &of_m2, "there is no token for member m3")?;
-    let late = token(&trio, &["add", "m3", &address(2), "--valid-for", "1s"])?;
-    thread::sleep(Duration::from_millis(1500));
-    comes(&mut trio, 2, &late, "the token for member m3 has expired")?;
-    let withdrawn = token(&trio, &["add", "m3", &address(2)])?;
-    trio.members[0].ctl(&["member", "remove", "m3"])?;
-    comes(&mut trio, 2, &withdrawn, "there is no token for member m3")?;
-
-    trio.give_token(1, &of_m2)?;
-    trio.members[1].start_again(&[])?;
-    trio.has_voters(0, &["m1", "m2"])?;
-    refused(
-        &trio,
-        1,
-        &["member", "add", "m2", "10.77.0.19:4510"],
-        "is a member already",
-    )?;
-    trio.members[0].ctl(&["member", "remove", "m2"])?;
-    trio.has_voters(0, &["m1"])?;
-    // Its stored state is no longer read, and its token is spent.
-    trio.members[1].stop()?;
-    fs::remove_dir_all(trio.members[1].dir().join("state"))?;
-    trio.members[1].spawn(&[])?;
-    ends_with(&mut trio, 1, "there is no token for member m2")?;
-    trio.has_voters(0, &["m1"])?;
-    refused(&trio, 0, &["member", "remove", "m1"], "is the only voter")?;
-    trio.finish().map(drop)
-}
-
-#[test]
 fn a_learner_serves_and_votes_once_it_is_promoted() -> Result<()> {
     let mut trio = Trio::start_with_one(Pace::Patient, Esp::InUdp, 2)?;
     let up = trio.up(G)?;
@@ -180,46 +98,5 @@ fn a_learner_serves_and_votes_once_it_is_promoted() -> Result<()> {
     flow.runs(50, secs(10))?;
     flow.stop().is_lossless()?;
     trio.keeps(G, &up)?;
-    trio.finish().map(drop)
-}
-
-#[test]
-fn who_is_new_takes_the_policy_and_a_file_changes_only_what_it_speaks_of() -> Result<()> {
-    let mut trio = Trio::start_with_one(Pace::Patient, Esp::InUdp, 2)?;
-    let before = trio.up(G)?;
-    let flow = trio.traffic(V4, 5)?;
-    // The new member's file contains no policy.
-    let path = trio.members[1].dir().join("evergate.toml");
-    let text = fs::read_to_string(&path)?;
-    let (own, policy) = text.split_once("[connections").context("no connections")?;
-    fs::write(&path, own)?;
-    grow(&mut trio, 1..2)?;
-    flow.runs(50, secs(10))?;
-    // The file that the operator applies contains no virtual gateways.
-    let path = trio.members[0].dir().join("policy.toml");
-    let changed = format!("[retransmit]\ntries = 5\n[connections{policy}");
-    fs::write(&path, changed)?;
-    let path = path.to_str().context("path")?;
-    let said = trio.members[0].ctl(&["config", "apply", path])?;
-    ensure!(said.contains("applied"), "{said}");
-    // A gateway with a tunnel is not removed as a side effect.
-    fs::write(
-        path,
-        "[gateways.other]\nouter = [\"192.0.2.9/24\"]\n[connections]\n",
-    )?;
-    let said = trio.members[0].ctl(&["config", "apply", path, "--dry-run"])?;
-    ensure!(
-        said.contains("adds gateway \"other\"") && said.contains("nothing was done"),
-        "{said}"
-    );
-    let refused = trio.members[0].ctl(&["config", "apply", path]);
-    let refused = refused.err().context("a tunnel was removed")?.to_string();
-    let used = format!("gateway \"{G}\" (1 IKE SAs)");
-    ensure!(refused.contains(&used), "{refused}");
-    flow.runs(100, secs(10))?;
-    flow.stop().is_lossless()?;
-    trio.keeps(G, &before)?;
-    trio.peer.rekey_child(C1)?;
-    trio.agree_on(G, 1, |now| now.child.is_disjoint(&before.child))?;
     trio.finish().map(drop)
 }

@@ -1,0 +1,158 @@
+//! A cluster grows and shrinks while a peer's tunnel is up.
+
+use crate::harness::{G, Member, Result, Setup, Traffic, millis, pass, refused, scenario};
+use anyhow::{Context, ensure};
+use evergate_proto::admin::{
+    AddMemberRequest, ApplyConfigRequest, ApplyConfigResponse, ChangeKind, RemoveMemberRequest,
+    RemoveMemberResponse,
+};
+use tonic::Status;
+
+/// One founder, and hosts that may join it.
+fn one_and(spares: usize) -> Setup {
+    Setup {
+        founders: 1,
+        spares,
+        ..Setup::default()
+    }
+}
+
+fn invitation(new: Member) -> AddMemberRequest {
+    AddMemberRequest {
+        name: new.name(),
+        address: new.address(),
+        ..AddMemberRequest::default()
+    }
+}
+
+/// Asks a member for a join token.
+fn invite(at: Member, request: AddMemberRequest) -> Result<String, Status> {
+    Ok(at.call(async |api| api.add_member(request).await)?.token)
+}
+
+fn join(new: Member, through: Member) -> Result<()> {
+    new.give_token(&invite(through, invitation(new))?);
+    new.start()
+}
+
+fn remove(at: Member, member: Member) -> Result<RemoveMemberResponse, Status> {
+    let request = RemoveMemberRequest {
+        name: member.name(),
+        force: false,
+    };
+    at.call(async |api| api.remove_member(request).await)
+}
+
+fn apply(at: Member, toml: &str, dry_run: bool) -> Result<ApplyConfigResponse, Status> {
+    let request = ApplyConfigRequest {
+        toml: toml.to_owned(),
+        dry_run,
+        ..ApplyConfigRequest::default()
+    };
+    at.call(async |api| api.apply_config(request).await)
+}
+
+#[test]
+fn one_member_grows_to_three_and_the_first_dies() -> Result<()> {
+    scenario(one_and(2), |cluster| {
+        let tunnel = cluster.start()?;
+        let [m1, m2, m3] = cluster.hosts();
+        let traffic = Traffic::start()?;
+        join(m2, m1)?;
+        m1.has_voters(&[m1, m2])?;
+        join(m3, m2)?;
+        m1.has_voters(&[m1, m2, m3])?;
+        traffic.runs(50)?;
+        traffic.lost_nothing()?;
+
+        let traffic = Traffic::start()?;
+        m1.kill_with_fencer();
+        let successor = cluster.owner(G)?;
+        traffic.runs(50)?;
+        cluster.keeps(&tunnel)?;
+
+        // Two of three are left: only the dead member may be removed.
+        refused(remove(successor, m2), "only 1 answer")?;
+        remove(successor, m1)?;
+        m2.has_voters(&[m2, m3])?;
+        // Its stored state still lists it as a member.
+        m1.fails_to_start("was removed from the cluster")?;
+        ensure!(cluster.owner(G)? == successor);
+        Traffic::start()?.lost_nothing()
+    })
+}
+
+#[test]
+fn a_token_that_is_no_good_lets_nobody_in() -> Result<()> {
+    scenario(one_and(2), |cluster| {
+        cluster.start_founders()?;
+        let [m1, m2, m3] = cluster.hosts();
+        let of_m2 = invite(m1, invitation(m2))?;
+        m3.give_token(&of_m2);
+        m3.fails_to_start("there is no token for member m3")?;
+
+        let brief = AddMemberRequest {
+            valid_for: 1,
+            ..invitation(m3)
+        };
+        m3.give_token(&invite(m1, brief)?);
+        pass(millis(1500));
+        m3.fails_to_start("the token for member m3 has expired")?;
+
+        m3.give_token(&invite(m1, invitation(m3))?);
+        ensure!(remove(m1, m3)?.withdrawn);
+        m3.fails_to_start("there is no token for member m3")?;
+
+        m2.give_token(&of_m2);
+        m2.start()?;
+        m1.has_voters(&[m1, m2])?;
+        let elsewhere = AddMemberRequest {
+            address: "10.77.0.19:4510".to_owned(),
+            ..invitation(m2)
+        };
+        refused(invite(m2, elsewhere), "is a member already")?;
+        remove(m1, m2)?;
+        m1.has_voters(&[m1])?;
+
+        // Without its state the member needs a token again, and its own is spent.
+        m2.stop()?;
+        m2.wipe();
+        m2.give_token(&of_m2);
+        m2.fails_to_start("there is no token for member m2")?;
+        m1.has_voters(&[m1])?;
+        refused(remove(m1, m1), "is the only voter")
+    })
+}
+
+#[test]
+fn who_is_new_takes_the_policy_and_a_file_changes_only_what_it_speaks_of() -> Result<()> {
+    scenario(one_and(1), |cluster| {
+        let tunnel = cluster.start()?;
+        let [m1, m2] = cluster.hosts();
+        let traffic = Traffic::start()?;
+        // The new member's file has no connections.
+        let text = m2.configuration();
+        let (own, policy) = text.split_once("[connections").context("no connections")?;
+        m2.configure(own.to_owned());
+        join(m2, m1)?;
+        m1.has_voters(&[m1, m2])?;
+        ensure!(m2.status()?.connections == 1);
+        traffic.runs(50)?;
+
+        // The file that the operator applies has no gateways.
+        let changed = format!("[retransmit]\ntries = 5\n[connections{policy}");
+        let applied = apply(m1, &changed, false)?;
+        ensure!(applied.changed);
+
+        // A gateway with a tunnel is not removed as a side effect.
+        let other = "[gateways.other]\nouter = ['192.0.2.9/24']\n[connections]\n";
+        let changes = apply(m1, other, true)?.changes;
+        let mut added = changes.iter().filter(|c| c.kind() == ChangeKind::Added);
+        ensure!(added.any(|change| change.name == "other"), "{changes:?}");
+        refused(apply(m1, other, false), "gateway \"g1\" (1 IKE SAs)")?;
+        ensure!(m1.status()?.policy_version == applied.version);
+        traffic.runs(100)?;
+        traffic.lost_nothing()?;
+        cluster.rekey(cluster.peer, &tunnel).map(drop)
+    })
+}
