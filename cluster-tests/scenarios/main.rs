@@ -5,4 +5,6 @@ mod access;
 mod doctor;
 mod harness;
 mod membership;
+mod placement;
 mod policy;
+mod takeover;

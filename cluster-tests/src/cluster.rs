@@ -37,7 +37,7 @@ use crate::{EMULATED, Result, millis, patience, secs, until};
 use anyhow::{Context, ensure};
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::Ipv6Addr;
 use std::os::unix::fs::PermissionsExt;
@@ -364,26 +364,6 @@ impl<P: Endpoint> Trio<P> {
     /// Adds lines to a member's `[member]`, which it reads when it starts.
     pub fn configure_member(&self, n: usize, lines: &str) -> Result<()> {
         self.members[n].reconfigure("[member]\n", &format!("[member]\n{lines}\n"))
-    }
-
-    /// Waits until the gateway counts seen by member `n` satisfy `wanted`. Counts are keyed by
-    /// member name and omit members with no gateway.
-    pub fn has_spread(
-        &self,
-        n: usize,
-        wanted: impl Fn(&BTreeMap<String, usize>) -> bool,
-    ) -> Result<()> {
-        until(secs(30), "the gateways are spread as wanted", || {
-            let text = self.members[n].ctl(&["gateways", "--json"])?;
-            let gateways: Vec<Value> = serde_json::from_str(&text)?;
-            let mut counts = BTreeMap::new();
-            for gateway in gateways {
-                let member = gateway["member"].as_str().unwrap_or_default().to_owned();
-                *counts.entry(member).or_default() += 1;
-            }
-            ensure!(wanted(&counts), "{counts:?}");
-            Ok(true)
-        })
     }
 
     /// Puts a token where a member looks for it.

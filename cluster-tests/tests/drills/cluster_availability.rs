@@ -56,16 +56,6 @@ fn members_that_are_far_apart_commit_and_take_over() -> Result<()> {
 }
 
 #[test]
-fn a_distant_third_member_decides_between_two_near_ones() -> Result<()> {
-    let conditions = Conditions {
-        round_trip: millis(80),
-        third_alone: true,
-        ..Conditions::default()
-    };
-    survives_a_death(&conditions, "a round trip to m3")
-}
-
-#[test]
 fn the_switch_between_members_fails_and_their_second_path_carries_everything() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     for member in &trio.members {

@@ -154,26 +154,6 @@ fn tunnels_outlive_all_members() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn a_member_whose_disk_was_wiped_joins_again_and_takes_over() -> Result<()> {
-    let mut trio = start(Esp::InUdp)?;
-    let (spis, established) = (trio.up(G)?, now());
-    let wiped = trio.active(G)?;
-    trio.members[wiped].kill9()?;
-    std::fs::remove_dir_all(trio.members[wiped].dir().join("state"))?;
-    trio.active(G)?;
-    trio.start_again(wiped)?;
-    let flow = trio.traffic(V4, 4)?;
-    flow.runs(50, secs(10))?;
-    trio.move_to(wiped, G, wiped)?;
-    assert_eq!(trio.active(G)?, wiped);
-    flow.runs(100, secs(10))?;
-    flow.stop().has_no_duplicate()?;
-    trio.keeps(G, &spis)?;
-    trio.finish()?.nobody_authenticated_after(established)?;
-    Ok(())
-}
-
 /// Limit on a handover's traffic gap. Only half of the handovers must meet it, because gaps include
 /// machine stalls.
 const HANDOVER: Duration = millis(100);
@@ -313,69 +293,6 @@ fn a_clean_stop_hands_over_at_once() -> Result<()> {
     trio.members[active].stop()?;
     flow.runs(500, secs(10))?;
     lost_nothing(&trio, 1, "stopped", &flow.stop())?;
-    trio.keeps(G, &spis)?;
-    trio.finish()?.nobody_authenticated_after(established)?;
-    Ok(())
-}
-
-#[test]
-fn gateways_spread_over_all_members_that_live() -> Result<()> {
-    let gateways = Gateway::several(6);
-    let mut trio = Trio::start(PACE, Esp::InUdp, &gateways, |_| {})?;
-    let wait = |trio: &Trio, ask, wanted: &[usize]| {
-        trio.has_spread(ask, |counts| {
-            let mut sorted: Vec<usize> = counts.values().copied().collect();
-            sorted.sort_unstable();
-            sorted == wanted
-        })
-    };
-    wait(&trio, 0, &[2, 2, 2])?;
-    let (spis, established) = (trio.up(G)?, now());
-    let flow = trio.traffic(V4, 4)?;
-    let active = trio.active(G)?;
-    let other = (active + 1) % MEMBERS;
-    trio.members[active].kill9()?;
-    wait(&trio, other, &[3, 3])?;
-    flow.runs(50, secs(10))?;
-    trio.start_again(active)?;
-    wait(&trio, other, &[2, 2, 2])?;
-    flow.runs(50, secs(10))?;
-    let name = format!("m{}", active + 1);
-    trio.members[other].ctl(&["drain", &name])?;
-    wait(&trio, other, &[3, 3])?;
-    trio.members[other].ctl(&["drain", &name, "--undo"])?;
-    wait(&trio, other, &[2, 2, 2])?;
-    flow.runs(50, secs(10))?;
-    flow.stop().has_no_duplicate()?;
-    trio.keeps(G, &spis)?;
-    trio.finish()?.nobody_authenticated_after(established)?;
-    Ok(())
-}
-
-#[test]
-fn a_clock_that_is_a_day_ahead_ends_no_tunnel() -> Result<()> {
-    const AHEAD: &[(&str, &str)] = &[("EVERGATE_CLOCK_AHEAD", "86400")];
-    let mut trio = Trio::start(PACE, Esp::InUdp, &[Gateway::usual()], |c| {
-        (c.rekey, c.child_rekey) = (14_400, 3600);
-    })?;
-    let (spis, established) = (trio.up(G)?, now());
-    let active = trio.active(G)?;
-    // The successor has a different clock, as does the former owner when it returns.
-    for n in (0..MEMBERS).filter(|n| *n != active) {
-        trio.members[n].kill9()?;
-        trio.members[n].start_again(AHEAD)?;
-        trio.has_caught_up(n)?;
-    }
-    let flow = trio.traffic(V4, 5)?;
-    flow.runs(50, secs(10))?;
-    trio.members[active].kill9()?;
-    flow.runs(300, secs(20))?;
-    trio.keeps(G, &spis)?;
-    trio.members[active].start_again(&[])?;
-    trio.has_caught_up(active)?;
-    trio.move_to(active, G, active)?;
-    flow.runs(100, secs(20))?;
-    flow.stop().has_no_duplicate()?;
     trio.keeps(G, &spis)?;
     trio.finish()?.nobody_authenticated_after(established)?;
     Ok(())

@@ -33,7 +33,6 @@ mod cluster_leases;
 mod cluster_many;
 mod cluster_membership;
 mod cluster_operators;
-mod cluster_placement;
 mod cluster_pods;
 mod cluster_policy;
 mod cluster_ppk;

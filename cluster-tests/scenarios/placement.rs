@@ -1,0 +1,102 @@
+//! The placement of several gateways.
+
+use crate::harness::{G, Member, Result, Setup, Traffic, scenario, secs, until};
+use anyhow::ensure;
+use evergate_proto::admin::{DrainMemberRequest, ListGatewaysRequest};
+
+fn six_gateways() -> Setup {
+    Setup {
+        gateways: 6,
+        ..Setup::default()
+    }
+}
+
+/// Waits until the first of these members sees that each of them has this many gateways.
+fn has_spread(wanted: &[(Member, usize)]) -> Result<()> {
+    let (asked, _) = wanted[0];
+    until(secs(30), "the gateways are spread as wanted", || {
+        let listed = asked.call(async |api| api.list_gateways(ListGatewaysRequest {}).await)?;
+        let owners: Vec<String> = listed.gateways.into_iter().map(|g| g.member).collect();
+        let count = |member: Member| owners.iter().filter(|o| **o == member.name()).count();
+        ensure!(wanted.iter().all(|(m, n)| count(*m) == *n), "{owners:?}");
+        Ok(())
+    })
+}
+
+fn drain(at: Member, member: Member, undo: bool) -> Result<()> {
+    let request = DrainMemberRequest {
+        member: member.name(),
+        undo,
+        until_restart: false,
+    };
+    at.call(async |api| api.drain_member(request).await)?;
+    Ok(())
+}
+
+#[test]
+fn gateways_are_spread_by_the_weights_that_members_are_configured_with() -> Result<()> {
+    scenario(six_gateways(), |cluster| {
+        let tunnel = cluster.start()?;
+        let [m1, m2, m3] = cluster.hosts();
+        has_spread(&[(m1, 2), (m2, 2), (m3, 2)])?;
+        let traffic = Traffic::start()?;
+        for (member, zone, weight) in [(m1, "rack0", 100), (m2, "rack0", 200), (m3, "rack1", 300)] {
+            // Each member has the tunnel to hand over when it stops.
+            cluster.move_to(G, member)?;
+            member.stop()?;
+            let place = format!("[member]\nzone = '{zone}'\nweight = {weight}\n");
+            member.reconfigure("[member]\n", &place)?;
+            cluster.start_again(member)?;
+        }
+        has_spread(&[(m1, 1), (m2, 2), (m3, 3)])?;
+        traffic.runs(50)?;
+        traffic.lost_nothing()?;
+        cluster.keeps(&tunnel)?;
+        let third = m1.view_of(m3)?;
+        ensure!(third.zone == "rack1" && third.weight == 300, "{third:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn gateways_spread_over_all_members_that_live() -> Result<()> {
+    scenario(six_gateways(), |cluster| {
+        let tunnel = cluster.start()?;
+        let all = cluster.hosts::<3>().map(|member| (member, 2));
+        has_spread(&all)?;
+        let traffic = Traffic::start()?;
+        let owner = cluster.owner(G)?;
+        let [asked, third] = cluster.others(owner);
+        owner.kill_with_fencer();
+        has_spread(&[(asked, 3), (third, 3)])?;
+        traffic.runs(50)?;
+        owner.start()?;
+        has_spread(&all)?;
+        traffic.runs(50)?;
+        drain(asked, owner, false)?;
+        has_spread(&[(asked, 3), (third, 3)])?;
+        drain(asked, owner, true)?;
+        has_spread(&all)?;
+        traffic.runs(50)?;
+        cluster.keeps(&tunnel)
+    })
+}
+
+/// The example of `docs/internals/simulation.md`.
+#[test]
+fn a_drained_member_loses_no_packet() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        let tunnel = cluster.start()?;
+        let owner = cluster.owner(G)?;
+        let [asked, _] = cluster.others(owner);
+        let traffic = Traffic::start()?;
+        let request = DrainMemberRequest {
+            member: owner.name(),
+            ..DrainMemberRequest::default()
+        };
+        asked.call(async |api| api.drain_member(request).await)?;
+        asked.doctor_says(&["the member is drained"])?;
+        traffic.lost_nothing()?;
+        cluster.keeps(&tunnel)
+    })
+}
