@@ -2,6 +2,7 @@
 //! time (`docs/internals/simulation.md`).
 
 mod access;
+mod cuts;
 mod doctor;
 mod harness;
 mod membership;

@@ -23,7 +23,6 @@ const G: &str = "g1";
 enum Role {
     Any,
     Leads,
-    Follows,
 }
 
 fn gap(report: &Report) -> Duration {
@@ -40,7 +39,6 @@ fn place(trio: &mut Trio, role: Role) -> Result<usize> {
         let (leader, active) = (trio.leader()?, trio.active(G)?);
         let to = match role {
             Role::Leads if active != leader => leader,
-            Role::Follows if active == leader => (leader + 1) % MEMBERS,
             _ => return Ok(true),
         };
         trio.members[leader].ctl(&["move", G, &format!("m{}", to + 1)])?;
@@ -160,72 +158,8 @@ fn one_way(role: Role, way: OneWay) -> Result<()> {
 }
 
 #[test]
-fn a_member_that_is_not_heard_loses_its_gateway() -> Result<()> {
-    one_way(Role::Follows, OneWay::Unheard)
-}
-
-#[test]
-fn a_member_that_hears_nothing_loses_its_gateway() -> Result<()> {
-    one_way(Role::Follows, OneWay::Deaf)
-}
-
-#[test]
-fn a_leader_that_is_not_heard_loses_its_gateway() -> Result<()> {
-    one_way(Role::Leads, OneWay::Unheard)
-}
-
-#[test]
 fn a_leader_that_hears_nothing_loses_its_gateway() -> Result<()> {
     one_way(Role::Leads, OneWay::Deaf)
-}
-
-/// The leader is cut off in one direction while another member has the gateway: there is another
-/// leader then, and traffic goes on.
-fn another_leads(way: OneWay) -> Result<Report> {
-    let mut trio = start()?;
-    let (spis, established) = (trio.up(G)?, now());
-    let active = place(&mut trio, Role::Follows)?;
-    let former = trio.leader()?;
-    let flow = trio.traffic(V4, 2)?;
-    flow.runs(100, secs(10))?;
-    trio.cut_one_way(former, Some(way))?;
-    let cut = Instant::now();
-    until(secs(10), "another member leads", || {
-        for n in (0..MEMBERS).filter(|n| *n != former) {
-            if trio.members[n].status()?["leads"] == true {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    })?;
-    eprintln!(
-        "m{} {way:?}: another leads after {:?}",
-        former + 1,
-        cut.elapsed()
-    );
-    flow.runs(300, secs(10))?;
-    trio.cut_one_way(former, None)?;
-    sleep(secs(2) * patience());
-    let report = flow.stop();
-    report.has_no_duplicate()?;
-    eprintln!("gap {:?}", gap(&report));
-    assert_eq!(trio.active(G)?, active, "the gateway moved");
-    trio.keeps(G, &spis)?;
-    trio.finish()?.nobody_authenticated_after(established)?;
-    Ok(report)
-}
-
-#[test]
-fn a_leader_that_is_not_heard_is_replaced_and_nobody_notices() -> Result<()> {
-    another_leads(OneWay::Unheard)?.is_lossless()
-}
-
-#[test]
-fn a_leader_that_hears_nothing_is_replaced() -> Result<()> {
-    // The leader must notice first, so leases may lapse briefly.
-    let gap = gap(&another_leads(OneWay::Deaf)?);
-    assert!(gap < PACE.longest_gap() / 2, "{gap:?}");
-    Ok(())
 }
 
 /// The last of three members shuts down gracefully without a majority.
