@@ -5,6 +5,7 @@ mod access;
 mod cuts;
 mod doctor;
 mod harness;
+mod leases;
 mod membership;
 mod placement;
 mod policy;

@@ -32,10 +32,7 @@ fn check(member: &Member) -> Result<(bool, String)> {
 
 /// Starts two members, and prepares an arbiter that can join them.
 fn pair() -> Result<Trio> {
-    start_pair(Trio::with_defaults()?)
-}
-
-fn start_pair(mut trio: Trio) -> Result<Trio> {
+    let mut trio = Trio::with_defaults()?;
     trio.make_arbiter(false)?;
     let crl = trio.lab.dir().join("pki/ca/ca.crl");
     for member in &mut trio.members[..2] {
@@ -127,34 +124,6 @@ fn two_members_survive_a_planned_stop_of_either() -> Result<()> {
     trio.members[1 - last].offline(&["recover", "--the-others-are-gone"])?;
     trio.start_again(1 - last)?;
     trio.active(G)?;
-    trio.finish().map(drop)
-}
-
-/// The owner of a routed gateway cannot see a successor, but knows that its own vote is needed.
-#[test]
-fn a_routed_gateway_of_two_members_survives_a_cut_and_the_death_of_the_standby() -> Result<()> {
-    let trio = Trio::with_defaults()?;
-    for member in &trio.members[..2] {
-        member.reconfigure("192.0.2.2/24", "192.0.2.2/32")?;
-        member.reconfigure("[member]\n", "[member]\nouter_interface = 'up0'\n")?;
-    }
-    let mut trio = start_pair(trio)?;
-    let (mut sas, owner) = (trio.up(G)?, trio.active(G)?);
-    let flow = trio.traffic(V4, 5)?;
-    flow.runs(50, secs(10))?;
-    let holdover = r#"gateway_holdover{gateway="g1"}"#;
-    trio.cut(owner, true)?;
-    trio.has_metric(owner, holdover, 1.0..)?;
-    flow.runs(400, secs(10))?;
-    trio.cut(owner, false)?;
-    trio.has_metric(owner, holdover, ..1.0)?;
-    sas = rekey(&mut trio, &sas)?;
-    trio.members[1 - owner].kill9()?;
-    trio.doctor_says(owner, &["gateway g1 is in holdover"])?;
-    trio.start_again(1 - owner)?;
-    rekey(&mut trio, &sas)?;
-    trio.lost_nothing(&flow.stop())?;
-    ensure!(trio.active(G)? == owner, "the gateway has moved");
     trio.finish().map(drop)
 }
 

@@ -12,7 +12,7 @@ use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, patience, secs, until};
 use nix::sys::signal::Signal;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const PACE: Pace = Pace::Usual;
 
@@ -160,35 +160,4 @@ fn one_way(role: Role, way: OneWay) -> Result<()> {
 #[test]
 fn a_leader_that_hears_nothing_loses_its_gateway() -> Result<()> {
     one_way(Role::Leads, OneWay::Deaf)
-}
-
-/// The last of three members shuts down gracefully without a majority.
-#[test]
-fn a_member_without_a_majority_ends_soon() -> Result<()> {
-    let mut trio = start()?;
-    trio.up(G)?;
-    let flow = trio.traffic(V4, 2)?;
-    flow.runs(100, secs(10))?;
-    let last = trio.active(G)?;
-    for n in (0..MEMBERS).filter(|n| *n != last) {
-        trio.members[n].kill9()?;
-    }
-    // Stop it immediately, while it has traffic counters to commit.
-    let begun = Instant::now();
-    trio.members[last].stop()?;
-    let took = begun.elapsed();
-    eprintln!("m{} without a majority ended after {took:?}", last + 1);
-    drop(flow);
-    // It waits for the others until its lease expires.
-    assert!(took < secs(2).max(PACE.longest_gap()), "{took:?}");
-    let log = trio.members[last].log()?;
-    assert!(log.contains("event=\"handover-failed\""), "{log}");
-    assert!(log.contains("not committed before shutdown"), "{log}");
-    for member in &mut trio.members {
-        member.spawn(&[])?;
-    }
-    trio.all_serve()?;
-    trio.agree(G, 1)?;
-    trio.finish()?;
-    Ok(())
 }

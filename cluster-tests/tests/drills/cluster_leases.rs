@@ -1,17 +1,10 @@
-//! Real-time priority for leases, with and without the right to it; a host that is gone; and a
-//! change of the lease.
+//! Real-time priority for leases, with and without the right to it, and a host that is gone.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::Verdict;
-use evergate_cluster_tests::capture::now;
-use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
+use evergate_cluster_tests::cluster::Pace;
 use evergate_cluster_tests::crowd::Crowd;
 use evergate_cluster_tests::death::Death;
-use evergate_cluster_tests::fencer::logged;
-use evergate_cluster_tests::invariant::Invariant;
-use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::process::run;
-use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, log, secs, until};
 use serde_json::Value;
 use std::fs;
@@ -122,58 +115,4 @@ fn the_doctor_sees_a_stall_and_the_leaders_host_is_replaced_in_one_election() ->
     dying.bury(&mut crowd)?;
     crowd.lab.passed();
     Ok(())
-}
-
-#[test]
-fn a_lease_is_changed_member_by_member() -> Result<()> {
-    const G: &str = "g1";
-    let (usual, long) = ("lease = \"2100ms\"", "lease = \"9s\"");
-    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
-    trio.members[0].reconfigure(usual, long)?;
-    for member in &mut trio.members {
-        member.spawn(&[])?;
-    }
-    trio.all_serve()?;
-    trio.active(G)?;
-    let (spis, established) = (trio.up(G)?, now());
-    let flow = trio.traffic(V4, 5)?;
-    until(secs(30), "the doctor reports the difference", || {
-        let text = trio.members[1].ctl(&["doctor"])?;
-        Ok(text.contains("m1 9000 ms, m2 2100 ms, m3 2100 ms"))
-    })?;
-
-    // Cut off from the others, m1 uses its addresses for longer than their own leases last.
-    until(secs(60), "m1 serves and does not lead", || {
-        if trio.leader()? == 0 {
-            trio.members[0].stop()?;
-            trio.start_again(0)?;
-            trio.has_caught_up(0)?;
-        }
-        trio.move_to(0, G, 0)?;
-        Ok(trio.serves(0, G)? && trio.leader()? != 0)
-    })?;
-    let cut = now();
-    trio.cut(0, true)?;
-    let silent = logged(&trio.members[0], "lease-expired", cut)?;
-    until(secs(60), "another member serves", || {
-        Ok(trio.serves(1, G)? || trio.serves(2, G)?)
-    })?;
-    let logs = trio.members[1].log()? + &trio.members[2].log()?;
-    let assigned = log::first(&logs, "assigning", cut).context("no assignment")?;
-    // Its last renewal may be a little older than the cut.
-    let has_waited = assigned > silent.min(cut + 6_000_000);
-    Invariant::Owner.kept(has_waited, "the leader went by its own lease")?;
-    trio.cut(0, false)?;
-    trio.has_caught_up(0)?;
-
-    for n in 1..MEMBERS {
-        trio.members[n].stop()?;
-        trio.members[n].reconfigure(usual, long)?;
-        trio.start_again(n)?;
-        trio.has_caught_up(n)?;
-        flow.runs(20, secs(30))?;
-    }
-    trio.keeps(G, &spis)?;
-    flow.stop().has_no_duplicate()?;
-    trio.finish()?.nobody_authenticated_after(established)
 }
