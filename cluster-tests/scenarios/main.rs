@@ -7,6 +7,7 @@ mod doctor;
 mod harness;
 mod leases;
 mod membership;
+mod operators;
 mod placement;
 mod policy;
 mod takeover;

@@ -88,40 +88,6 @@ fn any_member_does_what_an_operator_asks() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
-fn an_operator_is_told_who_does_not_answer() -> Result<()> {
-    let mut trio = start()?;
-    trio.up(G)?;
-    let active = trio.active(G)?;
-    let asked = (active + 1) % MEMBERS;
-    // With two of three members down, no takeover happens.
-    let other = (active + 2) % MEMBERS;
-    trio.members[other].kill9()?;
-    trio.members[active].kill9()?;
-    let error = trio.members[asked]
-        .ctl(&["initiate", C1, C1, "--timeout", "20"])
-        .err()
-        .context("a dead member did something")?;
-    let expected = format!(
-        "gateway \"{G}\" is served by m{}, which does not answer",
-        active + 1
-    );
-    ensure!(error.to_string().contains(&expected), "{error:#}");
-    // Unknown counters are not shown as zero.
-    ensure!(counted(&trio, asked)?.is_none());
-    for n in [active, other] {
-        trio.members[n].spawn(&[])?;
-    }
-    trio.all_serve()?;
-    trio.active(G)?;
-    // The queried member may learn of the gateway's owner slightly later than the others.
-    until(secs(20), "it is done again", || {
-        trio.members[asked].rekey_child(C1).map(|()| true)
-    })?;
-    trio.agree(G, 1)?;
-    trio.finish().map(drop)
-}
-
 /// Returns the doctor's findings: subject, member and text.
 fn found(trio: &Trio, n: usize) -> Result<Vec<[String; 3]>> {
     let told: Value = serde_json::from_str(&trio.members[n].ctl(&["doctor", "--json"])?)?;

@@ -12,7 +12,6 @@ mod dhcp_servers;
 mod failing_tunnel;
 mod fragments_for_a_port;
 mod host_mesh;
-mod impatient_operator;
 mod issued_certificates;
 mod key_files;
 mod libreswan;
