@@ -26,7 +26,7 @@ mod setup;
 mod window;
 
 pub use crate::fingerprint::Fingerprint;
-pub use child::{ChildRecord, ChildState, ReplayEdge};
+pub use child::{ChildRecord, ChildState, GIVES_WAY, ReplayEdge};
 pub use datagrams::Datagrams;
 pub(crate) use deadline::REPLACED_LINGER;
 pub use deadline::{DELETE_TIMEOUT, Deadline};

@@ -10,7 +10,7 @@ use evergate_dataplane::{Activation, ChildSa, Gate, InboundActivity, OuterEndpoi
 use evergate_host::local_address_within;
 use evergate_ike::{
     policy::Policy,
-    record::{ChildRecord, ChildState, Path, Phase, Record},
+    record::{ChildRecord, ChildState, GIVES_WAY, Path, Phase, Record},
 };
 use evergate_model::{HeaderPolicy, HwOffload, Marks, SaId, UnixMillis, selector::TrafficSelector};
 use evergate_state::State;
@@ -19,11 +19,6 @@ use zeroize::Zeroizing;
 
 /// Anti-replay window, in packets, of a Child SA that is no longer in the policy.
 const DEFAULT_WINDOW: u32 = 1024;
-
-/// Time for which a peer-initiated Child SA leaves sending to an older one for the same traffic.
-/// Until the peer uses the new SA or deletes the old one, the peer may not have installed the new
-/// SA (make before break). A peer that missed our response retransmits within four seconds.
-const GIVES_WAY: Duration = Duration::from_secs(5);
 
 /// The settings that a Child SA gets from its IKE SA's path and from the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,6 +6,13 @@ use evergate_model::{
     InterfaceId, Mode, PerCpu, Secret, ShortList, UnixMillis, selector::TrafficSelector,
 };
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// Time for which a Child SA that the peer has requested leaves sending to an older one for the
+/// same traffic. Until the peer uses the new SA or deletes the old one, the peer may not have
+/// installed the new SA (make before break). A peer that missed our response retransmits within
+/// four seconds.
+pub const GIVES_WAY: Duration = Duration::from_secs(5);
 
 /// A Child SA: a pair of ESP SAs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +70,7 @@ impl ChildRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChildState {
     /// Created by the peer's rekey. Receives, but does not send until the peer deletes the old SA
-    /// (RFC 7296 §2.8).
+    /// (RFC 7296 §2.8), or for [`GIVES_WAY`].
     Standby,
     /// Sends and receives.
     Live,

@@ -3,7 +3,7 @@
 
 use super::{
     Failure, SaCommand, Timer, context::EstablishedContext, per_cpu,
-    reauthentication::ReauthAction, runtime::SaRuntime,
+    reauthentication::ReauthAction, replacement, runtime::SaRuntime,
 };
 use crate::{
     policy::{Connection, Policy},
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 use evergate_model::UnixMillis;
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 /// Delay before deleting a replaced Child SA or a reauthenticated IKE SA. Packets sent on the old
 /// SA are still in flight when the new one starts, on the network and inside the peer: it processes
@@ -29,7 +29,7 @@ const UNTIL_COMMITTED: Duration = Duration::from_millis(30);
 enum AgendaItem {
     Command,
     DeleteIke,
-    DeleteChildren(Vec<u32>),
+    DeleteChild(u32),
     RekeyIke,
     Reauthenticate,
     /// Advance a reauthentication, on the old or the new IKE SA.
@@ -52,7 +52,7 @@ enum AgendaItem {
 impl AgendaItem {
     fn timer(&self) -> Timer {
         match self {
-            Self::DeleteIke | Self::DeleteChildren(_) => Timer::Expire,
+            Self::DeleteIke | Self::DeleteChild(_) => Timer::Expire,
             Self::Command
             | Self::Mobike(_)
             | Self::CompleteChild(_)
@@ -98,8 +98,9 @@ impl AgendaItem {
             Self::Liveness => Some(RequestScope::Empty),
             Self::SyncReplayCounters => Some(RequestScope::children(Vec::new())),
             Self::RequestTicket => Some(RequestScope::IkeSa),
-            Self::DeleteChildren(spis) => Some(RequestScope::children(spis.clone())),
-            Self::RekeyChild(spi) => Some(RequestScope::children(vec![*spi])),
+            Self::DeleteChild(spi) | Self::RekeyChild(spi) => {
+                Some(RequestScope::children(vec![*spi]))
+            }
             Self::ContinueReauth(ReauthAction::Child(name))
             | Self::CompleteChild(name)
             | Self::AddCpu(name, _) => Some(RequestScope::child(name, None)),
@@ -186,7 +187,7 @@ fn requests<P>(
     if let Some(at) = e.expires_at.into_iter().chain(decided).min() {
         due.push((at, AgendaItem::DeleteIke));
     }
-    child_deletions(&mut due, e, record, runtime);
+    child_deletions(&mut due, e, record);
     if e.replaced_by.is_none() {
         let connection = policy.connection(&record.connection);
         if !runtime.commands.waiting.is_empty() {
@@ -223,28 +224,17 @@ fn child_deletions<P>(
     due: &mut Vec<(UnixMillis, AgendaItem)>,
     e: &Established,
     record: &Record<P>,
-    runtime: &SaRuntime,
 ) {
     let deleting = record.outbound.deleting();
-    let there = || (e.children.iter()).filter(|c| !deleting.contains(&c.spi_in));
-    let replaced: Vec<u32> = there()
-        .filter(|c| c.state == ChildState::Replaced)
-        .map(|c| c.spi_in)
-        .collect();
-    if !replaced.is_empty() {
-        due.push((
-            runtime.pacing.overlaps_until,
-            AgendaItem::DeleteChildren(replaced),
-        ));
-    }
-    // Child SAs that end together, as per-CPU SAs do, share a Delete.
-    let mut ending: BTreeMap<UnixMillis, Vec<u32>> = BTreeMap::new();
-    let ends = there().filter_map(|c| Some((c.end()?.delete_at()?, c.spi_in)));
-    let owed = (e.owed_deletes.iter()).filter(|spi| !deleting.contains(spi));
-    for (at, spi_in) in ends.chain(owed.map(|spi| (UnixMillis(0), *spi))) {
-        ending.entry(at).or_default().push(spi_in);
-    }
-    due.extend((ending.into_iter()).map(|(at, spis)| (at, AgendaItem::DeleteChildren(spis))));
+    let there = e.children.iter().filter(|c| !deleting.contains(&c.spi_in));
+    let ends = there.filter_map(|child| {
+        let at_end = child.end().and_then(Deadline::delete_at);
+        let replaced = replacement::deletion_time(e, child);
+        Some((at_end.into_iter().chain(replaced).min()?, child.spi_in))
+    });
+    let owed = e.owed_deletes.iter().filter(|spi| !deleting.contains(spi));
+    let ends = ends.chain(owed.map(|spi| (UnixMillis(0), *spi)));
+    due.extend(ends.map(|(at, spi_in)| (at, AgendaItem::DeleteChild(spi_in))));
 }
 
 /// Adds the actions that replace or renew the IKE SA.
@@ -325,7 +315,9 @@ pub(super) fn next_timeout(
             let esp = runtime.roaming.as_ref().and_then(|r| r.follow_at());
             let contest = runtime.retirement.contest.map(|contest| contest.next_at);
             let childless = super::childless::deletion_time(e, record.outbound.tasks());
+            let promotion = replacement::promotions(e, runtime).map(|(at, _)| at).min();
             let fixed = earliest([
+                (promotion, Timer::Expire),
                 (sync.map(|repeat| repeat.at), Timer::Retransmit),
                 (runtime.pacing.keepalive_at, Timer::Keepalive),
                 // A rate-limited address update from ESP is pending.
@@ -392,7 +384,7 @@ impl EstablishedContext<'_, '_> {
             }
             match due {
                 AgendaItem::DeleteIke => self.delete_ike(),
-                AgendaItem::DeleteChildren(spis) => self.delete_children(spis),
+                AgendaItem::DeleteChild(_) => self.start_deletions_due_by(now),
                 AgendaItem::RekeyIke => self.start_ike_rekey(),
                 AgendaItem::RequestTicket => self.request_ticket(),
                 AgendaItem::Reauthenticate => self.start_reauthentication(),
@@ -421,6 +413,21 @@ impl EstablishedContext<'_, '_> {
             {
                 return; // nothing came of it yet
             }
+        }
+    }
+
+    /// Sends one Delete for all Child SAs whose deletion is due by `time`, as far as pending
+    /// requests allow.
+    pub(super) fn start_deletions_due_by(&mut self, time: UnixMillis) {
+        let record = &self.record;
+        let agenda = agenda(&record.phase, record, self.runtime, self.env.policy);
+        let due = agenda.into_iter().filter_map(|item| match item {
+            (at, AgendaItem::DeleteChild(spi_in)) if at <= time => Some(spi_in),
+            _ => None,
+        });
+        let spis: Vec<u32> = due.collect();
+        if !spis.is_empty() && !self.runtime.message_ids.uncertain {
+            self.delete_children(spis);
         }
     }
 

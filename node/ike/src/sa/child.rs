@@ -95,6 +95,7 @@ impl<'e> EstablishedContext<'_, 'e> {
             .iter()
             .any(|p| matches!(p, Payload::Sa(s) if s.iter().any(|p| p.protocol == Protocol::IKE)));
         self.note_window_size(payloads);
+        self.delete_predecessor_first(payloads);
         // A peer that rekeys this SA a second time does not have the result of the first rekey.
         let replaced_by = self.record.phase.replaced_by;
         self.answer(ExchangeType::CREATE_CHILD_SA, id, |ctx| {

@@ -2,9 +2,7 @@
 //! §2.8.1, §2.9).
 
 use super::{
-    Failure, Mismatch, SaCommand, SelectorPair,
-    agenda::OVERLAP,
-    aggfrag,
+    Failure, Mismatch, SaCommand, SelectorPair, aggfrag,
     authorization::are_usable,
     child::{ChildOrigin, ChildParams, child_spi},
     context::{EstablishedContext, at_most_one, find_error, only},
@@ -409,7 +407,6 @@ impl EstablishedContext<'_, '_> {
     /// it created.
     pub(super) fn supersede(&mut self, replaced: Option<u32>) {
         let Some(old) = replaced else { return };
-        self.runtime.pacing.overlaps_until = self.env.now + OVERLAP;
         for child in &mut self.established().children {
             if child.spi_in == old {
                 child.state = ChildState::Replaced;

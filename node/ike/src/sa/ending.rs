@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{
     record::{
-        ChildRecord, ChildState, CloseReason, Deadline, PendingRequest, REPLACED_LINGER,
-        RequestKind, RequestScope,
+        ChildRecord, CloseReason, Deadline, PendingRequest, REPLACED_LINGER, RequestKind,
+        RequestScope,
     },
     wire::{Delete, ExchangeType, Payload},
 };
@@ -119,16 +119,6 @@ impl EstablishedContext<'_, '_> {
     /// The deadline of an SA that another has just replaced.
     pub(super) fn lingering(&self, reason: CloseReason) -> Deadline {
         Deadline::after_delete(self.env.now + REPLACED_LINGER, reason)
-    }
-
-    /// Gives the Child SAs that this step has replaced their deadline.
-    pub(super) fn limit_replaced_children(&mut self) {
-        let deadline = self.lingering(CloseReason::Rekeyed);
-        for child in &mut self.record.phase.children {
-            if child.state == ChildState::Replaced {
-                child.deadline.get_or_insert(deadline);
-            }
-        }
     }
 
     /// Applies a `reauth_time` that was configured after the SA had got its lifetime. The peer has

@@ -58,6 +58,7 @@ impl EstablishedContext<'_, '_> {
     pub(super) fn conclude(mut self) -> Step {
         self.continue_contest();
         self.end_if_childless();
+        self.promote_standbys();
         self.limit_replaced_children();
         self.start_next_exchange();
         self.finish()

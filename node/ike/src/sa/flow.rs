@@ -176,7 +176,6 @@ impl EstablishedContext<'_, '_> {
             if is_useless {
                 children[at].state = ChildState::Replaced;
                 children[at].expires_at = Some(until);
-                self.runtime.pacing.overlaps_until = until;
                 self.update_plane(spi_in);
                 if !std::mem::replace(&mut flows.is_reported, true) {
                     self.fail(Failure::Narrowed);

@@ -53,6 +53,7 @@ mod reauthentication;
 mod reauthorization;
 mod redirect;
 mod refused;
+mod replacement;
 mod replay_sync;
 mod request_window;
 mod resumption;

@@ -185,8 +185,8 @@ pub(super) struct CommandQueue {
 pub(super) struct Pacing {
     /// Earliest time for automatic actions, set when the peer asks us to wait.
     pub(super) not_before: Option<UnixMillis>,
-    /// Child SAs that were replaced are not deleted before this: see `agenda::OVERLAP`.
-    pub(super) overlaps_until: UnixMillis,
+    /// The time at which this process took the SA over; zero if it created the SA.
+    pub(super) resumed_at: UnixMillis,
     /// The next time to poll the other IKE SA of a reauthentication.
     pub(super) poll_at: UnixMillis,
     /// Earliest time to act on another INVALID_SPI.
@@ -272,6 +272,7 @@ impl IkeSa {
         sa.runtime.message_ids.uncertain = false;
         sa.runtime.message_ids.ahead = 0;
         sa.runtime.message_ids.synced = true; // it has no predecessor that could know more
+        sa.runtime.pacing.resumed_at = UnixMillis(0);
         sa
     }
 
@@ -308,7 +309,7 @@ impl IkeSa {
             commands: Sparse::default(),
             pacing: Pacing {
                 not_before: None,
-                overlaps_until: now,
+                resumed_at: now,
                 poll_at: now,
                 next_hint: now,
                 keepalive_at: record.path.wants_keepalives().then_some(now),

@@ -27,6 +27,7 @@ mod qcd;
 mod reauthentication;
 mod redirect;
 mod renewal;
+mod replacement;
 mod replay_sync;
 mod restraint;
 mod resumption;

@@ -1,0 +1,103 @@
+//! The time in which a Child SA and its replacement both exist (RFC 7296 §2.8).
+//!
+//! The end that rekeys deletes the old SA. Neither half of that may take for ever:
+//!
+//! - After our rekey, the old SA is deleted [`OVERLAP`] after it was replaced.
+//! - After the peer's rekey, the new SA sends after [`GIVES_WAY`], also if no Delete has come. The
+//!   old SA is then deleted at the deadline that every replaced SA has. An earlier Delete could
+//!   reach a peer that still waits for our response, and would end its tunnel (invariant 10).
+
+use super::{
+    agenda::OVERLAP,
+    context::{EstablishedContext, find_notify},
+    runtime::SaRuntime,
+};
+use crate::{
+    record::{ChildRecord, ChildState, CloseReason, Established, GIVES_WAY, REPLACED_LINGER},
+    wire::{NotifyType, Payload},
+};
+use evergate_model::UnixMillis;
+
+/// The time at which we delete a Child SA that we have replaced. `None` for any other, and for one
+/// that the peer should delete.
+pub(super) fn deletion_time(e: &Established, old: &ChildRecord) -> Option<UnixMillis> {
+    if old.state != ChildState::Replaced {
+        return None;
+    }
+    // Our new SA forgets its predecessor unless it has lost a collision, and so was never used.
+    if old.initiated && old.replaces.is_some() {
+        return Some(old.created);
+    }
+    let is_of_peer = |new: &ChildRecord| new.replaces == Some(old.spi_in) && !new.initiated;
+    if e.children.iter().any(is_of_peer) {
+        return None;
+    }
+    // The deadline is the committed record of the moment at which the SA was replaced.
+    let lingers = old.deadline.filter(|d| d.reason == CloseReason::Rekeyed)?;
+    let early = UnixMillis(0) + (REPLACED_LINGER - OVERLAP);
+    Some(UnixMillis(lingers.delete_at()?.0.saturating_sub(early.0)))
+}
+
+/// The Child SAs of the peer's rekeys that do not send yet, each with the time at which it starts.
+pub(super) fn promotions<'e>(
+    e: &'e Established,
+    runtime: &SaRuntime,
+) -> impl Iterator<Item = (UnixMillis, &'e ChildRecord)> + use<'e> {
+    // The predecessor of this process may have died before it sent the response.
+    let resumed = runtime.pacing.resumed_at;
+    let waits = |child: &&ChildRecord| child.state == ChildState::Standby;
+    let waiting = e.children.iter().filter(waits);
+    let replacing = waiting.filter(|child| child.replaces.is_some());
+    replacing.map(move |child| (child.created.max(resumed) + GIVES_WAY, child))
+}
+
+impl EstablishedContext<'_, '_> {
+    /// Sends on each Child SA of the peer's rekeys whose predecessor the peer has not deleted in
+    /// time. The peer may have dropped the predecessor without a Delete.
+    pub(super) fn promote_standbys(&mut self) {
+        let due: Vec<_> = promotions(&self.record.phase, self.runtime)
+            .filter(|(at, _)| *at <= self.env.now)
+            .filter_map(|(_, new)| Some((new.spi_in, new.replaces?)))
+            .collect();
+        for (new, old) in due {
+            // The new SA comes first, so that there is always one to send on.
+            self.set_state(new, ChildState::Live);
+            self.set_state(old, ChildState::Replaced);
+            self.commit();
+        }
+    }
+
+    fn set_state(&mut self, spi_in: u32, state: ChildState) {
+        let mut children = self.record.phase.children.iter_mut();
+        if let Some(child) = children.find(|child| child.spi_in == spi_in) {
+            child.state = state;
+            self.update_plane(spi_in);
+        }
+    }
+
+    /// Gives a deadline to the Child SAs that will never send: those that are replaced, and those
+    /// of the peer that have lost a collision.
+    pub(super) fn limit_replaced_children(&mut self) {
+        let deadline = self.lingering(CloseReason::Rekeyed);
+        for child in &mut self.record.phase.children {
+            let has_lost = child.state == ChildState::Standby && child.replaces.is_none();
+            if child.state == ChildState::Replaced || has_lost {
+                child.deadline.get_or_insert(deadline);
+            }
+        }
+    }
+
+    /// If this request rekeys a Child SA whose predecessor still waits for our Delete, sends the
+    /// Delete now, ahead of the response. strongSwan 6.1 otherwise drops the SA in the middle
+    /// without a Delete (`findings/strongswan-drops-a-child-sa-between-two-rekeys.sh`).
+    pub(super) fn delete_predecessor_first(&mut self, request: &[Payload]) {
+        let Some(rekey) = find_notify(request, NotifyType::REKEY_SA) else {
+            return;
+        };
+        let is_named = |child: &&ChildRecord| rekey.spi == child.spi_out.to_be_bytes();
+        let rekeyed = self.record.phase.children.iter().find(is_named);
+        if let Some(ours) = rekeyed.filter(|child| child.initiated) {
+            self.start_deletions_due_by(ours.created + OVERLAP);
+        }
+    }
+}
