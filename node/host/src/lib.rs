@@ -60,6 +60,7 @@ pub use leftovers::remove_leftovers;
 pub use local::{
     HostLink, device_with, host_addresses, host_links, host_networks, local_address_within,
 };
+pub use nftables::remove_lasting_tables;
 pub use reception::Reception;
 pub use reverse_path::loosen_filters;
 pub use route_lookup::RouteLookup;

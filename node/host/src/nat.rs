@@ -16,7 +16,7 @@
 
 use crate::{
     HostError,
-    nftables::{Expression, LastingTable, NftFamily, Transaction},
+    nftables::{Expression, LastingTable, NftFamily, TablePurpose, Transaction},
     refused,
 };
 use std::net::{IpAddr, SocketAddr};
@@ -44,7 +44,7 @@ pub struct Forwarding {
 }
 
 /// The translation table, in the network namespace of the thread that first sets it. The table
-/// outlives a killed process, whose kernel may still send, and is removed on drop.
+/// outlives a killed process, whose kernel may still send, and this value.
 pub struct Nat {
     table: LastingTable,
     /// What the table forwards; `None` if that is unknown.
@@ -55,7 +55,7 @@ impl Nat {
     /// Describes the translation of the member with this tunnel device. Changes nothing yet.
     pub fn new(tun: &str) -> Self {
         Self {
-            table: LastingTable::new("nat", tun),
+            table: LastingTable::new(TablePurpose::Nat, tun),
             installed: None,
         }
     }
@@ -147,9 +147,6 @@ mod tests {
             nat.set(&both).unwrap();
             assert!(is_there());
             nat.set(&[]).unwrap();
-            assert!(!is_there());
-            nat.set(&both).unwrap();
-            drop(nat);
             assert!(!is_there());
         });
     }

@@ -9,9 +9,10 @@ mod tables;
 
 pub use expression::{Base, Expression, PortRange};
 pub(crate) use expression::{FAMILIES, within};
-pub(crate) use lasting_table::LastingTable;
 #[cfg(test)]
 pub(crate) use lasting_table::has_table;
+pub use lasting_table::remove_lasting_tables;
+pub(crate) use lasting_table::{LastingTable, TablePurpose};
 
 use crate::rtnl;
 use expression::encode;

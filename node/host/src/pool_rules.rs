@@ -4,7 +4,7 @@
 use crate::{
     HostError,
     leak_filter::{ADDRESS_OFFSETS, octets, ranges},
-    nftables::{Base, Expression, LastingTable, NftFamily, NftKeyType, Transaction},
+    nftables::{Base, Expression, LastingTable, NftFamily, NftKeyType, TablePurpose, Transaction},
     refused,
 };
 use evergate_model::prefix::PrefixMap;
@@ -45,7 +45,7 @@ impl PoolTreatment {
 }
 
 /// The table, in the network namespace of the thread that first sets it. The table outlives a
-/// killed process, whose kernel may still forward, and is removed on drop.
+/// killed process, whose kernel may still forward, and this value.
 pub struct PoolRules {
     table: LastingTable,
     tun: String,
@@ -57,7 +57,7 @@ impl PoolRules {
     /// Describes the rules of the member with this tunnel device. Changes nothing yet.
     pub fn new(tun: &str) -> Self {
         Self {
-            table: LastingTable::new("pools", tun),
+            table: LastingTable::new(TablePurpose::Pools, tun),
             tun: tun.to_owned(),
             installed: None,
         }
@@ -211,9 +211,6 @@ mod tests {
             rules.set(&wanted).unwrap();
             assert!(is_there());
             rules.set(&PoolTreatment::default()).unwrap();
-            assert!(!is_there());
-            rules.set(&wanted).unwrap();
-            drop(rules);
             assert!(!is_there());
         });
     }

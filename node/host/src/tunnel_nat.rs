@@ -8,7 +8,9 @@
 use crate::{
     HostError,
     masquerade::sparing_ipsec,
-    nftables::{Expression as E, LastingTable, NftFamily::Inet, PortRange, Transaction},
+    nftables::{
+        Expression as E, LastingTable, NftFamily::Inet, PortRange, TablePurpose, Transaction,
+    },
     refused,
 };
 use ipnet::IpNet;
@@ -46,7 +48,7 @@ pub struct TunnelTranslation {
 }
 
 /// The table, in the network namespace of the thread that first sets it. The table outlives a
-/// killed process, whose kernel may still forward, and is removed on drop.
+/// killed process, whose kernel may still forward, and this value.
 pub struct TunnelNat {
     table: LastingTable,
     /// What the table translates; `None` if that is unknown.
@@ -57,7 +59,7 @@ impl TunnelNat {
     /// Describes the table of the member with this tunnel device. Changes nothing yet.
     pub fn new(tun: &str) -> Self {
         Self {
-            table: LastingTable::new("tunnelnat", tun),
+            table: LastingTable::new(TablePurpose::TunnelNat, tun),
             installed: None,
         }
     }

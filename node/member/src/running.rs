@@ -1,6 +1,7 @@
 //! A running member: its components and its shutdown.
 
 use crate::{
+    access::Enforcement,
     cluster::{Coordinator, MemberContext},
     credentials::MemberAuthenticator,
     gateways::Gateways,
@@ -11,7 +12,7 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_cluster::Replica;
-use evergate_host::drift::DriftTracker;
+use evergate_host::{drift::DriftTracker, remove_lasting_tables};
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{task::spawn_blocking, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -50,6 +51,9 @@ pub struct RunningMember {
     pub(crate) hooks: MemberHooks,
     /// Whether protected packets stay blocked after shutdown.
     pub(crate) keep_closed: bool,
+    /// On a machine with nftables: the task for access rules, and the tunnel device after which the
+    /// member's tables are named.
+    pub(crate) filters: Option<(Enforcement, String)>,
 }
 
 // These explicit impls spare the compiler a walk through nearly all types of the program. The
@@ -77,6 +81,7 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
         tasks,
         hooks,
         keep_closed,
+        filters,
     } = member;
     Box::new((
         (name, replica, coordinator, gateways, credentials, radius),
@@ -89,6 +94,7 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
             tasks,
             hooks,
             keep_closed,
+            filters,
         ),
     ))
 };
@@ -137,6 +143,11 @@ impl RunningMember {
         }
         let plane = Arc::clone(plane);
         let _ = spawn_blocking(move || plane.shutdown()).await;
+        if let Some((enforcement, tun)) = &self.filters {
+            let _ = timeout(SHUTDOWN_TIMEOUT, enforcement.end()).await;
+            let tun = tun.clone();
+            let _ = spawn_blocking(move || remove_lasting_tables(&tun)).await;
+        }
         self.replica.close().await;
         log!(Stopped, "stopped; tunnels resume at the next start");
     }

@@ -180,11 +180,9 @@ pub async fn start_on(
     let parts = &context.gateways.parts;
     (parts.plane).restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
     (parts.plane).guard(&GuardSettings::of(config).rules(parts, &[]));
-    if let Some(table) = machine.access_table() {
-        let coverage = own.process.coverage.clone();
-        let (member, drift) = (member.name.clone(), Arc::clone(&context.drift));
-        Enforcer::start(table, member, parts, coverage, drift);
-    }
+    let coverage = own.process.coverage.clone();
+    let enforce = |table| Enforcer::start(table, member.name.clone(), &context, coverage);
+    let enforcement = machine.access_table().map(enforce);
     let settings = config.cluster.as_ref();
     let streams = machine.streams(&context.replica, parts, own.process.edges.clone());
     let over = cluster::serve(
@@ -214,6 +212,7 @@ pub async fn start_on(
         stopping: stop,
         tasks,
         keep_closed: config.dataplane.keep_closed,
+        filters: enforcement.map(|enforcement| (enforcement, config.dataplane.tun.clone())),
     }))
 }
 

@@ -316,7 +316,8 @@ pub trait DataPlane: Send + Sync {
     }
 
     /// Stops and joins all threads. Prefixes set by [`DataPlane::protect`] stay blocked; to avoid
-    /// that, protect an empty set first. Later calls to any method fail or do nothing.
+    /// that, protect an empty set first. Later calls to any method fail or do nothing. Only this
+    /// call removes the plane's nftables filters; dropping the plane does not.
     fn shutdown(&self);
 }
 

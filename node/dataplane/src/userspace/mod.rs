@@ -588,6 +588,13 @@ impl DataPlane for Userspace {
 
     fn shutdown(&self) {
         self.protection.lock().remove_leak_filter();
+        self.stop_threads();
+        self.guard.lock().remove();
+    }
+}
+
+impl Userspace {
+    fn stop_threads(&self) {
         // Sending fails if the pacer has stopped already.
         let _ = self.pacer.send(PacerCommand::Stop);
         if let Err(error) = self.shared.stop.stop() {
@@ -599,13 +606,13 @@ impl DataPlane for Userspace {
                 log!(PlaneThreadFailed, "a thread of the data plane had panicked");
             }
         }
-        self.guard.lock().remove();
     }
 }
 
 impl Drop for Userspace {
+    /// Leaves the filters in place, as a killed process does.
     fn drop(&mut self) {
-        self.shutdown();
+        self.stop_threads();
     }
 }
 

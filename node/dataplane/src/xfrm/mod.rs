@@ -495,21 +495,8 @@ impl DataPlane for Xfrm {
     }
 
     fn shutdown(&self) {
-        let threads: Vec<_> = self.threads.lock().drain(..).collect();
-        if threads.is_empty() {
+        if !self.stop_forwarding() {
             return;
-        }
-        if let Err(error) = self.shared.stop.stop() {
-            log!(PlaneStopFailed, %error, "cannot stop the threads of the data plane");
-            return;
-        }
-        for thread in threads {
-            if thread.join().is_err() {
-                log!(PlaneThreadFailed, "a thread of the data plane had panicked");
-            }
-        }
-        if let Err(error) = self.shared.children().clear() {
-            log!(PlaneStopFailed, %error, "cannot remove XFRM states and policies");
         }
         let mut protection = self.protection.lock();
         protection.remove_leak_filter();
@@ -521,9 +508,33 @@ impl DataPlane for Xfrm {
     }
 }
 
+impl Xfrm {
+    /// Stops the threads, and removes all states and policies. Returns whether this call did so.
+    fn stop_forwarding(&self) -> bool {
+        let threads: Vec<_> = self.threads.lock().drain(..).collect();
+        if threads.is_empty() {
+            return false;
+        }
+        if let Err(error) = self.shared.stop.stop() {
+            log!(PlaneStopFailed, %error, "cannot stop the threads of the data plane");
+            return false;
+        }
+        for thread in threads {
+            if thread.join().is_err() {
+                log!(PlaneThreadFailed, "a thread of the data plane had panicked");
+            }
+        }
+        if let Err(error) = self.shared.children().clear() {
+            log!(PlaneStopFailed, %error, "cannot remove XFRM states and policies");
+        }
+        true
+    }
+}
+
 impl Drop for Xfrm {
+    /// Leaves the filters and the device in place, as a killed process does.
     fn drop(&mut self) {
-        self.shutdown();
+        self.stop_forwarding();
     }
 }
 

@@ -53,6 +53,23 @@ fn a_dead_process_leaves_everything_closed() {
     });
 }
 
+/// A plane is dropped when the thread that has it panics.
+#[test]
+fn a_plane_that_is_dropped_leaves_its_filter() {
+    privileged(|| {
+        let Pair { a, b: _b, .. } = Pair::new();
+        let Gateway { host, plane, .. } = a;
+        host.ip("route add default via 192.0.2.2");
+        drop(plane);
+        host.ip("route flush table 220");
+        let is_refused = host.run(|| {
+            let socket = std::net::UdpSocket::bind("10.1.0.1:0").unwrap();
+            socket.send_to(b"in the clear", "10.2.0.1:9").is_err()
+        });
+        assert!(is_refused);
+    });
+}
+
 #[test]
 fn without_a_child_nothing_leaves() {
     privileged(|| {

@@ -12,7 +12,7 @@ mod tests;
 use crate::{
     HostError,
     leak_filter::octets,
-    nftables::{LastingTable, NftFamily, Transaction},
+    nftables::{LastingTable, NftFamily, TablePurpose, Transaction},
     pool_rules::refill_sets,
     refused,
 };
@@ -68,7 +68,8 @@ pub enum Treatment {
 }
 
 /// The table, in the network namespace of the thread that first sets it. The table outlives a
-/// killed process whose kernel may still forward, and is removed on drop.
+/// killed process whose kernel may still forward. Before Linux 6.9, the table of the user-space
+/// plane ends with this value, which must therefore live as long as packets pass.
 pub struct AccessTable {
     table: LastingTable,
     /// The link type of tunnel devices.
@@ -82,7 +83,7 @@ impl AccessTable {
     /// `in_kernel` says that the kernel's data plane is used, which a killed process leaves at
     /// work.
     pub fn new(tun: &str, in_kernel: bool) -> Self {
-        let mut table = LastingTable::new("access", tun);
+        let mut table = LastingTable::new(TablePurpose::Access, tun);
         if !in_kernel {
             table.prefer_safety();
         }

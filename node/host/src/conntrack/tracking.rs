@@ -1,18 +1,18 @@
 //! Makes the kernel track connections and count their traffic, whatever other rules there are.
 
-use crate::nftables::{Expression, LastingTable, NftFamily::Inet};
+use crate::nftables::{Expression, LastingTable, NftFamily::Inet, TablePurpose};
 use std::{fs, io};
 
 const CHAIN: &str = "track";
 
 /// A table whose rule refers to connection tracking. That is enough to turn tracking on, so no
-/// packet passes the rule. The table is removed on drop.
+/// packet passes the rule.
 pub struct Tracking(LastingTable);
 
 impl Tracking {
     /// Names the table of the member with this tunnel device. Changes nothing yet.
     pub fn new(tun: &str) -> Self {
-        Self(LastingTable::new("flowlog", tun))
+        Self(LastingTable::new(TablePurpose::FlowLog, tun))
     }
 
     /// Turns tracking on.

@@ -12,7 +12,7 @@ mod tests;
 
 use crate::{
     AddressSide, HostError,
-    nftables::{Expression, LastingTable, PortRange},
+    nftables::{Expression, LastingTable, PortRange, TablePurpose},
     refused,
 };
 use evergate_model::GatewayId;
@@ -120,7 +120,7 @@ impl Masquerade {
     /// Describes the table of the member with this tunnel device. Changes nothing yet.
     pub fn new(tun: &str) -> Self {
         Self {
-            table: LastingTable::new("masquerade", tun),
+            table: LastingTable::new(TablePurpose::Masquerade, tun),
             tun: tun.to_owned(),
             settings: None,
             sources: Vec::new(),

@@ -4,8 +4,51 @@ use super::{NftFamily, Nftables, Transaction};
 use crate::leak_filter::ROOM;
 use std::io;
 
+/// What a [`LastingTable`] is for. It is a part of the table's name.
+#[derive(Clone, Copy)]
+pub(crate) enum TablePurpose {
+    Access,
+    FlowLog,
+    Masquerade,
+    Nat,
+    Pools,
+    TunnelNat,
+}
+
+impl TablePurpose {
+    const ALL: [Self; 6] = [
+        Self::Access,
+        Self::FlowLog,
+        Self::Masquerade,
+        Self::Nat,
+        Self::Pools,
+        Self::TunnelNat,
+    ];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Access => "access",
+            Self::FlowLog => "flowlog",
+            Self::Masquerade => "masquerade",
+            Self::Nat => "nat",
+            Self::Pools => "pools",
+            Self::TunnelNat => "tunnelnat",
+        }
+    }
+}
+
+/// Removes the tables for access rules, pools, address translation and the flow log of the member
+/// with this tunnel device. Call it once no packet passes any more, and the values that made the
+/// tables are dropped: until then the kernel may refuse.
+pub fn remove_lasting_tables(tun: &str) {
+    for purpose in TablePurpose::ALL {
+        LastingTable::new(purpose, tun).remove();
+    }
+}
+
 /// A table in the network namespace of the thread that first makes it. The table outlives a killed
-/// process, whose kernel may still forward, and is removed on drop.
+/// process, whose kernel may still forward. It also outlives this value, so that a panic opens no
+/// filter; a clean stop calls [`remove_lasting_tables`].
 pub(crate) struct LastingTable {
     name: String,
     /// The socket that owns the table, once this process has tried to make it.
@@ -16,9 +59,9 @@ pub(crate) struct LastingTable {
 
 impl LastingTable {
     /// Names the table of the member with this tunnel device. Changes nothing yet.
-    pub(crate) fn new(purpose: &str, tun: &str) -> Self {
+    pub(crate) fn new(purpose: TablePurpose, tun: &str) -> Self {
         Self {
-            name: format!("evergate-{purpose}-{tun}"),
+            name: format!("evergate-{}-{tun}", purpose.name()),
             socket: None,
             may_end: false,
         }
@@ -92,14 +135,6 @@ impl LastingTable {
     }
 }
 
-impl Drop for LastingTable {
-    fn drop(&mut self) {
-        if self.socket.is_some() {
-            self.remove();
-        }
-    }
-}
-
 /// Whether the kernel has an inet table of this name.
 #[cfg(test)]
 pub(crate) fn has_table(name: &str) -> bool {
@@ -111,11 +146,29 @@ pub(crate) fn has_table(name: &str) -> bool {
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_table_outlives_a_panic_of_its_owner_and_ends_with_a_clean_stop() {
+        evergate_netns::in_namespace(|| {
+            let owner = std::thread::spawn(|| {
+                let mut tables = TablePurpose::ALL.map(|purpose| LastingTable::new(purpose, "t0"));
+                for table in &mut tables {
+                    table.replace(|_, _| {}).unwrap();
+                }
+                std::panic::resume_unwind(Box::new(()));
+            });
+            assert!(owner.join().is_err());
+            let names = TablePurpose::ALL.map(|purpose| LastingTable::new(purpose, "t0").name);
+            assert!(names.iter().all(|name| has_table(name)));
+            remove_lasting_tables("t0");
+            assert!(!names.iter().any(|name| has_table(name)));
+        });
+    }
+
     /// Before Linux 6.9, every message of the first attempt at a table is refused.
     #[test]
     fn a_transaction_succeeds_after_one_with_thousands_of_errors() {
         evergate_netns::in_namespace(|| {
-            let mut table = LastingTable::new("test", "t0");
+            let mut table = LastingTable::new(TablePurpose::Access, "t0");
             table.replace(|_, _| {}).unwrap();
             let refused = table.change(|all, _| {
                 for _ in 0..2000 {

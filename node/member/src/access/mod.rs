@@ -3,6 +3,7 @@
 
 mod peers;
 
+use crate::{cluster::MemberContext, health::Health};
 use evergate_catalog::log;
 use evergate_gateway::service::ServiceParts;
 use evergate_host::{
@@ -14,10 +15,12 @@ use evergate_model::SaId;
 use evergate_state::{Command, SaKey, State};
 use peers::AccessTracker;
 use std::{
-    sync::{Arc, Weak},
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
     time::Duration,
 };
 use tokio::{sync::watch, task::spawn_blocking, time::timeout};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The longest time between two rounds while there is a table. As for translation, only a question
 /// to the kernel shows that another program has removed the table.
@@ -49,63 +52,111 @@ pub(crate) struct Enforcer {
     tracker: Option<AccessTracker>,
     coverage: watch::Sender<Coverage>,
     drift: Arc<DriftTracker>,
+    health: Health,
+}
+
+/// The task of an [`Enforcer`]. It outlasts the member's other tasks, because gateways are still
+/// served while a member stops.
+#[derive(Default)]
+pub(crate) struct Enforcement {
+    is_over: CancellationToken,
+    task: TaskTracker,
+}
+
+impl Enforcement {
+    /// Ends the task, which lets go of its table. No packet may pass any more.
+    pub(crate) async fn end(&self) {
+        self.is_over.cancel();
+        self.task.close();
+        self.task.wait().await;
+    }
 }
 
 impl Enforcer {
-    /// Installs the rules, and keeps them for as long as `parts` exist: gateways are still served
-    /// while a member stops.
+    /// Installs the rules, and keeps them until [`Enforcement::end`].
     pub(crate) fn start(
         table: AccessTable,
         member: String,
-        parts: &Arc<ServiceParts>,
+        context: &MemberContext,
         coverage: watch::Sender<Coverage>,
-        drift: Arc<DriftTracker>,
-    ) {
+    ) -> Enforcement {
+        let parts = Arc::clone(&context.gateways.parts);
         let applied = parts.process.applied();
         let mut enforcer = Self {
             table,
             member,
             tracker: None,
             coverage,
-            drift,
+            drift: Arc::clone(&context.drift),
+            health: context.health.clone(),
         };
-        match is_needed(parts) {
-            true => enforcer.update(parts),
-            false => enforcer.retire(),
-        }
-        tokio::spawn(enforcer.keep(Arc::downgrade(parts), applied));
+        enforcer.round(&parts);
+        let enforcement = Enforcement::default();
+        let is_over = enforcement.is_over.clone();
+        enforcement
+            .task
+            .spawn(enforcer.keep(parts, applied, is_over));
+        enforcement
     }
 
-    async fn keep(mut self, parts: Weak<ServiceParts>, mut applied: watch::Receiver<u64>) {
+    async fn keep(
+        mut self,
+        parts: Arc<ServiceParts>,
+        mut applied: watch::Receiver<u64>,
+        is_over: CancellationToken,
+    ) {
         applied.mark_changed();
         let mut pause = Duration::ZERO;
         loop {
-            let woken = match self.tracker.is_some() {
-                true => timeout(pause, applied.changed()).await.unwrap_or(Ok(())),
-                false => applied.changed().await,
+            let has_table = self.tracker.is_some();
+            let woken = is_over.run_until_cancelled(async {
+                match has_table {
+                    true => timeout(pause, applied.changed()).await.unwrap_or(Ok(())),
+                    false => applied.changed().await,
+                }
+            });
+            let Some(Ok(())) = woken.await else {
+                break;
             };
-            let (Ok(()), Some(parts)) = (woken, parts.upgrade()) else {
-                return;
-            };
-            let is_needed = is_needed(&parts);
-            if !is_needed && self.tracker.is_none() {
+            if !has_table && !is_needed(&parts) {
                 continue;
             }
+            let parts = Arc::clone(&parts);
             let round = spawn_blocking(move || {
-                match is_needed {
-                    true => self.update(&parts),
-                    false => self.retire(),
-                }
-                let until = self.tracker.as_ref().and_then(|tracker| tracker.until);
-                let left = until.map(|until| until.since(parts.local.clock.now()));
-                (self, left.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL))
+                let pause = self.round(&parts);
+                (self, pause)
             });
             // This fails only while the runtime shuts down.
-            let Ok(done) = round.await else {
+            let Ok((enforcer, next)) = round.await else {
                 return;
             };
-            (self, pause) = done;
+            self = enforcer;
+            let Some(next) = next else {
+                break;
+            };
+            pause = next;
         }
+        is_over.cancelled().await;
+    }
+
+    /// Brings the table in line with the state, and returns the time until the next round. After a
+    /// panic there is none: the table stays as it is, and the member stops serving, since nothing
+    /// would take a right away any more.
+    fn round(&mut self, parts: &ServiceParts) -> Option<Duration> {
+        let round = catch_unwind(AssertUnwindSafe(|| {
+            match is_needed(parts) {
+                true => self.update(parts),
+                false => self.retire(),
+            }
+            let until = self.tracker.as_ref().and_then(|tracker| tracker.until);
+            let left = until.map(|until| until.since(parts.local.clock.now()));
+            left.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL)
+        }));
+        if round.is_err() {
+            self.coverage.send_modify(|so_far| so_far.has_failed = true);
+            self.health.fail(&"the access rules cannot be enforced");
+        }
+        round.ok()
     }
 
     fn retire(&mut self) {
