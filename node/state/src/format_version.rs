@@ -10,24 +10,30 @@
 //!
 //! # How to change the format
 //!
-//! Increment [`FormatVersion::LATEST`], and tie every addition to the new version:
+//! Increment [`FormatVersion::LATEST`], and tie every addition to the new version. The
+//! compiler asks for the version of each new command (in `commands`), and of each new field or
+//! value of the policy (in `policy`):
 //! - a command is a new variant at the end of [`Command`](crate::Command), and
 //!   [`Command::format_version`](crate::Command::format_version) returns the version that
 //!   introduced it;
 //! - a state field goes into a struct for that version, which follows the earlier versions' data in
 //!   the snapshot and is written from that version on;
 //! - a policy field has `#[serde(default, skip_serializing_if = …)]`, because the policy names its
-//!   fields (see the module `document`), and [`FormatVersion::needed_by`] lists it;
+//!   fields (see the module `document`);
 //! - any other change must keep the old form beside the new one, and be able to write both. That
 //!   includes what apply does with an existing command.
 //!
 //! `cluster-tests/frozen` has the entries, snapshots and state directories of each release.
 
+mod commands;
+mod policy;
+
 use crate::{
-    command::{Command, Outcome, Refusal},
+    command::{Outcome, Refusal},
     state::State,
 };
 use evergate_ike::policy::Policy;
+use policy::Versioned;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -44,52 +50,9 @@ impl FormatVersion {
     pub const LATEST: Self = Self::SECOND;
 
     /// The version that a policy needs and a setting that needs it, unless the first version will
-    /// do. Every policy field of a later version is listed here.
+    /// do.
     pub fn needed_by(policy: &Policy) -> Option<(Self, String)> {
-        let mut settings = Vec::new();
-        for connection in &policy.connections {
-            for child in &connection.children {
-                let key = |key: &str| {
-                    let (connection, child) = (&connection.name, &child.name);
-                    format!("connections.{connection}.children.{child}.{key}")
-                };
-                if !child.nat.snat.is_empty() {
-                    settings.push((Self::SECOND, key("snat")));
-                }
-                if !child.nat.netmap.is_empty() {
-                    settings.push((Self::SECOND, key("netmap")));
-                }
-            }
-        }
-        for gateway in policy.gateways.iter().filter(|g| g.hook.is_some()) {
-            settings.push((Self::SECOND, format!("gateways.{}.hook", gateway.name)));
-        }
-        for gateway in policy.gateways.iter().filter(|g| g.shared) {
-            settings.push((Self::SECOND, format!("gateways.{}.shared", gateway.name)));
-        }
-        for connection in policy.connections.iter() {
-            let keys = [
-                ("access_rules", connection.access_rules),
-                ("route_all", connection.route_all),
-            ];
-            for (key, _) in keys.into_iter().filter(|(_, is_set)| *is_set) {
-                settings.push((
-                    Self::SECOND,
-                    format!("connections.{}.{key}", connection.name),
-                ));
-            }
-        }
-        let access = &policy.access;
-        let tables = [
-            ("access", !access.rules.is_empty()),
-            ("quotas", !access.quotas.is_empty()),
-            ("portal", access.portal.is_some()),
-            ("oidc", !access.providers.is_empty()),
-        ];
-        for (table, _) in tables.into_iter().filter(|(_, is_set)| *is_set) {
-            settings.push((Self::SECOND, table.to_owned()));
-        }
-        settings.into_iter().max()
+        policy.needs()
     }
 }
 
@@ -102,23 +65,6 @@ impl Default for FormatVersion {
 impl fmt::Display for FormatVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "version {}", self.0)
-    }
-}
-
-impl Command {
-    /// The format version that introduced this command, or the settings of its policy.
-    pub fn format_version(&self) -> FormatVersion {
-        match self {
-            Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => {
-                FormatVersion::needed_by(policy).map_or(FormatVersion::FIRST, |(needed, _)| needed)
-            }
-            Self::MoveSas(_)
-            | Self::OrderConsole(_)
-            | Self::OrderPeople(..)
-            | Self::OrderRecords(_)
-            | Self::SetSignInEndpoints(_) => FormatVersion::SECOND,
-            _ => FormatVersion::FIRST,
-        }
     }
 }
 

@@ -437,3 +437,26 @@ fn each_command_is_in_a_history() {
     seen.dedup();
     assert_eq!(seen, (0..61).collect::<Vec<_>>());
 }
+
+#[test]
+fn a_later_setting_is_named_with_its_version() {
+    let mut policy = Policy {
+        connections: vec![samples::connection()],
+        ..Policy::default()
+    };
+    assert_eq!(FormatVersion::needed_by(&policy), None);
+    let needs = |policy: &Policy, key: &str| {
+        let needed = FormatVersion::needed_by(policy);
+        assert_eq!(needed, Some((FormatVersion::SECOND, key.to_owned())));
+    };
+    let connection = &mut policy.connections[0];
+    connection.name = "office".into();
+    connection.children = vec![samples::child_config()];
+    let child = &mut connection.children[0];
+    child.name = "lan".into();
+    let network = "10.1.0.0/16".parse().unwrap();
+    child.nat.netmap.insert(network, network);
+    needs(&policy, "connections.office.children.lan.netmap");
+    policy.connections[0].route_all = true;
+    needs(&policy, "connections.office.route_all");
+}

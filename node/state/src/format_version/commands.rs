@@ -1,0 +1,116 @@
+//! The format version of each command. No `match` here has a wildcard, so a new command does not
+//! compile until it has a version.
+#![deny(clippy::wildcard_enum_match_arm)]
+
+use super::{FormatVersion, policy::Versioned};
+use crate::{AcmeStep, Command, ConsoleOrder, PeopleOrder, RecordOrder};
+
+impl Command {
+    /// The format version that introduced this command, or the settings in it.
+    pub fn format_version(&self) -> FormatVersion {
+        match self {
+            Self::RegisterMember { .. }
+            | Self::RemoveMember { .. }
+            | Self::SetDraining { .. }
+            | Self::Evacuate { .. }
+            | Self::AssignGateway { .. }
+            | Self::ReleaseGateway { .. }
+            | Self::PutSas { .. }
+            | Self::Counters { .. }
+            | Self::ReportReplayEdges { .. }
+            | Self::ReportUsage { .. }
+            | Self::RemoveSas { .. }
+            | Self::ExtendReservations { .. }
+            | Self::LeaseAddresses { .. }
+            | Self::RotateSecret { .. }
+            | Self::ReportIkeUsage { .. }
+            | Self::DescribePlane { .. }
+            | Self::AssignInTerm { .. }
+            | Self::AnnounceFormatVersion { .. }
+            | Self::RaiseFormatVersion { .. }
+            | Self::ReportLoad { .. }
+            | Self::AnnounceKeys { .. }
+            | Self::Invite { .. }
+            | Self::Admit { .. }
+            | Self::Enrol { .. }
+            | Self::EndEnrolment { .. }
+            | Self::Dismiss { .. }
+            | Self::PlaceMember { .. }
+            | Self::UpdateSessions { .. }
+            | Self::OrderSessions { .. }
+            | Self::ReportSilentServers { .. }
+            | Self::ReportAddresses { .. }
+            | Self::DeclareLeaseTerms { .. }
+            | Self::ReportEvents { .. }
+            | Self::SetAlerts { .. }
+            | Self::Audit { .. }
+            | Self::AddApiToken { .. }
+            | Self::RevokeApiToken { .. }
+            | Self::RevokeApiCertificates { .. }
+            | Self::LiftBar { .. }
+            | Self::SuspendUser { .. }
+            | Self::AttemptLogin { .. }
+            | Self::RefundLogin { .. }
+            | Self::AdvanceHalfOpen { .. }
+            | Self::ForgetLoginFailures { .. }
+            | Self::Terminate { .. }
+            | Self::AcceptLogin { .. }
+            | Self::AnnounceNas { .. }
+            | Self::UpdateDhcpLease { .. }
+            | Self::ConfirmPolicy { .. }
+            | Self::RevertPolicy { .. }
+            | Self::ClaimToken { .. }
+            | Self::RenewCertificate { .. } => FormatVersion::FIRST,
+            Self::MoveSas { .. } | Self::SetSignInEndpoints { .. } => FormatVersion::SECOND,
+            Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
+            Self::SetUser { user, .. } => user.version(),
+            Self::AdvanceOrder(_, step) => of_acme(step),
+            Self::OrderConsole(order) => of_console(order),
+            Self::OrderPeople(_, order) => of_people(order),
+            Self::OrderRecords(order) => of_records(order),
+        }
+    }
+}
+
+fn of_acme(step: &AcmeStep) -> FormatVersion {
+    match step {
+        AcmeStep::Begin { .. }
+        | AcmeStep::Registered { .. }
+        | AcmeStep::Placed { .. }
+        | AcmeStep::Challenges { .. }
+        | AcmeStep::Listening
+        | AcmeStep::Issued { .. }
+        | AcmeStep::Failed { .. } => FormatVersion::FIRST,
+    }
+}
+
+fn of_console(order: &ConsoleOrder) -> FormatVersion {
+    match order {
+        ConsoleOrder::Add { .. }
+        | ConsoleOrder::End { .. }
+        | ConsoleOrder::Revoke { .. }
+        | ConsoleOrder::AddOnce { .. } => FormatVersion::SECOND,
+    }
+}
+
+fn of_people(order: &PeopleOrder) -> FormatVersion {
+    match order {
+        PeopleOrder::Invite { .. }
+        | PeopleOrder::SignIn { .. }
+        | PeopleOrder::SignOut { .. }
+        | PeopleOrder::EndSignIn { .. }
+        | PeopleOrder::Confirm { .. }
+        | PeopleOrder::Link { .. }
+        | PeopleOrder::AddDevice { .. }
+        | PeopleOrder::RemoveDevice { .. }
+        | PeopleOrder::CountWrongCode => FormatVersion::SECOND,
+    }
+}
+
+fn of_records(order: &RecordOrder) -> FormatVersion {
+    match order {
+        RecordOrder::SetExpiry { .. }
+        | RecordOrder::AddVolumes { .. }
+        | RecordOrder::SetCalendarOffset { .. } => FormatVersion::SECOND,
+    }
+}
