@@ -14,7 +14,7 @@ use evergate_model::SaId;
 use std::{
     net::SocketAddr,
     sync::OnceLock,
-    time::{Duration, Instant},
+    time::{Instant, SystemTime, UNIX_EPOCH},
 };
 use tracing::{Span, field, info_span};
 
@@ -27,20 +27,30 @@ pub const KEY: &str = "trace.key";
 /// The field that marks the root of a trace.
 pub const ROOT: &str = "trace.root";
 
-/// The field with the microseconds by which a span began before it was created.
-pub const BEGAN_AGO: &str = "trace.began_ago";
+/// The field with the start of a span that began before it was created, from [`unix_nanos`].
+pub const BEGAN_AT: &str = "trace.began_at";
 
-/// The field with the microseconds by which a span ended before it was dropped.
-pub const ENDED_AGO: &str = "trace.ended_ago";
+/// The field with the end of a span that ended before it was dropped, from [`unix_nanos`].
+pub const ENDED_AT: &str = "trace.ended_at";
 
 evergate_catalog::limits! {
     /// Spans of a handshake. An unauthenticated peer can send any number of messages.
     const MAX_PHASES: u8 = 64;
 }
 
-/// A duration as the value of [`BEGAN_AGO`] or [`ENDED_AGO`].
-pub fn micros(duration: Duration) -> i64 {
-    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
+/// A past moment in nanoseconds of Unix time, as the value of [`BEGAN_AT`] or [`ENDED_AT`].
+///
+/// A thread can lose its CPU between the readings of two clocks, which would shift a phase past the
+/// next one. The closest of three pairs of readings is therefore used.
+pub fn unix_nanos(moment: Instant) -> i64 {
+    let read = |_| {
+        let before = Instant::now();
+        let wall = SystemTime::now();
+        (before.elapsed(), wall - before.duration_since(moment))
+    };
+    let closest = (0..3).map(read).min();
+    let since = closest.and_then(|(_, wall)| wall.duration_since(UNIX_EPOCH).ok());
+    i64::try_from(since.unwrap_or_default().as_nanos()).unwrap_or(i64::MAX)
 }
 
 /// Decides which handshakes are traced: none, until a rate is set.
@@ -65,14 +75,14 @@ impl HandshakeSampler {
             return HandshakeTrace::default();
         };
         let key = format!("ike/{sa}");
-        let ago = began.elapsed();
+        let began_at = unix_nanos(began);
         let root = info_span!(
             target: TARGET,
             parent: None,
             "handshake",
             { KEY } = key.as_str(),
             { ROOT } = true,
-            { BEGAN_AGO } = micros(ago),
+            { BEGAN_AT } = began_at,
             otel.kind = if role == Role::Initiator { "client" } else { "server" },
             otel.status_description = field::Empty,
             sa = %sa,
@@ -87,7 +97,7 @@ impl HandshakeSampler {
             "receive"
         };
         HandshakeTrace(Some(Box::new(Spans {
-            phase: phase_span(&key, first, ago),
+            phase: phase_span(&key, first, Some(began_at)),
             root,
             key,
             phases: 1,
@@ -98,14 +108,14 @@ impl HandshakeSampler {
     }
 }
 
-fn phase_span(key: &str, name: &'static str, ago: Duration) -> Span {
+fn phase_span(key: &str, name: &'static str, began_at: Option<i64>) -> Span {
     info_span!(
         target: TARGET,
         parent: None,
         "phase",
         otel.name = name,
         { KEY } = key,
-        { BEGAN_AGO } = micros(ago),
+        { BEGAN_AT } = began_at,
     )
 }
 
@@ -140,7 +150,7 @@ impl HandshakeTrace {
         if let Some(spans) = self.0.as_mut().filter(|spans| spans.phases < MAX_PHASES) {
             spans.phases += 1;
             spans.phase = Span::none();
-            spans.phase = phase_span(&spans.key, name, Duration::ZERO);
+            spans.phase = phase_span(&spans.key, name, None);
         }
     }
 

@@ -5,7 +5,7 @@
 //! the member that ended the old epoch: the leader in a takeover, the old owner in a handover.
 
 use evergate_cluster::raft::Cluster;
-use evergate_gateway::events::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT, TARGET, micros};
+use evergate_gateway::events::trace::{BEGAN_AT, ENDED_AT, KEY, ROOT, TARGET, unix_nanos};
 use evergate_model::GatewayId;
 use evergate_store::{Histogram, Latencies};
 use evergate_sync::Mutex;
@@ -144,15 +144,14 @@ impl Timeline {
         self.note(of, TimelineEntry::Phase(phase, took.clone()));
         // A sole member takes its gateways as it registers, so their traces would have no root.
         if !self.cluster.is_alone() {
-            let now = Instant::now();
             drop(info_span!(
                 target: TARGET,
                 parent: None,
                 "phase",
                 otel.name = phase.label(),
                 { KEY } = self.key(of),
-                { BEGAN_AGO } = micros(now.duration_since(took.start)),
-                { ENDED_AGO } = micros(now.duration_since(took.end)),
+                { BEGAN_AT } = unix_nanos(took.start),
+                { ENDED_AT } = unix_nanos(took.end),
             ));
         }
     }
@@ -173,7 +172,7 @@ impl Timeline {
             otel.name = name,
             { KEY } = self.key(of),
             { ROOT } = true,
-            { BEGAN_AGO } = micros(began.elapsed()),
+            { BEGAN_AT } = unix_nanos(began),
             gateway,
             epoch = i64::from(of.1),
             from,

@@ -1,7 +1,7 @@
 //! Links spans into traces by their keys, as [`evergate_gateway::events::trace`] describes.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use evergate_gateway::events::trace::{BEGAN_AGO, ENDED_AGO, KEY, ROOT};
+use evergate_gateway::events::trace::{BEGAN_AT, ENDED_AT, KEY, ROOT};
 use opentelemetry::{
     KeyValue, Value,
     trace::{SpanContext, SpanId, TraceFlags, TraceId, TraceState},
@@ -13,8 +13,9 @@ use std::time::{Duration, SystemTime};
 /// values are removed.
 pub(super) fn link(span: &mut SpanData) {
     let fields = &mut span.attributes;
-    span.start_time = earlier(span.start_time, take(fields, BEGAN_AGO));
-    span.end_time = earlier(span.end_time, take(fields, ENDED_AGO)).max(span.start_time);
+    span.start_time = time(take(fields, BEGAN_AT)).unwrap_or(span.start_time);
+    let ended = time(take(fields, ENDED_AT)).unwrap_or(span.end_time);
+    span.end_time = ended.max(span.start_time);
     let is_root = take(fields, ROOT).is_some();
     let Some(key) = take(fields, KEY) else { return };
     let (trace, root) = ids(&key.as_str());
@@ -40,12 +41,11 @@ fn take(fields: &mut Vec<KeyValue>, name: &str) -> Option<Value> {
     Some(fields.remove(at).value)
 }
 
-fn earlier(time: SystemTime, micros: Option<Value>) -> SystemTime {
-    let Some(Value::I64(micros)) = micros else {
-        return time;
+fn time(unix_nanos: Option<Value>) -> Option<SystemTime> {
+    let Value::I64(nanos) = unix_nanos? else {
+        return None;
     };
-    let ago = Duration::from_micros(micros.unsigned_abs());
-    time.checked_sub(ago).unwrap_or(time)
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_nanos(nanos.unsigned_abs()))
 }
 
 #[cfg(test)]
