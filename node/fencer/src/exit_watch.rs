@@ -199,19 +199,19 @@ mod tests {
 
     /// The other process of the next test.
     #[test]
+    #[ignore = "is the child process of another test"]
     fn holder() {
-        if std::env::var_os(HOLDS).is_some() {
-            let file = io::stdin().as_fd().try_clone_to_owned().unwrap();
-            ExitWatch::open(file).unwrap().hold();
-            thread::sleep(Duration::from_secs(60));
-        }
+        assert!(std::env::var_os(HOLDS).is_some(), "no test has started it");
+        let file = io::stdin().as_fd().try_clone_to_owned().unwrap();
+        ExitWatch::open(file).unwrap().hold();
+        thread::sleep(Duration::from_secs(60));
     }
 
     #[test]
     fn a_kill_fires_the_exit_watch() {
         let exit_watch = ExitWatch::new().unwrap();
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "exit_watch::tests::holder"])
+            .args(["--exact", "exit_watch::tests::holder", "--ignored"])
             .env(HOLDS, "")
             .stdin(exit_watch.as_fd().try_clone_to_owned().unwrap())
             .stdout(Stdio::null())

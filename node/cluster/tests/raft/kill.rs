@@ -67,8 +67,9 @@ fn record(id: u64) -> Arc<Record> {
 /// The child process: appends from several tasks and prints each acknowledged SA until it is
 /// killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "is the child process of other tests"]
 async fn child_appends() {
-    let Ok(dir) = std::env::var(DIR) else { return };
+    let dir = std::env::var(DIR).expect("a test has started it");
     let replica = open(dir.as_ref()).await;
     let before = replica.read(|s| s.epoch(GW));
     let outcome = replica
@@ -122,6 +123,7 @@ fn spawn(dir: &std::path::Path, failpoint: Option<&str>) -> Child {
         .args([
             "--exact",
             "kill::child_appends",
+            "--ignored",
             "--nocapture",
             "--test-threads=1",
         ])

@@ -20,12 +20,10 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-/// Runs the body of a test if the user is root. No user namespace may load BPF programs.
+/// Runs the body of a test that needs root. No user namespace may load BPF programs.
 pub(crate) fn as_root(body: impl FnOnce()) {
-    match nix::unistd::geteuid().is_root() {
-        true => body(),
-        false => eprintln!("skipped: the fast path needs root"),
-    }
+    assert!(nix::unistd::geteuid().is_root(), "the fast path needs root");
+    body();
 }
 
 fn config(devices: &[&str]) -> PlaneConfig {
@@ -159,6 +157,7 @@ impl Sites {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn hosts_behind_inner_interfaces_reach_each_other_without_the_kernel() {
     as_root(|| {
         for case in [Case::PLAIN, Case::IN_UDP] {
@@ -189,6 +188,7 @@ fn hosts_behind_inner_interfaces_reach_each_other_without_the_kernel() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn the_kernel_gets_what_its_firewall_must_see() {
     as_root(|| {
         let sites = Sites::start(Case::IN_UDP);
@@ -218,6 +218,7 @@ fn the_kernel_gets_what_its_firewall_must_see() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn a_capture_has_the_packets_of_both_sides() {
     as_root(|| {
         let sites = Sites::start(Case::IN_UDP);
@@ -246,6 +247,7 @@ fn a_capture_has_the_packets_of_both_sides() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn packets_pass_both_ways_and_ip_does_not_see_them() {
     as_root(|| {
         for outer_v6 in [false, true] {
@@ -270,6 +272,7 @@ fn packets_pass_both_ways_and_ip_does_not_see_them() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn more_than_the_ring_holds_goes_through_it() {
     as_root(|| {
         let pair = Pair::with(config(&["wire"]));
@@ -282,6 +285,7 @@ fn more_than_the_ring_holds_goes_through_it() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn packets_that_exceed_a_frame_take_the_ordinary_path() {
     as_root(|| {
         let pair = Pair::with(PlaneConfig {
@@ -306,6 +310,7 @@ fn packets_that_exceed_a_frame_take_the_ordinary_path() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn a_neighbour_with_another_address_is_followed() {
     as_root(|| {
         let pair = Pair::with(config(&["wire"]));
@@ -331,6 +336,7 @@ fn a_neighbour_with_another_address_is_followed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn fragments_are_left_to_ip() {
     as_root(|| {
         let pair = Pair::with(config(&["wire"]));
@@ -353,6 +359,7 @@ fn fragments_are_left_to_ip() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn a_narrower_path_is_noticed() {
     as_root(|| {
         for (outer_v6, case) in [
@@ -385,6 +392,7 @@ fn a_narrower_path_is_noticed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn esp_that_is_forwarded_is_not_taken() {
     as_root(|| {
         let pair = Pair::routed(1500);
@@ -408,6 +416,7 @@ fn esp_that_is_forwarded_is_not_taken() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn when_the_plane_ends_ip_has_its_packets_again() {
     as_root(|| {
         let Pair { a, b, .. } = {

@@ -97,6 +97,7 @@ fn next(socket: &UdpSocket) -> u32 {
 }
 
 #[test]
+#[cfg_attr(not(feature = "drills"), ignore = "needs root")]
 fn the_queues_of_the_fast_path_are_spread_over_the_workers() {
     as_root(|| {
         let pair = Pair::with_queues(PlaneConfig {

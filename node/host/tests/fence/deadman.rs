@@ -276,10 +276,9 @@ fn the_kernel_answers_for_an_address_only_during_the_lease() {
 /// just checked the lease. It stops itself when its input ends, because an outside signal would
 /// sometimes land just before a refresh, which it would then complete.
 #[test]
+#[ignore = "is the child process of another test"]
 fn child() {
-    if std::env::var_os(CHILD).is_none() {
-        return;
-    }
+    assert!(std::env::var_os(CHILD).is_some(), "no test has started it");
     let mut switch = install_here();
     let voice = Voice::open();
     let told = thread::spawn(|| std::io::stdin().read_line(&mut String::new()));
@@ -308,7 +307,7 @@ fn a_stopped_process_is_silent_when_it_goes_on() {
         drop(switch);
         let mut child = link.members[0].run(|| {
             Command::new(std::env::current_exe().unwrap())
-                .args(["deadman::child", "--exact", "--nocapture"])
+                .args(["deadman::child", "--exact", "--ignored", "--nocapture"])
                 .env(CHILD, "1")
                 .stdin(std::process::Stdio::piped())
                 .stdout(std::process::Stdio::null())
@@ -395,24 +394,6 @@ fn an_absent_interface_is_an_error_and_leaves_no_table() {
             DeadMan::install(config, &addresses()).map(|s| s.guards_packet_sockets())
         });
         assert!(made.is_err(), "{made:?}");
-    });
-}
-
-#[test]
-#[ignore = "a measurement: how long a refresh takes"]
-fn measure() {
-    privileged(|| {
-        let (_link, mut switch) = guarded();
-        let many: Vec<IpAddr> = (0..24u8).map(|n| IpAddr::from([198, 51, 100, n])).collect();
-        switch.guard(&many).unwrap();
-        for count in [1, 4, 12, 24] {
-            let live: Vec<_> = many[..count].iter().map(|a| (*a, LEASE)).collect();
-            let start = Instant::now();
-            for _ in 0..500 {
-                switch.refresh(&live).unwrap();
-            }
-            eprintln!("{count} addresses: {:?} a refresh", start.elapsed() / 500);
-        }
     });
 }
 
