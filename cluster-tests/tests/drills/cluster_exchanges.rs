@@ -8,6 +8,7 @@ use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::connection::{Auth, Connection};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::{V4, V6};
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::pki::{Key, Pki};
@@ -243,9 +244,11 @@ macro_rules! failpoints {
 // A failure point is named after the exchange about to be sent. The response to our own rekey is
 // followed by the delete of the old SA.
 failpoints! {
+    the_peers_init_before_commit: By::Peer, Establish, "before-commit:IKE_SA_INIT:1";
     the_peers_init_after_commit: By::Peer, Establish, "after-commit:IKE_SA_INIT:1";
     the_peers_auth_before_commit: By::Peer, Establish, "before-commit:IKE_AUTH:1";
     the_peers_auth_after_commit: By::Peer, Establish, "after-commit:IKE_AUTH:1";
+    own_init_before_commit: By::Member, Establish, "before-commit:IKE_SA_INIT:1";
     own_init_after_commit: By::Member, Establish, "after-commit:IKE_SA_INIT:1";
     own_auth_before_commit: By::Member, Establish, "before-commit:IKE_AUTH:1";
     own_auth_after_commit: By::Member, Establish, "after-commit:IKE_AUTH:1";
@@ -381,8 +384,10 @@ fn at_each_moment(
         })
         .filter(|exchange| [34, 35].contains(exchange))
         .count();
-    assert_eq!(anew, 0, "authenticated again");
-    Ok(())
+    Invariant::Sas.kept(
+        anew == 0,
+        format_args!("{anew} messages authenticate again"),
+    )
 }
 
 fn with_strongswan(esp: Esp, asker: u8) -> Result<()> {
