@@ -2,6 +2,7 @@
 
 use crate::checker::MARKER;
 use crate::drops::{Dropped, Queues};
+use crate::invariant::Invariant;
 use crate::lab::Lab;
 use crate::strongswan::StrongSwan;
 use crate::{Result, millis, patience, secs, until};
@@ -18,7 +19,8 @@ use std::time::{Duration, Instant};
 /// One end of a flow: the host and its address.
 pub type End<'a> = (&'a str, &'a str);
 
-/// Traffic that runs until it is stopped.
+/// Traffic that runs until it is stopped or dropped. A datagram that has arrived twice or changed
+/// by then breaks [`Invariant::Delivery`], whatever the drill asks of the flow.
 #[derive(Debug)]
 pub struct Flow {
     sides: [Side; 2],
@@ -226,6 +228,9 @@ impl Drop for Flow {
         for thread in self.senders.drain(..).chain(self.receivers.drain(..)) {
             let _ = thread.join();
         }
+        let direction = |side: &Side| side.direction(self.elapsed(), STALL);
+        let [forth, back] = self.sides.each_ref().map(direction);
+        let _reported = Report { forth, back }.has_no_duplicate();
     }
 }
 
@@ -255,6 +260,7 @@ impl Report {
     /// Fails unless every datagram arrived exactly once. Queue overflows in the kernels at the ends
     /// do not count against the member.
     pub fn is_lossless(&self) -> Result<()> {
+        self.has_no_duplicate()?;
         for (name, way) in [("forth", &self.forth), ("back", &self.back)] {
             ensure!(
                 way.sent > 0 && way.lost <= way.dropped_at_ends && way.refused.is_empty(),
@@ -266,22 +272,19 @@ impl Report {
                 first(&way.lost_at)
             );
         }
-        self.has_no_duplicate()
+        Ok(())
     }
 
-    /// Fails if a datagram arrived twice, or not as it was sent.
+    /// Breaks [`Invariant::Delivery`] if a datagram arrived twice, or not as it was sent.
     pub fn has_no_duplicate(&self) -> Result<()> {
         for (name, way) in [("forth", &self.forth), ("back", &self.back)] {
-            ensure!(
-                way.duplicated == 0,
-                "{name}: {} arrived twice",
-                way.duplicated
-            );
-            ensure!(
-                way.foreign == 0,
-                "{name}: {} changed on the way",
-                way.foreign
-            );
+            Invariant::Delivery.kept(
+                way.duplicated == 0 && way.foreign == 0,
+                format_args!(
+                    "{name}: {} arrived twice, and {} changed",
+                    way.duplicated, way.foreign
+                ),
+            )?;
         }
         Ok(())
     }

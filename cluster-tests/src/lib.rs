@@ -7,12 +7,15 @@
 //! ([`flow::Flow`]) and ends with the verdict of the [`capture::Capture`] over
 //! the wire. [`duo::Duo`] is the usual pair, put together.
 //!
+//! A drill is a function with the attribute `#[drill]`, which declares its [`class`].
+//!
 //! Nothing leaves the namespaces: there is no uplink and no default route, so
 //! traffic between protected hosts can only arrive through a tunnel.
 
 pub mod bgp;
 pub mod browser;
 pub mod capture;
+pub mod class;
 pub mod cluster;
 pub mod collector;
 pub mod connection;
@@ -50,11 +53,13 @@ pub mod portal;
 pub mod process;
 pub mod prometheus;
 pub mod raw;
+pub mod record;
 pub mod remote;
 pub mod resisting;
 pub mod sa;
 pub mod secrets;
 pub mod strongswan;
+pub mod suite;
 pub mod wire;
 
 pub use evergate_observer::{checker, packet, streams};

@@ -4,6 +4,7 @@ use crate::connection::Connection;
 use crate::lab::{GATEWAY_INSIDE, Lab};
 use crate::process::{Process, output, run};
 use crate::sa::{ChildSa, Endpoint, IkeSa};
+use crate::suite::has_key_log;
 use crate::{Result, secs, until};
 use anyhow::{Context, bail};
 use evergate_sync::Mutex;
@@ -26,6 +27,24 @@ pub struct Pool {
 
 /// The name of a member's log.
 pub(crate) const LOG: &str = "evergate.log";
+
+/// The name of the directory with a member's key log.
+const KEY_LOG: &str = "keys";
+
+/// Environment variable naming the production binary. If it is set, drills run that binary wherever
+/// they need no fault and no key log.
+pub const PRODUCTION: &str = "EVERGATE_PRODUCTION_BIN";
+
+/// The environment variables that only a build with the feature `drills` knows (`evergate-faults`).
+const FAULTS: [&str; 7] = [
+    "EVERGATE_PLANT",
+    "EVERGATE_FAILPOINT",
+    "EVERGATE_CLOCK_AHEAD",
+    "EVERGATE_SLOW_DISK",
+    "EVERGATE_SLOW_INSTALL",
+    "EVERGATE_STALL",
+    "EVERGATE_LEVEL",
+];
 
 /// Environment variable naming a file to mount as a member's `/etc/hosts`.
 pub const HOSTS: &str = "EVERGATE_DRILL_HOSTS";
@@ -198,9 +217,14 @@ impl Member {
     /// Starts the process without waiting for it.
     pub fn spawn(&mut self, env: &[(&str, &str)]) -> Result<()> {
         self.process = None;
-        let keys = self.dir.join("keys");
+        let keys = self.dir.join(KEY_LOG);
         std::fs::create_dir_all(&keys)?;
-        let program = self.program.clone().map_or_else(binary, Ok)?;
+        let usual = binary();
+        let other = self
+            .program
+            .clone()
+            .filter(|program| usual.as_ref().ok() != Some(program));
+        let program = other.map_or_else(|| binary_for(env), Ok)?;
         let config = self.path("evergate.toml")?;
         let mut command = vec!["ip", "netns", "exec", &self.namespace];
         // In a mount namespace of its own, so that nothing of this machine changes.
@@ -262,6 +286,15 @@ impl Member {
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// The directory with the keys of all its SAs, in Wireshark's tables.
+    ///
+    /// # Errors
+    /// Unless the drill has declared [`key_log`](crate::class::Class::key_log).
+    pub fn key_log(&self) -> Result<PathBuf> {
+        anyhow::ensure!(has_key_log(), "the drill needs `#[drill(key_log)]`");
+        Ok(self.dir.join(KEY_LOG))
     }
 
     /// The running process.
@@ -452,9 +485,23 @@ pub fn choose_binary(name: &'static str, path: &Path) {
     chosen.insert(name, path.to_owned());
 }
 
-/// The binary under test: that of this build, or of `EVERGATE_BIN`.
+/// The binary under test: that of [`PRODUCTION`], of `EVERGATE_BIN`, or of this build.
 pub fn binary() -> Result<String> {
-    program("evergate", "EVERGATE_BIN")
+    match std::env::var_os(PRODUCTION) {
+        Some(_) => program("evergate", PRODUCTION),
+        None => program("evergate", "EVERGATE_BIN"),
+    }
+}
+
+/// The binary for a member with this environment. The production binary would ignore a fault, and
+/// the drill might then pass without it.
+fn binary_for(env: &[(&str, &str)]) -> Result<String> {
+    let is_given = |fault: &&str| env.iter().any(|(name, _)| name == fault);
+    let is_inherited = |fault: &&str| std::env::var_os(fault).is_some();
+    match has_key_log() || FAULTS.iter().any(is_given) || FAULTS.iter().any(is_inherited) {
+        true => program("evergate", "EVERGATE_BIN"),
+        false => binary(),
+    }
 }
 
 /// The program `evergate-bench`, which plays many peers: that of this build, or of `BENCH_BIN`.

@@ -2,14 +2,14 @@
 
 use crate::Result;
 use crate::lab::walk;
+use crate::member::Member;
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
 
 /// Returns all SA keys a member has had, decoded from the long hexadecimal strings in its key log.
-pub fn keys(member: &Path) -> Result<BTreeSet<Vec<u8>>> {
+pub fn keys(member: &Member) -> Result<BTreeSet<Vec<u8>>> {
     let mut found = BTreeSet::new();
-    for file in walk(&member.join("keys"))? {
+    for file in walk(&member.key_log()?)? {
         let text = fs::read_to_string(file)?;
         let words = text.split(|c: char| !c.is_ascii_alphanumeric());
         for word in words.map(|w| w.trim_start_matches("0x")) {

@@ -162,8 +162,8 @@ fn declares_as(text: &str, kind: &str, name: &str) -> bool {
 /// a macro that makes such functions.
 fn has_test(text: &str, name: &str) -> bool {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
-    let is_test =
-        |line: &&str| line.starts_with("#[") && (line.contains("test]") || line.contains("test("));
+    let marks = ["test]", "test(", "#[drill"];
+    let is_test = |line: &&str| line.starts_with("#[") && marks.iter().any(|m| line.contains(m));
     let function = |at: usize| {
         lines[..at]
             .iter()
@@ -171,11 +171,27 @@ fn has_test(text: &str, name: &str) -> bool {
             .take_while(|l| l.starts_with("#[") || l.starts_with("//"))
             .any(is_test)
     };
-    let made_by_macro = text.contains("fn $name()") && text.contains("#[test]");
+    let made_by_macro = text.contains("fn $name()") && lines.iter().any(is_test);
     (0..lines.len()).any(|at| {
         (declares_as(lines[at], "fn", name) && function(at))
             || (made_by_macro && lines[at].starts_with(&format!("{name}: ")))
     })
+}
+
+/// The programs with drills have a main function of their own, so the compiler would drop a
+/// `#[test]` in them without a word.
+#[test]
+fn no_test_hides_among_the_drills() -> Result<()> {
+    let mut complaints = Vec::new();
+    for directory in ["drills", "field", "interop"] {
+        for path in files(&format!("cluster-tests/tests/{directory}"), "rs")? {
+            let text = read(&path)?;
+            if text.contains("test]") || text.contains("#[ignore") {
+                complaints.push(format!("{path}: use #[drill] and its classes"));
+            }
+        }
+    }
+    verdict(&complaints)
 }
 
 const COVERAGE: [&str; 5] = ["section", "requirement", "where", "test", "left out"];

@@ -1,4 +1,4 @@
-//! The fuzz targets, one function each. `run` builds and runs them.
+//! The fuzz targets, one function each. `cargo xtask fuzz` builds and runs them.
 //!
 //! A target returns if all is well and panics if not: libFuzzer takes a panic as a finding.
 
@@ -7,6 +7,8 @@ mod aggfrag;
 mod allocations;
 mod certificates;
 mod configuration;
+#[cfg(test)]
+mod corpus;
 mod eap;
 mod esp;
 mod import;

@@ -2,8 +2,8 @@
 //!
 //! A drill can fail in two ways. A broken invariant is reported immediately, on a line that starts
 //! with [`BROKEN`], and `cluster-tests/run` treats it as final regardless of the drill's result.
-//! Any other failure (a gap, a timeout, a helper that was not ready) may be the machine's fault, so
-//! the drill is rerun alone when the machine is quiet.
+//! Any other failure (a loss, a timeout, a helper that was not ready) may be the machine's fault,
+//! so the drill is repeated alone, and the repetition is recorded.
 
 use anyhow::{Error, Result, anyhow};
 use std::collections::BTreeSet;
@@ -22,6 +22,8 @@ pub enum Invariant {
     Answers,
     /// Protected traffic never leaves in the clear.
     Secrecy,
+    /// A packet arrives at most once, and as it was sent.
+    Delivery,
     /// An address has one owner at a time.
     Owner,
     /// SAs are neither lost nor re-established.
@@ -36,10 +38,11 @@ pub enum Invariant {
 
 impl Invariant {
     /// All invariants.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Ivs,
         Self::Answers,
         Self::Secrecy,
+        Self::Delivery,
         Self::Owner,
         Self::Sas,
         Self::Keys,
@@ -54,6 +57,7 @@ impl Invariant {
             Self::Ivs => "an IV used once",
             Self::Answers => "the same answer again",
             Self::Secrecy => "nothing in the clear",
+            Self::Delivery => "no packet twice or changed",
             Self::Owner => "one owner of an address",
             Self::Sas => "SAs stay",
             Self::Keys => "keys stay secret",

@@ -49,7 +49,7 @@ fn traffic_from(lab: &Lab, host: &str, address: &str) -> Result<Flow> {
     )
 }
 
-#[test]
+#[drill(quick)]
 fn virtual_addresses_of_both_families_and_dns() -> Result<()> {
     let mut setup = Setup::new(V4);
     (setup.peer, setup.gateway) = roaming(1, &["0.0.0.0", "::"]);
@@ -125,7 +125,7 @@ impl Crowd {
     }
 }
 
-#[test]
+#[drill]
 fn peers_that_ask_for_the_same_address_get_different_ones() -> Result<()> {
     let asked = ["10.99.0.7", "fd00:99::7"];
     let connections = [roaming(1, &asked), roaming(3, &asked)];
@@ -148,7 +148,7 @@ fn peers_that_ask_for_the_same_address_get_different_ones() -> Result<()> {
     crowd.finish()
 }
 
-#[test]
+#[drill]
 fn overlapping_selectors_take_nothing_from_the_narrower_peer() -> Result<()> {
     let one = Connection::peer(1, V4);
     let mut three = Connection::peer(3, V4);

@@ -16,7 +16,7 @@ enum By {
 }
 
 /// The default proposals use ML-KEM if the peer supports it, and work without it otherwise.
-#[test]
+#[drill]
 fn the_defaults_are_hybrid_where_the_peer_is() -> Result<()> {
     for (esp, ike, intermediate) in [
         (

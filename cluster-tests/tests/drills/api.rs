@@ -91,7 +91,7 @@ impl LeaderView {
     }
 }
 
-#[test]
+#[drill]
 fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
     let office = LeaderView::start()?;
     let (pki, member) = (&office.pki, &office.crowd.member);
@@ -131,7 +131,7 @@ fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
     office.crowd.finish()
 }
 
-#[test]
+#[drill]
 fn a_standalone_member_follows_its_file_and_no_restart_undoes_a_rollback() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
     let member = &mut duo.member;
@@ -177,7 +177,7 @@ fn a_standalone_member_follows_its_file_and_no_restart_undoes_a_rollback() -> Re
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn ten_thousand_silent_clients_cost_neither_tunnels_nor_operators() -> Result<()> {
     /// Connections that the attacker keeps open; it stays below the usual limit of descriptors.
     const HELD: usize = 500;
@@ -213,7 +213,7 @@ fn ten_thousand_silent_clients_cost_neither_tunnels_nor_operators() -> Result<()
     office.crowd.finish()
 }
 
-#[test]
+#[drill]
 fn connections_leases_and_certificates_are_listed() -> Result<()> {
     let (pki, mut setup) = (Pki::new("Company", Key::P256)?, Setup::new(V4));
     setup.peer = roaming(1, &["0.0.0.0"]).0;
@@ -280,7 +280,7 @@ fn connections_leases_and_certificates_are_listed() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_refused_peer_is_reported_and_can_be_unblocked() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.peer.secret = "another secret than the gateway has".into();

@@ -76,7 +76,7 @@ fn fields(file: &Path, filter: &str, fields: &[&str]) -> Result<Vec<Vec<String>>
     Ok(text.lines().map(split).collect())
 }
 
-#[test]
+#[drill(quick)]
 fn wireshark_sees_both_sides_of_a_child_sa() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;
@@ -159,7 +159,7 @@ fn both_sides(file: &Path) -> Result<usize> {
     Ok(closed)
 }
 
-#[test]
+#[drill]
 fn a_capture_of_an_ike_sa_follows_it_and_has_keys_if_asked() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;
@@ -208,7 +208,7 @@ fn a_capture_of_an_ike_sa_follows_it_and_has_keys_if_asked() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_slow_reader_loses_its_capture_and_no_traffic() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;

@@ -52,8 +52,8 @@ fn row(by: By, key: Key, auth: &str, esp: Esp) -> Result<()> {
 }
 
 macro_rules! matrix {
-    ($($name:ident: $by:expr, $key:expr, $auth:literal, $esp:expr;)*) => {$(
-        #[test]
+    ($($(#[drill($($class:tt)*)])? $name:ident: $by:expr, $key:expr, $auth:literal, $esp:expr;)*) => {$(
+        #[drill$(($($class)*))?]
         fn $name() -> Result<()> {
             row($by, $key, $auth, $esp)
         }
@@ -62,20 +62,25 @@ macro_rules! matrix {
 
 matrix! {
     rsa_by_peer: Peer, Key::Rsa, "pubkey", InUdp;
+    #[drill(everything)]
     rsa_by_member: Member, Key::Rsa, "rsa-sha512", Plain;
+    #[drill(everything)]
     rsa_pss_by_peer: Peer, Key::Rsa, "rsa/pss-sha256", Plain;
     rsa_pss_by_member: Member, Key::Rsa, "rsa/pss-sha384", InUdp;
+    #[drill(everything)]
     ecdsa_p256_by_peer: Peer, Key::P256, "pubkey", Plain;
+    #[drill(quick)]
     ecdsa_p256_by_member: Member, Key::P256, "pubkey", InUdp;
     ecdsa_p384_by_peer: Peer, Key::P384, "ecdsa", InUdp;
     ecdsa_p521_by_member: Member, Key::P521, "ecdsa", Plain;
+    #[drill(everything)]
     ed25519_by_peer: Peer, Key::Ed25519, "pubkey", InUdp;
     ed25519_by_member: Member, Key::Ed25519, "ed25519", Plain;
 }
 
 /// Certificates arrive in IKE fragments on a path that has an MTU of 1280 bytes and drops IP
 /// fragments.
-#[test]
+#[drill]
 fn certificates_go_in_fragments() -> Result<()> {
     for by in [Peer, Member] {
         let pki = Pki::new("root", Key::Rsa)?;
@@ -100,7 +105,7 @@ fn certificates_go_in_fragments() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn raw_public_keys() -> Result<()> {
     for (by, key, esp) in [
         (Peer, Key::P256, InUdp),
@@ -124,7 +129,7 @@ fn raw_public_keys() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_raw_public_key_that_nobody_knows() -> Result<()> {
     let pki = Pki::new("nobody", Key::P256)?;
     let mut setup = Setup::new(V4);
@@ -139,13 +144,13 @@ fn a_raw_public_key_that_nobody_knows() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn ecdsa_by_the_older_method() -> Result<()> {
     by_the_older_method(Key::P256, "with ECDSA-256 signature successful")
 }
 
 /// strongSwan signs and verifies with SHA-1 then, as Windows does.
-#[test]
+#[drill]
 fn rsa_by_the_older_method() -> Result<()> {
     by_the_older_method(Key::Rsa, "with RSA signature successful")
 }
@@ -165,12 +170,12 @@ fn by_the_older_method(key: Key, success: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_certificate_of_the_peer_and_a_key_of_ours() -> Result<()> {
     mixed(Peer, |c, peer, _| c.local_auth = Auth::pubkey(peer))
 }
 
-#[test]
+#[drill]
 fn a_key_of_the_peer_and_a_certificate_of_ours() -> Result<()> {
     mixed(Member, |c, _, member| c.remote_auth = Auth::pubkey(member))
 }
@@ -187,7 +192,7 @@ fn mixed(by: By, change: impl Fn(&mut Connection, Certificate, Certificate)) -> 
     runs(by, &setup)?.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn distinguished_names_as_identities() -> Result<()> {
     for by in [Peer, Member] {
         let pki = Pki::new("root", Key::P256)?;
@@ -226,7 +231,7 @@ fn certificate_is_refused(
     crowd.finish()
 }
 
-#[test]
+#[drill]
 fn a_certificate_of_another_authority() -> Result<()> {
     let (ours, theirs) = (Pki::new("ours", Key::P256)?, Pki::new("theirs", Key::P256)?);
     let own = theirs.issue("peer3.test", Key::P256)?;
@@ -238,7 +243,7 @@ fn a_certificate_of_another_authority() -> Result<()> {
     )
 }
 
-#[test]
+#[drill]
 fn an_expired_certificate() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let own = pki.issue_expired("peer3.test", Key::P256)?;
@@ -249,7 +254,7 @@ fn an_expired_certificate() -> Result<()> {
     )
 }
 
-#[test]
+#[drill]
 fn a_certificate_of_somebody_else() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let own = pki.issue_with("mallory.test", Key::P256, |_| {})?;
@@ -268,7 +273,7 @@ fn a_certificate_of_somebody_else() -> Result<()> {
     crowd.finish()
 }
 
-#[test]
+#[drill]
 fn a_member_does_not_trust_a_responder_of_another_authority() -> Result<()> {
     let (ours, theirs) = (Pki::new("ours", Key::P256)?, Pki::new("theirs", Key::P256)?);
     let mut setup = Setup::new(V4);
@@ -324,7 +329,7 @@ fn is_not_served(duo: &Duo, seconds: u32, cause: &str) -> Result<()> {
     until(secs(20), cause, || Ok(duo.member.log()?.lines().any(tells)))
 }
 
-#[test]
+#[drill]
 fn a_certificate_that_is_revoked_later() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let peer = pki.issue("peer1.test", Key::P256)?;
@@ -348,7 +353,7 @@ fn a_certificate_that_is_revoked_later() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_strict_member_wants_to_know() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let duo = judged(&pki, pki.issue("peer1.test", Key::P256)?, "strict", &[])?;
@@ -356,7 +361,7 @@ fn a_strict_member_wants_to_know() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill(idle)]
 fn a_list_that_the_certificate_names_is_fetched() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let peer = pki.issue_with("peer1.test", Key::P256, |p| {
@@ -404,7 +409,7 @@ fn quantum(by: By, peer: Option<bool>, member: Option<bool>, esp: Esp) -> Result
     runs(by, &setup)
 }
 
-#[test]
+#[drill]
 fn a_post_quantum_key_on_both_sides() -> Result<()> {
     for (by, esp) in [(Peer, InUdp), (Member, Plain)] {
         let duo = quantum(by, Some(true), Some(true), esp)?;
@@ -419,7 +424,7 @@ fn a_post_quantum_key_on_both_sides() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_post_quantum_key_that_is_not_required() -> Result<()> {
     quantum(Peer, Some(false), None, InUdp)?.finish()?;
     quantum(Member, None, Some(false), InUdp)?

@@ -3,7 +3,7 @@
 
 use evergate_cluster_tests::{Result, member::binary, process::run};
 
-#[test]
+#[drill(long)]
 fn good_values_give_valid_objects_and_bad_ones_a_sentence() -> Result<()> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chart");
     let evergate = binary()?;

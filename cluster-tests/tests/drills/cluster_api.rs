@@ -109,7 +109,7 @@ fn changes_the_policy(administrator: &Operator, file: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_revocation_at_one_member_ends_a_caller_and_her_tokens_on_all() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), listen)?;
     let ca = certify(&trio.lab)?;
@@ -178,7 +178,7 @@ fn a_revocation_at_one_member_ends_a_caller_and_her_tokens_on_all() -> Result<()
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn roles_are_enforced_and_changes_are_audited_on_all_members() -> Result<()> {
     let mut trio = start()?;
     let ca = certify(&trio.lab)?;
@@ -230,7 +230,7 @@ fn roles_are_enforced_and_changes_are_audited_on_all_members() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_reader_of_events_goes_on_at_another_member_when_its_own_dies() -> Result<()> {
     let mut trio = start()?;
     let ca = certify(&trio.lab)?;
@@ -286,7 +286,7 @@ fn a_reader_of_events_goes_on_at_another_member_when_its_own_dies() -> Result<()
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_generated_python_client_lists_sas_over_mutual_tls() -> Result<()> {
     /// More than two pieces of a listing.
     const SAS: &str = "530";
@@ -345,7 +345,7 @@ fn a_generated_python_client_lists_sas_over_mutual_tls() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn grpcurl_finds_the_api_by_reflection_and_probes_its_health() -> Result<()> {
     let program = run(&[concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/grpcurl")])?;
     let mut trio = start()?;

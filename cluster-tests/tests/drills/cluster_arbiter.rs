@@ -44,7 +44,7 @@ fn pair() -> Result<Trio> {
     Ok(trio)
 }
 
-#[test]
+#[drill(timed)]
 fn two_members_and_a_distant_arbiter_survive_the_death_of_each() -> Result<()> {
     let conditions = Conditions {
         round_trip: millis(100),
@@ -87,7 +87,7 @@ fn two_members_and_a_distant_arbiter_survive_the_death_of_each() -> Result<()> {
     cluster.trio.finish().map(drop)
 }
 
-#[test]
+#[drill(timed)]
 fn two_members_survive_a_planned_stop_of_either() -> Result<()> {
     let mut trio = pair()?;
     let (is_good, said) = check(&trio.members[0])?;
@@ -163,7 +163,7 @@ fn rotate_cluster_key(trio: &Trio) -> Result<()> {
     })
 }
 
-#[test]
+#[drill(timed)]
 fn an_arbiter_joins_with_the_right_certificate_and_holds_up_no_rotation() -> Result<()> {
     let mut trio = pair()?;
     let up = trio.up(G)?;

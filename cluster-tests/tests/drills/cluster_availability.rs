@@ -35,7 +35,7 @@ fn survives_a_death(conditions: &Conditions, diagnosis: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(timed)]
 fn a_cluster_with_slow_disks_starts_and_replaces_its_leader() -> Result<()> {
     let sync = millis(100);
     let conditions = Conditions {
@@ -45,7 +45,7 @@ fn a_cluster_with_slow_disks_starts_and_replaces_its_leader() -> Result<()> {
     survives_a_death(&conditions, "disk: a write to the member's Raft log takes")
 }
 
-#[test]
+#[drill(timed)]
 fn members_that_are_far_apart_commit_and_take_over() -> Result<()> {
     let round_trip = millis(150);
     let conditions = Conditions {
@@ -55,7 +55,7 @@ fn members_that_are_far_apart_commit_and_take_over() -> Result<()> {
     survives_a_death(&conditions, "a round trip to m2 at 10.77.0.12:4510 takes 1")
 }
 
-#[test]
+#[drill(timed)]
 fn the_switch_between_members_fails_and_their_second_path_carries_everything() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     for member in &trio.members {
@@ -101,7 +101,7 @@ fn the_switch_between_members_fails_and_their_second_path_carries_everything() -
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill(timed)]
 fn a_log_that_nobody_reads_stops_neither_a_rekey_nor_the_exit() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     let path = |name| {

@@ -24,7 +24,7 @@ fn settled(fleet: &Fleet, total: u32, so: impl Fn(&[u32]) -> bool) -> Result<Vec
     Ok(spread)
 }
 
-#[test]
+#[drill]
 fn three_hundred_peers_that_know_one_address_are_spread_evenly() -> Result<()> {
     let mut fleet = Fleet::start(3)?;
     fleet.connect(0..300)?;
@@ -47,7 +47,7 @@ fn three_hundred_peers_that_know_one_address_are_spread_evenly() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn load_that_shifts_and_shifts_back_moves_no_peer_twice() -> Result<()> {
     let mut fleet = Fleet::start(3)?;
     let first = active(&mut fleet.members, "g1")?;

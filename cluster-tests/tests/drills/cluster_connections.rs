@@ -160,7 +160,7 @@ impl Bystanders {
     }
 }
 
-#[test]
+#[drill]
 fn connections_survive_behind_a_firewall_and_other_entries_are_left_alone() -> Result<()> {
     let (mut trio, members) = start(&[])?;
     let [owner, other, _] = members;
@@ -179,7 +179,7 @@ fn connections_survive_behind_a_firewall_and_other_entries_are_left_alone() -> R
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn masqueraded_connections_survive() -> Result<()> {
     let (mut trio, members) = start(&[("dataplane", "masquerade = true")])?;
     let [owner, other, _] = members;
@@ -192,7 +192,7 @@ fn masqueraded_connections_survive() -> Result<()> {
 }
 
 /// Also shows that the firewall lets no connection of the other drills survive by itself.
-#[test]
+#[drill]
 fn without_conntrack_sync_no_connection_survives_a_move() -> Result<()> {
     let (mut trio, [owner, successor, _]) = start(&[])?;
     trio.members[successor].stop()?;

@@ -44,7 +44,7 @@ fn the_others_are_a_majority(trio: &mut Trio, besides: usize) -> Result<()> {
         .map(drop)
 }
 
-#[test]
+#[drill(timed)]
 fn a_follower_with_an_old_disk_is_named_and_rejoins_as_a_new_node() -> Result<()> {
     let mut trio = start()?;
     let leader = trio.leader()?;
@@ -71,7 +71,7 @@ fn a_follower_with_an_old_disk_is_named_and_rejoins_as_a_new_node() -> Result<()
 }
 
 /// Nobody is left who could notice, so sequence numbers and epochs are used again.
-#[test]
+#[drill(idle, long)]
 fn a_cluster_that_is_rolled_back_as_a_whole_repeats_no_iv() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     trio.up(G)?;
@@ -105,7 +105,7 @@ fn a_cluster_that_is_rolled_back_as_a_whole_repeats_no_iv() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(timed)]
 fn an_empty_clone_takes_no_vote_while_its_member_runs_or_is_away() -> Result<()> {
     let mut trio = start()?;
     trio.up(G)?;

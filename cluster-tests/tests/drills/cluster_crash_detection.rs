@@ -11,7 +11,7 @@ use std::fs;
 
 const G: &str = "g1";
 
-#[test]
+#[drill]
 fn a_peer_that_only_sends_esp_returns_to_a_restored_cluster() -> Result<()> {
     let mut trio = Trio::start_against_member(Pace::Patient, &[Gateway::usual()], |c| {
         c.actions = "dpd_action = \"restart\"".into();

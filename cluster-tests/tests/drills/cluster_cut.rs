@@ -103,20 +103,20 @@ fn stop_and_go_on(trio: Trio) -> Result<()> {
     )
 }
 
-#[test]
+#[drill(timed)]
 fn a_member_that_was_stopped_and_goes_on_says_nothing_any_more() -> Result<()> {
     stop_and_go_on(start()?)
 }
 
 /// AF_XDP bypasses the dead-man switch.
-#[test]
+#[drill(timed)]
 fn a_member_on_the_fast_path_that_was_stopped_says_nothing_either() -> Result<()> {
     stop_and_go_on(start_on_fast_path(Esp::Plain)?)
 }
 
 /// Most nftables files start with `flush ruleset`, and the dead-man switch consists of nftables
 /// rules.
-#[test]
+#[drill(timed)]
 fn a_member_whose_rules_are_flushed_says_nothing_when_it_is_stopped() -> Result<()> {
     let flush = |trio: &Trio, n: usize| {
         let command = ["nft", "flush", "ruleset"];
@@ -138,7 +138,7 @@ fn a_member_whose_rules_are_flushed_says_nothing_when_it_is_stopped() -> Result<
     )
 }
 
-#[test]
+#[drill(quick, timed)]
 fn a_member_that_is_cut_off_from_the_others_falls_silent() -> Result<()> {
     set_aside(
         start()?,
@@ -157,7 +157,7 @@ fn one_way(role: Role, way: OneWay) -> Result<()> {
     )
 }
 
-#[test]
+#[drill(timed)]
 fn a_leader_that_hears_nothing_loses_its_gateway() -> Result<()> {
     one_way(Role::Leads, OneWay::Deaf)
 }

@@ -28,7 +28,7 @@ fn start() -> Result<Trio> {
     )
 }
 
-#[test]
+#[drill]
 fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> Result<()> {
     let mut trio = start()?;
     trio.members
@@ -88,7 +88,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill(timed)]
 fn members_whose_disks_were_full_for_a_moment_come_back_by_themselves() -> Result<()> {
     let env = [SMALL[0], (RESTARTED, "")];
     let mut trio = Trio::with_defaults()?;
@@ -119,7 +119,7 @@ fn members_whose_disks_were_full_for_a_moment_come_back_by_themselves() -> Resul
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_disk_that_cannot_be_written_is_said_at_the_start() -> Result<()> {
     let mut trio = start()?;
     let active = trio.active(G)?;

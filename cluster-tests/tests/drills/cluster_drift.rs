@@ -24,7 +24,7 @@ fn carries(trio: &Trio) -> Result<()> {
 }
 
 /// A catch-all selector also covers the cluster network and the gateway's network.
-#[test]
+#[drill]
 fn members_reach_each_other_whatever_is_protected() -> Result<()> {
     let mut trio = start(|peer| peer.local_ts = vec!["0.0.0.0/0".into()])?;
     for n in 0..MEMBERS {
@@ -50,7 +50,7 @@ fn members_reach_each_other_whatever_is_protected() -> Result<()> {
 /// The peer has its own address in the tunnel, which no policy can name, and its answers are routed
 /// over a member that does not serve it. That member relays them, or drops them if its data plane
 /// is the kernel.
-#[test]
+#[drill]
 fn what_another_member_protects_does_not_leave_in_the_clear() -> Result<()> {
     let mut trio = start(|peer| {
         peer.local = "%any".into();
@@ -89,7 +89,7 @@ fn what_another_member_protects_does_not_leave_in_the_clear() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn an_address_that_another_program_removes_is_put_back() -> Result<()> {
     let mut trio = start(|_| {})?;
     let spis = trio.up(G)?;
@@ -109,7 +109,7 @@ fn an_address_that_another_program_removes_is_put_back() -> Result<()> {
 }
 
 /// A member that loses its device can neither carry traffic nor get a new one.
-#[test]
+#[drill]
 fn a_member_that_loses_its_device_loses_its_gateway() -> Result<()> {
     let mut trio = start(|_| {})?;
     let spis = trio.up(G)?;

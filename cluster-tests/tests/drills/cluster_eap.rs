@@ -91,17 +91,17 @@ fn takeovers(esp: Esp, by_password: &[u32], by_certificate: &[(u32, bool)]) -> R
 
 /// The responses are: identity, challenge, success request, EAP-Success, AUTH. With a certificate,
 /// the start of TLS and the server's first flight follow the challenge, which the client declines.
-#[test]
+#[drill(long)]
 fn a_login_outlives_the_member_in_each_phase() -> Result<()> {
     takeovers(Esp::InUdp, &[1, 2, 3, 4, 5], &[(3, false), (4, true)])
 }
 
-#[test]
+#[drill(everything)]
 fn a_login_of_strongswan_6_outlives_the_member() -> Result<()> {
     takeovers(Esp::Plain, &[2, 3], &[(4, true)])
 }
 
-#[test]
+#[drill]
 fn failures_and_users_are_the_same_at_every_member() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let (mut trio, connection) = start(&pki, Esp::InUdp)?;

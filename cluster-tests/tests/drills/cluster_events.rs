@@ -31,7 +31,7 @@ fn name(member: usize) -> String {
     format!("m{}", member + 1)
 }
 
-#[test]
+#[drill]
 fn moves_redirects_and_leases_are_told_by_every_member() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
         c.mobike = true;
@@ -77,7 +77,7 @@ fn moves_redirects_and_leases_are_told_by_every_member() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_reader_that_was_away_for_too_long_is_told_how_much_it_has_missed() -> Result<()> {
     /// Each makes four events, so together they make more than are kept.
     const HANDSHAKES: u64 = 2100;
@@ -123,7 +123,7 @@ fn a_reader_that_was_away_for_too_long_is_told_how_much_it_has_missed() -> Resul
     Ok(())
 }
 
-#[test]
+#[drill]
 fn top_shows_the_traffic_of_another_member_and_a_takeover() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     trio.up(G)?;

@@ -233,8 +233,8 @@ fn settle(trio: &mut Trio, active: usize, by: By, during: During) -> Result<()> 
 }
 
 macro_rules! failpoints {
-    ($($name:ident: $by:expr, $during:ident, $point:literal;)*) => {$(
-        #[test]
+    ($($(#[drill($($class:tt)*)])? $name:ident: $by:expr, $during:ident, $point:literal;)*) => {$(
+        #[drill$(($($class)*))?]
         fn $name() -> Result<()> {
             at_failpoint($by, During::$during, $point)
         }
@@ -244,34 +244,54 @@ macro_rules! failpoints {
 // A failure point is named after the exchange about to be sent. The response to our own rekey is
 // followed by the delete of the old SA.
 failpoints! {
+    #[drill(everything)]
     the_peers_init_before_commit: By::Peer, Establish, "before-commit:IKE_SA_INIT:1";
     the_peers_init_after_commit: By::Peer, Establish, "after-commit:IKE_SA_INIT:1";
     the_peers_auth_before_commit: By::Peer, Establish, "before-commit:IKE_AUTH:1";
+    #[drill(everything)]
     the_peers_auth_after_commit: By::Peer, Establish, "after-commit:IKE_AUTH:1";
+    #[drill(everything)]
     own_init_before_commit: By::Member, Establish, "before-commit:IKE_SA_INIT:1";
     own_init_after_commit: By::Member, Establish, "after-commit:IKE_SA_INIT:1";
     own_auth_before_commit: By::Member, Establish, "before-commit:IKE_AUTH:1";
+    #[drill(everything)]
     own_auth_after_commit: By::Member, Establish, "after-commit:IKE_AUTH:1";
+    #[drill(everything)]
     the_peers_child_rekey_on_arrival: By::Peer, RekeyChild, "request-arrived:CREATE_CHILD_SA:1";
+    #[drill(everything)]
     the_peers_child_rekey_before_commit: By::Peer, RekeyChild, "before-commit:CREATE_CHILD_SA:1";
+    #[drill(quick)]
     the_peers_child_rekey_after_commit: By::Peer, RekeyChild, "after-commit:CREATE_CHILD_SA:1";
+    #[drill(everything)]
     the_delete_after_the_peers_child_rekey: By::Peer, RekeyChild, "before-commit:INFORMATIONAL:1";
     the_peers_ike_rekey_on_arrival: By::Peer, RekeyIke, "request-arrived:CREATE_CHILD_SA:1";
+    #[drill(everything)]
     the_peers_ike_rekey_before_commit: By::Peer, RekeyIke, "before-commit:CREATE_CHILD_SA:1";
+    #[drill(everything)]
     the_peers_ike_rekey_after_commit: By::Peer, RekeyIke, "after-commit:CREATE_CHILD_SA:1";
     the_delete_after_the_peers_ike_rekey: By::Peer, RekeyIke, "after-commit:INFORMATIONAL:1";
+    #[drill(everything)]
     own_child_rekey_before_commit: By::Member, RekeyChild, "before-commit:CREATE_CHILD_SA:1";
     own_child_rekey_after_commit: By::Member, RekeyChild, "after-commit:CREATE_CHILD_SA:1";
+    #[drill(everything)]
     the_answer_to_own_child_rekey: By::Member, RekeyChild, "before-commit:INFORMATIONAL:1";
+    #[drill(everything)]
     after_the_answer_to_own_child_rekey: By::Member, RekeyChild, "after-commit:INFORMATIONAL:1";
+    #[drill(everything)]
     own_ike_rekey_before_commit: By::Member, RekeyIke, "before-commit:CREATE_CHILD_SA:1";
+    #[drill(everything)]
     own_ike_rekey_after_commit: By::Member, RekeyIke, "after-commit:CREATE_CHILD_SA:1";
     the_answer_to_own_ike_rekey: By::Member, RekeyIke, "before-commit:INFORMATIONAL:1";
+    #[drill(everything)]
     after_the_answer_to_own_ike_rekey: By::Member, RekeyIke, "after-commit:INFORMATIONAL:1";
+    #[drill(everything)]
     the_peers_child_delete_before_commit: By::Peer, DeleteChild, "before-commit:INFORMATIONAL:1";
     the_peers_child_delete_after_commit: By::Peer, DeleteChild, "after-commit:INFORMATIONAL:1";
+    #[drill(everything)]
     the_peers_ike_delete_before_commit: By::Peer, DeleteIke, "before-commit:INFORMATIONAL:1";
+    #[drill(everything)]
     the_peers_ike_delete_after_commit: By::Peer, DeleteIke, "after-commit:INFORMATIONAL:1";
+    #[drill(everything)]
     own_ike_delete_before_commit: By::Member, DeleteIke, "before-commit:INFORMATIONAL:1";
     own_ike_delete_after_commit: By::Member, DeleteIke, "after-commit:INFORMATIONAL:1";
 }
@@ -289,27 +309,27 @@ fn certified(by: By, point: &str) -> Result<()> {
     })
 }
 
-#[test]
+#[drill(everything)]
 fn the_peers_auth_with_certificates_before_commit() -> Result<()> {
     certified(By::Peer, "before-commit:IKE_AUTH:1")
 }
 
-#[test]
+#[drill]
 fn the_peers_auth_with_certificates_after_commit() -> Result<()> {
     certified(By::Peer, "after-commit:IKE_AUTH:1")
 }
 
-#[test]
+#[drill]
 fn own_auth_with_certificates_before_commit() -> Result<()> {
     certified(By::Member, "before-commit:IKE_AUTH:1")
 }
 
-#[test]
+#[drill(everything)]
 fn own_auth_with_certificates_after_commit() -> Result<()> {
     certified(By::Member, "after-commit:IKE_AUTH:1")
 }
 
-#[test]
+#[drill]
 fn a_half_open_sa_that_died_with_its_member_costs_the_peer_another_attempt() -> Result<()> {
     // IKE_AUTH comes at once, before the half-open SA is committed.
     let (mut trio, dying) = armed("request-arrived:IKE_AUTH:1", |_| {})?;
@@ -328,14 +348,14 @@ fn a_half_open_sa_that_died_with_its_member_costs_the_peer_another_attempt() -> 
     Ok(())
 }
 
-#[test]
+#[drill(everything, long)]
 fn a_liveness_check_before_the_kill_with_strongswan_5_9() -> Result<()> {
     ASKERS
         .into_iter()
         .try_for_each(|asker| with_strongswan(Esp::InUdp, asker))
 }
 
-#[test]
+#[drill(long)]
 fn a_liveness_check_before_the_kill_with_strongswan_6_1() -> Result<()> {
     ASKERS
         .into_iter()
@@ -407,7 +427,7 @@ fn with_strongswan(esp: Esp, asker: u8) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(long)]
 fn a_liveness_check_before_the_kill_without_message_id_synchronisation() -> Result<()> {
     ASKERS.into_iter().try_for_each(without_synchronisation)
 }

@@ -24,7 +24,7 @@ fn is_named(trio: &Trio, leader: usize, n: usize) -> Result<()> {
     )
 }
 
-#[test]
+#[drill(timed)]
 fn a_member_that_is_paused_cut_off_one_way_dead_or_a_day_ahead_is_named() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     trio.start_members(&[])?;
@@ -53,7 +53,7 @@ fn a_member_that_is_paused_cut_off_one_way_dead_or_a_day_ahead_is_named() -> Res
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill(timed)]
 fn a_disk_that_hangs_is_named_and_its_member_goes_on_serving() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     let library = Conditions::default().library(&trio)?;

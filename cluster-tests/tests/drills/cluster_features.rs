@@ -35,17 +35,17 @@ fn rounds(by: By, point: &str) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn between_the_rounds_of_the_peer() -> Result<()> {
     rounds(By::Peer, "after-commit:IKE_AUTH:1")
 }
 
-#[test]
+#[drill(everything)]
 fn after_the_last_round_of_the_peer() -> Result<()> {
     rounds(By::Peer, "after-commit:IKE_AUTH:2")
 }
 
-#[test]
+#[drill]
 fn between_own_rounds() -> Result<()> {
     rounds(By::Member, "after-commit:IKE_AUTH:2")
 }
@@ -64,19 +64,19 @@ fn with_raw_keys_and_ppk(by: By) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn a_peer_with_a_raw_key_and_a_ppk() -> Result<()> {
     with_raw_keys_and_ppk(By::Peer)
 }
 
-#[test]
+#[drill(everything)]
 fn own_auth_with_a_raw_key_and_a_ppk() -> Result<()> {
     with_raw_keys_and_ppk(By::Member)
 }
 
 /// The member waits for the answer of an OCSP responder (RFC 6960) when it dies; its successor asks
 /// one itself.
-#[test]
+#[drill]
 fn while_a_certificate_is_asked_about() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let peer = pki.issue_with("peer1.test", Key::P256, name_responder)?;
@@ -122,23 +122,23 @@ fn second_child(by: By, point: &str) -> Result<()> {
     at_failpoint_with(by, During::CreateChild, point, |c| c.split = true)
 }
 
-#[test]
+#[drill(everything)]
 fn the_peers_second_child_before_commit() -> Result<()> {
     second_child(By::Peer, "before-commit:CREATE_CHILD_SA:1")
 }
 
-#[test]
+#[drill]
 fn the_peers_second_child_after_commit() -> Result<()> {
     second_child(By::Peer, "after-commit:CREATE_CHILD_SA:1")
 }
 
-#[test]
+#[drill]
 fn own_second_child_after_commit() -> Result<()> {
     second_child(By::Member, "after-commit:CREATE_CHILD_SA:1")
 }
 
 /// An IKE SA without a Child SA (RFC 6023), which comes with an exchange of its own.
-#[test]
+#[drill]
 fn the_first_child_of_a_childless_sa() -> Result<()> {
     let point = "after-commit:CREATE_CHILD_SA:1";
     at_failpoint_with(By::Peer, During::Establish, point, |c| {
@@ -148,7 +148,7 @@ fn the_first_child_of_a_childless_sa() -> Result<()> {
 
 /// The member that demanded a cookie dies when it arrives. Any other member accepts it without
 /// demanding a new one.
-#[test]
+#[drill]
 fn a_cookie_of_a_dead_member() -> Result<()> {
     let point = "request-arrived:IKE_SA_INIT:4";
     let (mut trio, dying) = armed(point, |c| {
@@ -203,7 +203,7 @@ fn up_again(trio: &mut Trio, before: &Spis) -> Result<()> {
 
 /// A host's first packet triggers the tunnel, and the member that saw it dies. No second trigger is
 /// needed.
-#[test]
+#[drill]
 fn a_tunnel_that_a_packet_asked_for() -> Result<()> {
     let (mut trio, dying) = armed("after-commit:IKE_SA_INIT:1", |c| {
         c.actions = "start_action = \"trap\"".to_owned();
@@ -218,7 +218,7 @@ fn a_tunnel_that_a_packet_asked_for() -> Result<()> {
 }
 
 /// The peer's first address is dead, and the member dies before detecting that.
-#[test]
+#[drill]
 fn an_attempt_at_an_address_that_is_dead() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
         c.local = "192.0.2.99,192.0.2.1".to_owned();
@@ -233,7 +233,7 @@ fn an_attempt_at_an_address_that_is_dead() -> Result<()> {
 
 /// The member dies while detecting a dead peer. Its successor detects it too and reinitiates
 /// (`dpd_action`).
-#[test]
+#[drill]
 fn liveness_checks_that_nobody_answers() -> Result<()> {
     let change = |c: &mut Connection| {
         c.dpd = 2;
@@ -272,7 +272,7 @@ const SUITES: [(&str, &str); 4] = [
 ];
 
 /// Two takeovers per suite. The checker verifies that no IV is reused.
-#[test]
+#[drill(everything, long)]
 fn ciphers_of_every_kind() -> Result<()> {
     for (ike, esp) in SUITES {
         let mut trio = Trio::start(Pace::Patient, Esp::Plain, &[Gateway::usual()], |c| {

@@ -202,7 +202,7 @@ impl Run {
     }
 }
 
-#[test]
+#[drill(long)]
 fn any_death_is_certified_and_no_false_proof_counts() -> Result<()> {
     let mut run = Run::start(Run::unstarted()?, [&[WITH_FENCER]; MEMBERS])?;
     let eavesdropper = run.eavesdrop()?;
@@ -246,7 +246,7 @@ fn any_death_is_certified_and_no_false_proof_counts() -> Result<()> {
     run.finish()
 }
 
-#[test]
+#[drill]
 fn a_fencer_outlives_containers_and_restarts_its_member() -> Result<()> {
     let trio = Run::unstarted()?;
     let socket = trio.members[0].dir().join("fencer.sock");
@@ -296,7 +296,7 @@ fn a_fencer_outlives_containers_and_restarts_its_member() -> Result<()> {
     run.finish()
 }
 
-#[test]
+#[drill]
 fn what_a_peer_sends_while_its_sa_is_installed_is_delayed_and_not_lost() -> Result<()> {
     // With its usual timers the peer's kernel keeps the dead neighbour, and so queues nothing.
     let trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
@@ -318,7 +318,7 @@ fn what_a_peer_sends_while_its_sa_is_installed_is_delayed_and_not_lost() -> Resu
     run.finish()
 }
 
-#[test]
+#[drill(quick)]
 fn a_standby_follows_a_rekey_and_has_nothing_to_install_in_the_takeover() -> Result<()> {
     let mut run = Run::start(Run::unstarted()?, [&[WITH_FENCER]; MEMBERS])?;
     run.trio.peer.rekey_child(C1)?;
@@ -351,7 +351,7 @@ fn a_standby_follows_a_rekey_and_has_nothing_to_install_in_the_takeover() -> Res
     run.finish()
 }
 
-#[test]
+#[drill]
 fn a_member_that_is_alone_is_started_again_with_its_tunnel() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
     duo.member.stop()?;

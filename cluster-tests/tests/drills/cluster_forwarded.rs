@@ -188,23 +188,23 @@ fn the_tunnel_follows(family: Family, hides_peer: bool, mobike: bool) -> Result<
     found.nobody_authenticated_after(established)
 }
 
-#[test]
+#[drill]
 fn a_balancer_that_keeps_the_peers_address() -> Result<()> {
     the_tunnel_follows(V4, false, false)
 }
 
-#[test]
+#[drill]
 fn a_balancer_that_hides_a_mobike_peer() -> Result<()> {
     the_tunnel_follows(V4, true, true)
 }
 
-#[test]
+#[drill]
 fn a_balancer_that_hides_a_peer_on_ipv6() -> Result<()> {
     the_tunnel_follows(V6, true, false)
 }
 
 /// The successor's liveness checks cannot leave, far more often than it would repeat one.
-#[test]
+#[drill]
 fn an_idle_peer_keeps_its_sa_until_it_sends_again() -> Result<()> {
     let mut lb = Balanced::start(V4, true, |c| {
         c.remote_dpd = Some(1);

@@ -6,8 +6,8 @@ use crate::fragments::{long_identities, many_selectors};
 use evergate_cluster_tests::Result;
 
 macro_rules! failpoints {
-    ($($name:ident: $by:expr, $during:ident, $point:literal;)*) => {$(
-        #[test]
+    ($($(#[drill($($class:tt)*)])? $name:ident: $by:expr, $during:ident, $point:literal;)*) => {$(
+        #[drill$(($($class)*))?]
         fn $name() -> Result<()> {
             let change = match During::$during {
                 During::Establish => long_identities,
@@ -20,10 +20,14 @@ macro_rules! failpoints {
 
 failpoints! {
     the_peers_auth_in_the_middle_of_the_request: By::Peer, Establish, "request-arrived:IKE_AUTH:2";
+    #[drill(everything)]
     the_peers_auth_before_the_response: By::Peer, Establish, "after-commit:IKE_AUTH:1";
+    #[drill(everything)]
     the_peers_auth_in_the_middle_of_the_response: By::Peer, Establish, "response-sent:IKE_AUTH:1";
     own_auth_in_the_middle_of_the_request: By::Member, Establish, "request-sent:IKE_AUTH:2";
+    #[drill(everything)]
     the_peers_rekey_in_the_middle_of_the_request: By::Peer, RekeyChild, "request-arrived:CREATE_CHILD_SA:2";
     the_peers_rekey_in_the_middle_of_the_response: By::Peer, RekeyChild, "response-sent:CREATE_CHILD_SA:1";
+    #[drill(everything)]
     own_rekey_in_the_middle_of_the_request: By::Member, RekeyChild, "request-sent:CREATE_CHILD_SA:1";
 }

@@ -24,7 +24,7 @@ fn refuses_a_rekey(trio: &Trio) -> Result<()> {
     })
 }
 
-#[test]
+#[drill(timed)]
 fn the_only_switch_between_members_fails_and_no_packet_is_lost() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     trio.start_members(&[])?;
@@ -43,12 +43,13 @@ fn the_only_switch_between_members_fails_and_no_packet_is_lost() -> Result<()> {
     logged(&trio.members[owner], "majority-restored", failed)?;
     let rekeyed = trio.agree_on(G, 1, |now| now.child != up.child)?;
     rekeyed.ike_only().are_still(&up.ike_only())?;
+    trio.has_metric(owner, r#"gateway_holdover{gateway="g1"}"#, ..1.0)?;
     trio.lost_nothing(&flow.stop())?;
     ensure!(trio.active(G)? == owner, "the gateway has moved");
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill(timed)]
 fn with_all_disks_full_the_tunnel_lasts_for_the_holdover_time() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     for member in &trio.members {
@@ -78,7 +79,7 @@ fn with_all_disks_full_the_tunnel_lasts_for_the_holdover_time() -> Result<()> {
 }
 
 /// The owner's links stay up, but deliver nothing to it.
-#[test]
+#[drill(timed)]
 fn an_owner_that_missed_the_announcement_finds_its_successor() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     trio.start_members(&[])?;

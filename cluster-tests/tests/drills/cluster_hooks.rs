@@ -16,7 +16,7 @@ fn who(line: &str) -> (String, String) {
     (word(0), word(5))
 }
 
-#[test]
+#[drill]
 fn whoever_serves_a_child_sa_says_so_and_standbys_say_nothing() -> Result<()> {
     let hook = Hook::new()?;
     let install = |c: &mut _| hook.install(c);

@@ -11,8 +11,8 @@ fn hybrid(c: &mut Connection) {
 }
 
 macro_rules! failpoints {
-    ($($name:ident: $by:expr, $during:ident, $point:literal;)*) => {$(
-        #[test]
+    ($($(#[drill($($class:tt)*)])? $name:ident: $by:expr, $during:ident, $point:literal;)*) => {$(
+        #[drill$(($($class)*))?]
         fn $name() -> Result<()> {
             at_failpoint_with($by, During::$during, $point, hybrid)
         }
@@ -21,7 +21,9 @@ macro_rules! failpoints {
 
 failpoints! {
     the_peers_intermediate_after_commit: By::Peer, Establish, "after-commit:IKE_INTERMEDIATE:1";
+    #[drill(everything)]
     own_intermediate_after_commit: By::Member, Establish, "after-commit:IKE_INTERMEDIATE:1";
+    #[drill(everything)]
     the_peers_ike_follow_up_before_commit: By::Peer, RekeyIke, "before-commit:IKE_FOLLOWUP_KE:1";
     own_follow_up_after_commit: By::Member, RekeyChild, "after-commit:IKE_FOLLOWUP_KE:1";
 }

@@ -206,8 +206,7 @@ impl Run {
 /// Moves a tunnel between kernels by a kill, a handover and a cut, then to a userspace member by a
 /// handover, and back to a kernel by a kill. Finally a kernel keeps running without its member or
 /// its lease.
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(everything, guest)]
 fn a_tunnel_goes_from_kernel_to_kernel_and_to_another_plane() -> Result<()> {
     let mut run = Run::start()?;
     let established = now();

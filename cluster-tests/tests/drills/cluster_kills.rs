@@ -6,10 +6,19 @@ use anyhow::ensure;
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::cluster::{MEMBERS, Pace};
 use evergate_cluster_tests::crowd::Crowd;
+use evergate_cluster_tests::invariant::Invariant;
+use serde_json::Value;
 
 const SAS: u64 = 100;
 
-#[test]
+/// Judges a report of the peers.
+fn keeps_invariants(seen: &Value) -> Result<()> {
+    let is_unique = seen["numbers_twice"] == 0 && seen["ike_ivs_twice"] == 0;
+    Invariant::Ivs.kept(is_unique, seen)?;
+    Invariant::Sas.kept(seen["deleted"] == 0, seen)
+}
+
+#[drill]
 fn no_sa_is_lost_and_no_iv_comes_twice_in_three_kills_with_traffic_on_a_hundred_sas() -> Result<()>
 {
     let mut crowd = Crowd::start(Pace::Patient, |_| {})?;
@@ -20,17 +29,10 @@ fn no_sa_is_lost_and_no_iv_comes_twice_in_three_kills_with_traffic_on_a_hundred_
         let pid = crowd.pid(dead)?;
         let seen = bench.ask(&format!("kill {pid}"))?;
         crowd.members[dead].kill9()?;
+        keeps_invariants(&seen)?;
         ensure!(seen["sas"] == SAS, "{seen}");
-        for nothing in [
-            "missing",
-            "deleted",
-            "numbers_twice",
-            "ike_ivs_twice",
-            "ivs_unchecked",
-            "forged",
-        ] {
-            ensure!(seen[nothing] == 0, "{nothing}: {seen}");
-        }
+        ensure!(seen["missing"] == 0 && seen["ivs_unchecked"] == 0, "{seen}");
+        Invariant::Delivery.kept(seen["forged"] == 0, &seen)?;
         let half_open = &seen["half_open"];
         let of = |key: &str| half_open[key].as_u64().unwrap_or(0);
         ensure!(
@@ -39,11 +41,7 @@ fn no_sa_is_lost_and_no_iv_comes_twice_in_three_kills_with_traffic_on_a_hundred_
         );
         crowd.start_again(dead)?;
     }
-    let last = bench.ask("quit")?;
-    ensure!(
-        last["numbers_twice"] == 0 && last["ike_ivs_twice"] == 0 && last["deleted"] == 0,
-        "{last}"
-    );
+    keeps_invariants(&bench.ask("quit")?)?;
     for n in 0..MEMBERS {
         let (ike, children) = crowd.sas(n)?;
         ensure!(

@@ -24,7 +24,7 @@ fn realtime_threads(pid: u32) -> Result<Vec<String>> {
     Ok(names)
 }
 
-#[test]
+#[drill]
 fn only_the_threads_of_leases_run_in_real_time_and_a_member_without_the_right_says_so() -> Result<()>
 {
     let mut crowd = Crowd::unstarted(Pace::Patient, 1, |_| {})?;
@@ -77,7 +77,7 @@ fn only_the_threads_of_leases_run_in_real_time_and_a_member_without_the_right_sa
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_doctor_sees_a_stall_and_the_leaders_host_is_replaced_in_one_election() -> Result<()> {
     let mut crowd = Crowd::start(Pace::Patient, |_| {})?;
     let leader = crowd.place(true)?;

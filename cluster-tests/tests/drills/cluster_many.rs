@@ -267,7 +267,7 @@ fn one_dies(trio: &mut Trio, leads: bool, spis: &Spis) -> Result<Death> {
     })
 }
 
-#[test]
+#[drill(everything, timed, long)]
 fn only_the_dead_members_gateways_move_and_they_are_spread() -> Result<()> {
     let mut trio = hundred()?;
     let all: BTreeSet<usize> = (0..MEMBERS).collect();

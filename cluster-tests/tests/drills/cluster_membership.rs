@@ -41,7 +41,7 @@ fn ends_with(trio: &mut Trio, n: usize, why: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_member_is_replaced_and_no_packet_is_lost() -> Result<()> {
     let mut trio = Trio::start_with_one(Pace::Patient, Esp::InUdp, 4)?;
     grow(&mut trio, 1..3)?;
@@ -74,7 +74,7 @@ fn a_member_is_replaced_and_no_packet_is_lost() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_learner_serves_and_votes_once_it_is_promoted() -> Result<()> {
     let mut trio = Trio::start_with_one(Pace::Patient, Esp::InUdp, 2)?;
     let up = trio.up(G)?;

@@ -40,7 +40,7 @@ fn counted(trio: &Trio, n: usize) -> Result<Option<(u64, u64)>> {
         .zip(stats["packets_out"].as_u64()))
 }
 
-#[test]
+#[drill]
 fn any_member_does_what_an_operator_asks() -> Result<()> {
     let mut trio = start()?;
     let active = trio.active(G)?;
@@ -117,7 +117,7 @@ pub(crate) fn is_told(
     })
 }
 
-#[test]
+#[drill]
 fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
     let mut trio = start()?;
     let active = trio.active(G)?;
@@ -226,7 +226,7 @@ impl Left {
     }
 }
 
-#[test]
+#[drill]
 fn a_stopped_member_leaves_nothing_behind() -> Result<()> {
     let mut trio = start()?;
     let spis = trio.up(G)?;

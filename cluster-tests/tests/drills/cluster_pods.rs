@@ -148,7 +148,7 @@ impl Pods {
     }
 }
 
-#[test]
+#[drill]
 fn a_member_that_waits_for_its_cluster_is_live_and_can_be_stopped() -> Result<()> {
     let mut pods = Pods::new()?;
     pods.spawn(0)?;
@@ -166,7 +166,7 @@ fn a_member_that_waits_for_its_cluster_is_live_and_can_be_stopped() -> Result<()
 
 /// Each member in turn is replaced as soon as the last one is ready: one is killed and finds its
 /// leftovers, one has another address, and one has lost its volume.
-#[test]
+#[drill]
 fn a_tunnel_outlives_the_replacement_of_every_pod() -> Result<()> {
     let mut pods = Pods::new()?;
     pods.start()?;
@@ -219,7 +219,7 @@ async fn next(watch: &mut Streaming<WatchGatewaysResponse>) -> Result<Vec<(Strin
     Ok(gateways.into_iter().map(|g| (g.name, g.epoch)).collect())
 }
 
-#[test]
+#[drill]
 fn watchers_see_a_drain_that_lasts_until_the_restart() -> Result<()> {
     let mut pods = Pods::new()?;
     pods.start()?;

@@ -118,7 +118,7 @@ fn wrong_changes_change_nothing(member: &Member) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn entries_are_changed_one_by_one_and_an_unconfirmed_change_is_undone() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     let before = trio.up(G)?;

@@ -69,12 +69,12 @@ fn a_successor_finishes(role: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_successor_answers_libreswans_offer() -> Result<()> {
     a_successor_finishes("initiator")
 }
 
-#[test]
+#[drill]
 fn a_successor_makes_our_offer_to_libreswan() -> Result<()> {
     a_successor_finishes("responder")
 }

@@ -11,7 +11,7 @@ use std::fs;
 
 const G: &str = "g1";
 
-#[test]
+#[drill(timed)]
 fn stalled_workers_cost_the_gateway_once_another_member_can_take_it() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     let stall = trio.lab.dir().join("stall");
@@ -43,7 +43,7 @@ fn stalled_workers_cost_the_gateway_once_another_member_can_take_it() -> Result<
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill(timed)]
 fn a_leader_whose_heartbeats_arrive_but_not_its_entries_is_replaced() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     trio.start_members(&[])?;
@@ -64,7 +64,7 @@ fn a_leader_whose_heartbeats_arrive_but_not_its_entries_is_replaced() -> Result<
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill(timed)]
 fn an_overloaded_host_is_named_and_keeps_its_gateway() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     trio.start_members(&[])?;

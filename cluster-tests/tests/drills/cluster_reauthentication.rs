@@ -11,7 +11,7 @@ use evergate_cluster_tests::{Result, secs};
 const G: &str = "g1";
 
 /// The record of the new IKE SA is committed, and the peer has not been answered.
-#[test]
+#[drill]
 fn the_member_dies_before_it_answers() -> Result<()> {
     let (mut trio, dying) = armed("after-commit:IKE_AUTH:2", |c| c.make_before_break = true)?;
     let before = trio.up(G)?;
@@ -51,13 +51,13 @@ fn by_the_member(request: &str) -> Result<()> {
     renewed(trio, dying, flow, &before)
 }
 
-#[test]
+#[drill(everything)]
 fn the_member_dies_before_it_sends_its_new_ike_auth() -> Result<()> {
     by_the_member("IKE_AUTH:2")
 }
 
 /// The new IKE SA is complete.
-#[test]
+#[drill]
 fn the_member_dies_before_it_deletes_the_old_ike_sa() -> Result<()> {
     by_the_member("INFORMATIONAL:1")
 }

@@ -88,7 +88,7 @@ fn grows_again(trio: &mut Trio, first: usize, up: &Spis) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn one_of_three_goes_on_as_another_generation() -> Result<()> {
     let mut trio = start()?;
     trio.up(G)?;
@@ -144,7 +144,7 @@ fn one_of_three_goes_on_as_another_generation() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_cluster_is_restored_from_a_backup() -> Result<()> {
     let mut trio = start()?;
     trio.up(G)?;
@@ -180,7 +180,7 @@ fn a_cluster_is_restored_from_a_backup() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     for member in &mut trio.members {

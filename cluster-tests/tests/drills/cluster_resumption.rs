@@ -42,7 +42,7 @@ fn resumes_at(trio: &mut Trio<Member>, gateway: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_ticket_outlasts_all_members_but_not_its_certificate() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let client = pki.issue("peer1.test", Key::P256)?;
@@ -82,7 +82,7 @@ fn a_ticket_outlasts_all_members_but_not_its_certificate() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn resuming_at_another_gateway_closes_the_old_sa() -> Result<()> {
     let mut trio = Trio::start_against_member(Pace::Patient, &Gateway::several(2), |c| {
         impatient(c);

@@ -47,12 +47,12 @@ fn roams_while_members_are_killed(esp: Esp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_5_9_roams_while_members_are_killed() -> Result<()> {
     roams_while_members_are_killed(Esp::InUdp)
 }
 
-#[test]
+#[drill(everything)]
 fn strongswan_6_1_roams_while_members_are_killed() -> Result<()> {
     roams_while_members_are_killed(Esp::Plain)
 }
@@ -100,12 +100,12 @@ fn changes_family_while_members_are_killed(esp: Esp, moves: usize) -> Result<()>
     Ok(())
 }
 
-#[test]
+#[drill(everything)]
 fn strongswan_5_9_changes_family_and_back_while_members_are_killed() -> Result<()> {
     changes_family_while_members_are_killed(Esp::InUdp, 2)
 }
 
-#[test]
+#[drill]
 fn strongswan_6_1_changes_family_while_the_member_is_killed() -> Result<()> {
     changes_family_while_members_are_killed(Esp::Plain, 1)
 }

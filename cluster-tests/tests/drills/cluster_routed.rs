@@ -83,7 +83,7 @@ fn sole_announcer(lab: &Lab, former: Option<usize>) -> Result<usize> {
     Ok(found)
 }
 
-#[test]
+#[drill]
 fn a_former_owner_stops_attracting_traffic_however_it_fails() -> Result<()> {
     let gateway = Gateway {
         outer: vec!["203.0.113.1/32".into()],
@@ -171,7 +171,7 @@ fn aws_leads_to(lab: &Lab, n: usize) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn the_hook_for_aws_follows_the_gateway_and_undoes_a_late_call() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     let (moto, hook) = aws(&trio.lab)?;

@@ -36,7 +36,7 @@ fn size(files: &[PathBuf]) -> Result<usize> {
     Ok(size)
 }
 
-#[test]
+#[drill(key_log)]
 fn no_key_leaves_the_memory_of_a_member() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     // Capture the traffic between members.
@@ -80,13 +80,13 @@ fn no_key_leaves_the_memory_of_a_member() -> Result<()> {
     let mut secrets = BTreeSet::new();
     until(secs(20), "the keys are in the key logs", || {
         for member in &trio.members {
-            secrets.extend(keys(member.dir())?);
+            secrets.extend(keys(member)?);
         }
         ensure!(secrets.len() >= 10, "only {} keys are known", secrets.len());
         Ok(true)
     })?;
     let search = Search::new(secrets);
-    let shown = trio.members[active].dir().join("keys/esp_sa");
+    let shown = trio.members[active].key_log()?.join("esp_sa");
     ensure!(
         search.finds(&fs::read(shown)?),
         "what is searched finds nothing"

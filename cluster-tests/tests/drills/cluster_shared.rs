@@ -169,7 +169,7 @@ fn rehash(ecmp: &Ecmp, before: &BTreeMap<String, usize>) -> Result<BTreeMap<Stri
     Ok(wanted)
 }
 
-#[test]
+#[drill]
 fn peers_of_a_shared_address_spread_follow_their_packets_and_survive_a_kill() -> Result<()> {
     let for_windows = |lab: &Lab, all: &mut Connection| {
         WindowsClients::tables(lab).map(|tables| all.tables = tables)
@@ -265,7 +265,7 @@ fn answers_reach_the_initiator(ecmp: &Ecmp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn nat_tcp_mobike_and_initiated_peers_work_on_a_shared_address() -> Result<()> {
     let (pace, shared) = (Pace::Patient, Gateways::Shared);
     let mut ecmp = Ecmp::unstarted(pace, MEMBERS, shared, Esp::InUdp, |_, all| {
@@ -363,7 +363,7 @@ fn relays_through_the_leader(ecmp: &mut Ecmp, branch: &str) -> Result<()> {
     ecmp.trio.lab.exec("gw", &heal).map(drop)
 }
 
-#[test]
+#[drill(quick)]
 fn a_planned_move_loses_nothing_while_the_network_follows_late() -> Result<()> {
     let (pace, ordinary) = (Pace::Patient, Gateways::Ordinary);
     let mut ecmp = Ecmp::unstarted(pace, MEMBERS, ordinary, Esp::Plain, |_, served| {

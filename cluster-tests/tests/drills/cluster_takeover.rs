@@ -103,12 +103,12 @@ fn kills(
     Ok(())
 }
 
-#[test]
+#[drill(timed)]
 fn the_tunnel_outlives_the_active_member_ten_times() -> Result<()> {
     kills(start(Esp::InUdp)?, By::Peer, 10, |_| Ok(()))
 }
 
-#[test]
+#[drill(timed)]
 fn the_tunnel_outlives_its_member_on_the_fast_path_too() -> Result<()> {
     kills(start_on_fast_path(Esp::InUdp)?, By::Peer, 4, |trio| {
         let (active, flow) = (trio.active(G)?, trio.traffic(V4, 2)?);
@@ -127,14 +127,14 @@ fn the_tunnel_outlives_its_member_on_the_fast_path_too() -> Result<()> {
     })
 }
 
-#[test]
+#[drill(timed)]
 fn the_tunnel_outlives_the_leader_as_initiator() -> Result<()> {
     kills(start(Esp::Plain)?, By::Member, 4, |trio| {
         place(&mut trio.members, G, true).map(drop)
     })
 }
 
-#[test]
+#[drill(timed)]
 fn tunnels_outlive_all_members() -> Result<()> {
     let mut trio = start(Esp::InUdp)?;
     let (spis, established) = (trio.up(G)?, now());
@@ -214,23 +214,23 @@ fn drains(mut trio: Trio, family: Family) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(quick, timed)]
 fn a_drained_member_loses_no_packet() -> Result<()> {
     drains(start(Esp::InUdp)?, V4)
 }
 
-#[test]
+#[drill(everything, timed)]
 fn a_drained_member_loses_no_plain_esp_either() -> Result<()> {
     drains(start(Esp::Plain)?, V6)
 }
 
-#[test]
+#[drill(timed)]
 fn a_drained_member_loses_nothing_on_the_fast_path() -> Result<()> {
     drains(start_on_fast_path(Esp::Plain)?, V4)
 }
 
 /// The gateway moves faster than neighbour and relay entries expire.
-#[test]
+#[drill(everything, timed)]
 fn a_gateway_that_moves_again_and_again_loses_no_packet() -> Result<()> {
     let mut trio = start(Esp::InUdp)?;
     let (spis, established) = (trio.up(G)?, now());
@@ -258,7 +258,7 @@ fn a_gateway_that_moves_again_and_again_loses_no_packet() -> Result<()> {
 }
 
 /// The peer rekeys all the time while the gateway moves: IKE goes on as well.
-#[test]
+#[drill(timed)]
 fn rekeys_go_on_while_a_gateway_moves() -> Result<()> {
     let mut trio = start(Esp::InUdp)?;
     let (_, established) = (trio.up(G)?, now());
@@ -283,7 +283,7 @@ fn rekeys_go_on_while_a_gateway_moves() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(timed)]
 fn a_clean_stop_hands_over_at_once() -> Result<()> {
     let mut trio = start(Esp::InUdp)?;
     let (spis, established) = (trio.up(G)?, now());

@@ -25,7 +25,7 @@ fn trio() -> Result<Trio<Member>> {
     Ok(trio)
 }
 
-#[test]
+#[drill]
 fn a_peer_behind_a_firewall_survives_a_kill_and_a_drain_by_tcp() -> Result<()> {
     let mut trio = trio()?;
     let spis = trio.agree(G, 1)?;

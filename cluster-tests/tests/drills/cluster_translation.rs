@@ -94,7 +94,7 @@ fn asks_for_translated(c: &mut Connection) {
     c.remote_ts = vec!["10.202.0.0/24".into(), "fd00:202::/64".into()];
 }
 
-#[test]
+#[drill(quick)]
 fn translated_connections_survive_a_move_and_a_kill() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), asks_for_translated)?;
     let child = format!("[connections.{C1}.children.{C1}]\n");
@@ -130,7 +130,7 @@ fn translates_alone(change: impl Fn(&mut Setup)) -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_route_based_child_translates() -> Result<()> {
     translates_alone(|setup| {
         setup.gateway.actions += "interface = 'site'";
@@ -139,8 +139,7 @@ fn a_route_based_child_translates() -> Result<()> {
     })
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(guest)]
 fn the_kernels_data_plane_translates() -> Result<()> {
     translates_alone(|setup| {
         in_kernel(&mut setup.gateway);

@@ -24,7 +24,7 @@ fn what_not_every_plane_can(connection: &mut Connection) {
     connection.esp = vec![IMPLICIT.into(), "aes128gcm16".into()];
 }
 
-#[test]
+#[drill]
 fn the_address_takes_its_sa_along() -> Result<()> {
     let mut trio: Trio<Member> =
         Trio::start_against_member(Pace::Patient, &[Gateway::usual()], what_not_every_plane_can)?;

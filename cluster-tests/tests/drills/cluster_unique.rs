@@ -12,7 +12,7 @@ const G: &str = "g1";
 
 /// The new SA's record is committed along with the decision to remove the old SA, which the
 /// successor carries out.
-#[test]
+#[drill]
 fn the_member_dies_before_it_tells_the_old_sa() -> Result<()> {
     let (mut trio, dying) = armed("after-commit:IKE_AUTH:2", |_| {})?;
     let before = trio.up(G)?;

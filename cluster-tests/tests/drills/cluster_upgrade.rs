@@ -54,7 +54,7 @@ fn named(keys: &[Value], which: impl Fn(&Value) -> bool) -> BTreeSet<String> {
         .collect()
 }
 
-#[test]
+#[drill]
 fn the_cluster_key_changes_under_traffic() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     trio.up(G)?;
@@ -133,7 +133,7 @@ fn is_well(trio: &Trio, n: usize) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     trio.up(G)?;
@@ -191,7 +191,7 @@ fn says(trio: &Trio, n: usize, command: &[&str], parts: &[&str]) -> Result<()> {
 }
 
 /// The steps of `cargo xtask upgrade-from`, with one binary that plays both releases.
-#[test]
+#[drill(long)]
 fn an_upgrade_one_by_one_loses_nothing() -> Result<()> {
     let program = binary()?;
     let old = Build {

@@ -42,7 +42,7 @@ fn counted_on(
 
 /// The successor rekeys the Child SA when both members' combined usage reaches the limit, not just
 /// its own.
-#[test]
+#[drill]
 fn packets_are_counted_on_by_the_successor() -> Result<()> {
     let trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
         c.child_rekey_packets = REKEY;
@@ -60,7 +60,7 @@ fn packets_are_counted_on_by_the_successor() -> Result<()> {
 
 /// Likewise for the IKE SA, which the peer is asked to reauthenticate. Here both directions count
 /// together.
-#[test]
+#[drill]
 fn packets_of_all_child_sas_are_counted_on_by_the_successor() -> Result<()> {
     let trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
         c.together_packets = (0, 2 * REKEY);
@@ -75,7 +75,7 @@ fn packets_of_all_child_sas_are_counted_on_by_the_successor() -> Result<()> {
 }
 
 /// The member dies when its request for a new authentication is committed and not sent.
-#[test]
+#[drill]
 fn the_member_dies_before_it_asks_for_a_new_authentication() -> Result<()> {
     let (mut trio, dying) = armed("after-commit:INFORMATIONAL:1", |c| {
         c.together_packets = (0, 500);

@@ -92,12 +92,12 @@ fn the_active_member_dies(answers: Answers) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(everything)]
 fn the_active_member_dies_with_two_requests_unanswered() -> Result<()> {
     the_active_member_dies(Answers::Lost)
 }
 
-#[test]
+#[drill]
 fn the_active_member_dies_when_one_of_two_is_answered() -> Result<()> {
     the_active_member_dies(Answers::OneLost)
 }

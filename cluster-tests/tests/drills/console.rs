@@ -121,7 +121,7 @@ fn a_reader_changes_nothing(
     Ok(())
 }
 
-#[test]
+#[drill(timed, long)]
 fn in_a_browser_a_site_is_added_and_a_takeover_appears() -> Result<()> {
     let mut trio = start()?;
     let on = trio.lab.add_peer(3)?;
@@ -340,7 +340,7 @@ fn reviews_hold(alice: &Client, member: &Member) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(quick, timed)]
 fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result<()> {
     let mut trio = start()?;
     let tunnel = connect(&mut trio)?;

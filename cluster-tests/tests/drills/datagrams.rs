@@ -118,7 +118,7 @@ fn recorded(duo: &Duo) -> Result<(Vec<Vec<u8>>, Vec<u8>)> {
     Ok((messages, last.unwrap_or_default()))
 }
 
-#[test]
+#[drill]
 fn of_every_length_change_nothing() -> Result<()> {
     let setup = Setup::new(V4);
     let mut duo = Duo::start(&setup)?;

@@ -10,7 +10,7 @@ use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::secrets::{Search, keys};
 use evergate_cluster_tests::{Result, secs, until};
 
-#[test]
+#[drill(key_log, finds("log", Invariant::Keys))]
 fn wireshark_opens_everything_with_the_key_log() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;
@@ -27,7 +27,7 @@ fn wireshark_opens_everything_with_the_key_log() -> Result<()> {
     flow.runs(50, secs(20))?;
     duo.agree(1)?;
     let report = flow.stop();
-    let keys = duo.member.dir().join("keys");
+    let keys = duo.member.key_log()?;
     // The capture may lag.
     let mut decoded = Decoded::default();
     until(secs(30), "the capture has all of it", || {
@@ -48,7 +48,7 @@ fn wireshark_opens_everything_with_the_key_log() -> Result<()> {
 
 /// Neither the pre-shared key nor a key of the key log is in the state or the log.
 fn nothing_at_rest(duo: &Duo) -> Result<()> {
-    let mut secrets = keys(duo.member.dir())?;
+    let mut secrets = keys(&duo.member)?;
     assert!(secrets.len() > 4, "the key log is empty");
     secrets.insert(SECRET.as_bytes().to_vec());
     let search = Search::new(secrets);

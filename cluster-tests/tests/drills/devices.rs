@@ -196,7 +196,7 @@ impl Devices<'_> {
     }
 }
 
-#[test]
+#[drill(long)]
 fn built_in_clients_connect_although_a_member_dies_in_the_middle_of_eap() -> Result<()> {
     let mut office = LeaderView::start()?;
     office.run(
@@ -263,7 +263,7 @@ fn built_in_clients_connect_although_a_member_dies_in_the_middle_of_eap() -> Res
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_connects_with_its_profiles_until_the_certificate_is_revoked() -> Result<()> {
     let office = LeaderView::start()?;
     let peer = StrongSwan::start(&office.crowd.lab, "peer3", Esp::InUdp, &[])?;

@@ -54,7 +54,7 @@ fn explains(
     Ok(())
 }
 
-#[test]
+#[drill]
 fn one_line_tells_both_ends_proposals_and_selectors() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| {
         c.proposals = vec!["aes256gcm16-prfsha384-x25519".into()];
@@ -101,7 +101,7 @@ fn one_line_tells_both_ends_proposals_and_selectors() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn one_line_tells_which_certificate_is_refused() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut setup = Setup::new(V4);
@@ -130,7 +130,7 @@ fn one_line_tells_which_certificate_is_refused() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn the_log_level_changes_at_run_time_and_a_wrong_one_changes_nothing() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     let level = |filter: &[&str]| duo.member.ctl(&[&["log-level"], filter].concat());

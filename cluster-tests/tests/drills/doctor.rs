@@ -17,7 +17,7 @@ fn says(duo: &Duo, parts: &[&str]) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn what_keeps_a_tunnel_from_working_is_found() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.actions = "start_action = \"start\"".into();

@@ -113,12 +113,12 @@ impl Shell {
     }
 }
 
-#[test]
+#[drill]
 fn the_manual_builds_without_a_warning() -> Result<()> {
     run(&[concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/book")]).map(drop)
 }
 
-#[test]
+#[drill(quick)]
 fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
     let mut shell = Shell::new()?;
     let ours = section(PEERS, "Our side")?.remove(0).text;
@@ -181,7 +181,7 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_certificate_is_renewed_under_a_tunnel() -> Result<()> {
     let (mut shell, pki) = (Shell::new()?, Pki::new("Company", Key::P256)?);
     let [old, new] = [(); 2].map(|()| pki.issue("gw.test", Key::P256));
@@ -219,7 +219,7 @@ fn a_certificate_is_renewed_under_a_tunnel() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn systemd_accepts_the_unit() -> Result<()> {
     [
         "evergate.service",
@@ -261,7 +261,7 @@ fn systemd_accepts(name: &str) -> Result<()> {
 }
 
 /// OpenIKED needs PF_KEY to run, which not every kernel has.
-#[test]
+#[drill]
 fn openiked_accepts_its_side() -> Result<()> {
     let file = tempfile::NamedTempFile::new()?;
     fs::write(&file, section(PEERS, "OpenIKED")?.remove(0).text)?;
@@ -275,7 +275,7 @@ fn openiked_accepts_its_side() -> Result<()> {
 }
 
 /// The identities and the key are those that every drill's pluto has.
-#[test]
+#[drill]
 fn libreswan_takes_our_side_and_rekeys() -> Result<()> {
     let mut shell = Shell::new()?;
     let ours = section(PEERS, "Our side")?.remove(0).text;

@@ -21,7 +21,7 @@ fn protection(duo: &Duo) -> Result<String> {
     Ok(all)
 }
 
-#[test]
+#[drill(quick)]
 fn what_another_program_removes_is_put_back() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     // Most hosts have such a route. Without protection, packets would leak through it.
@@ -65,7 +65,7 @@ fn what_another_program_removes_is_put_back() -> Result<()> {
 
 /// The member is dead, so nothing is put back. Neither the source of the protected host nor that of
 /// the gateway itself is named by a local selector other than everything, or by any.
-#[test]
+#[drill]
 fn nothing_leaks_without_the_routing_rule_whatever_the_local_selectors() -> Result<()> {
     for local_ts in [&["0.0.0.0/0", "::/0"][..], &[]] {
         let mut setup = Setup::new(V4);

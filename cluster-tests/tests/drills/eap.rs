@@ -72,7 +72,7 @@ fn logs_in(mut setup: Setup, esp: Esp, said: &str) -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill(quick)]
 fn strongswan_logs_in_with_a_password() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     for (esp, prf) in [(InUdp, "prfaesxcbc"), (Plain, "prfsha384")] {
@@ -91,7 +91,7 @@ fn strongswan_logs_in_with_a_password() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_logs_in_with_a_certificate() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     // The gateway offers a password first.
@@ -125,7 +125,7 @@ fn eap_only(setup: &mut Setup) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_logs_in_without_a_signature_of_the_gateway() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     for esp in [InUdp, Plain] {
@@ -136,7 +136,7 @@ fn strongswan_logs_in_without_a_signature_of_the_gateway() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_machine_shows_its_certificate_and_then_its_user_logs_in() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut setup = Eap::password().setup(&pki)?;
@@ -147,7 +147,7 @@ fn a_machine_shows_its_certificate_and_then_its_user_logs_in() -> Result<()> {
     logs_in(setup, InUdp, "N(AUTH_FOLLOWS)")
 }
 
-#[test]
+#[drill]
 fn a_member_logs_in_to_strongswan() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let certificate = by_certificate(&pki, Key::P256)?;
@@ -188,7 +188,7 @@ pub(crate) fn is_refused(client: &StrongSwan, member: &Member, why: &str) -> Res
     })
 }
 
-#[test]
+#[drill]
 fn a_certificate_that_is_revoked_or_of_somebody_else_does_not_log_in() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let revoked = pki.issue(USER, Key::P256)?;
@@ -209,7 +209,7 @@ fn a_certificate_that_is_revoked_or_of_somebody_else_does_not_log_in() -> Result
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn guesses_at_once_get_no_more_answers_than_one_after_another() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut setup = Eap::password().setup(&pki)?;
@@ -239,7 +239,7 @@ fn guesses_at_once_get_no_more_answers_than_one_after_another() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_login_that_never_authenticates_has_little_written() -> Result<()> {
     let (pki, mut setup) = (Pki::new("root", Key::Rsa)?, Setup::new(V4));
     open_to_script(&mut setup.peer, &pki)?;

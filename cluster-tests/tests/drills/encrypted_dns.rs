@@ -48,7 +48,7 @@ dns evergate0 10.10.2.53:853#dot.corp.test [fd00:10:2::53]:853#dot.corp.test
 
 const SPKI_HASH: &str = r#"openssl pkey -pubin -in "$0" -outform der | sha256sum | cut -c-64"#;
 
-#[test]
+#[drill]
 fn a_client_uses_the_encrypted_resolvers_of_its_pool_also_after_a_kill() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;

@@ -36,7 +36,7 @@ fn wants((peer, gateway): (Connection, Connection), notify: &str, cause: &str) -
     crowd.finish()
 }
 
-#[test]
+#[drill]
 fn who_asks_for_no_address_gets_no_child_sa_later_either() -> Result<()> {
     let (mut peer, gateway) = roaming(3, &[]);
     peer.childless = "force";
@@ -44,7 +44,7 @@ fn who_asks_for_no_address_gets_no_child_sa_later_either() -> Result<()> {
     wants((peer, gateway), "FAILED_CP_REQUIRED", cause)
 }
 
-#[test]
+#[drill]
 fn the_address_of_another_is_not_had_out_of_a_network() -> Result<()> {
     let mut peer = Connection::peer(3, V4);
     peer.local_ts = vec!["10.99.0.1/32".into()];
@@ -55,7 +55,7 @@ fn the_address_of_another_is_not_had_out_of_a_network() -> Result<()> {
     wants((peer, gateway), "TS_UNACCEPTABLE", cause)
 }
 
-#[test]
+#[drill]
 fn without_a_virtual_address_a_peer_that_has_moved_rekeys_as_before() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.mobike = true);
     setup.peer.local = "%any".into();

@@ -3,6 +3,7 @@
 
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::{self, V4, V6};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::Esp::{self, InUdp, Plain};
@@ -75,8 +76,8 @@ fn gone(duo: &Duo) -> Result<()> {
 }
 
 macro_rules! matrix {
-    ($($name:ident: $by:expr, $ike:literal, $esp:literal, $outer:expr, $mode:expr;)*) => {$(
-        #[test]
+    ($($(#[drill($($class:tt)*)])? $name:ident: $by:expr, $ike:literal, $esp:literal, $outer:expr, $mode:expr;)*) => {$(
+        #[drill$(($($class)*))?]
         fn $name() -> Result<()> {
             Row($by, $ike, $esp, $outer, $mode).run()
         }
@@ -84,13 +85,20 @@ macro_rules! matrix {
 }
 
 matrix! {
+    #[drill(quick)]
     aes128_x25519_by_peer: Peer, "aes128gcm16-prfsha256-x25519", "aes128gcm16", V4, InUdp;
+    #[drill(everything)]
     aes128_ecp256_by_peer: Peer, "aes128gcm16-prfsha384-ecp256", "aes256gcm16-ecp256", V6, Plain;
+    #[drill(everything)]
     aes128_modp2048_by_member: Member, "aes128gcm16-prfsha512-modp2048", "aes128gcm16-modp2048", V4, Plain;
+    #[drill(everything)]
     aes256_x25519_by_member: Member, "aes256gcm16-prfsha256-x25519", "aes128gcm16-x25519", V4, InUdp;
     aes256_ecp256_by_member: Member, "aes256gcm16-prfsha384-ecp256", "aes256gcm16", V6, Plain;
+    #[drill(everything)]
     aes256_modp2048_by_peer: Peer, "aes256gcm16-prfsha384-modp2048", "aes256gcm16", V6, InUdp;
+    #[drill(everything)]
     chacha20_x25519_by_member: Member, "chacha20poly1305-prfsha256-x25519", "chacha20poly1305", V6, InUdp;
+    #[drill(everything)]
     chacha20_ecp256_by_member: Member, "chacha20poly1305-prfsha384-ecp256", "chacha20poly1305", V4, InUdp;
     chacha20_modp2048_by_peer: Peer, "chacha20poly1305-prfsha512-modp2048", "chacha20poly1305", V4, Plain;
 }
@@ -103,7 +111,7 @@ fn guesses_wrong(c: &mut Connection) {
     ];
 }
 
-#[test]
+#[drill]
 fn invalid_ke_payload_to_the_peer() -> Result<()> {
     let mut setup = Setup::new(V4);
     guesses_wrong(&mut setup.peer);
@@ -116,7 +124,7 @@ fn invalid_ke_payload_to_the_peer() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn invalid_ke_payload_to_the_member() -> Result<()> {
     let mut setup = Setup::new(V4);
     guesses_wrong(&mut setup.gateway);
@@ -129,7 +137,7 @@ fn invalid_ke_payload_to_the_member() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn udp_encapsulation_that_the_member_forces() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.esp = Plain;
@@ -164,12 +172,12 @@ fn childless(by: By, esp: Esp) -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn childless_by_the_peer() -> Result<()> {
     childless(Peer, InUdp)
 }
 
-#[test]
+#[drill]
 fn childless_by_the_member() -> Result<()> {
     childless(Member, Plain)
 }
@@ -203,18 +211,18 @@ fn two_children(second_by: By, esp: Esp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_second_child_by_the_peer() -> Result<()> {
     two_children(Peer, InUdp)
 }
 
-#[test]
+#[drill]
 fn a_second_child_by_the_member() -> Result<()> {
     two_children(Member, Plain)
 }
 
 /// The peer retransmits and gets identical bytes (RFC 7296 §2.1), which every drill checks.
-#[test]
+#[drill(finds("answer", Invariant::Answers))]
 fn an_answer_that_is_lost_is_sent_again() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;

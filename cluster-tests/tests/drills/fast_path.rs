@@ -138,9 +138,8 @@ fn carry(outer: Family, kind: Kind) -> Result<()> {
 }
 
 macro_rules! rows {
-    ($($(#[$attribute:meta])* $name:ident: $outer:expr, $kind:expr;)*) => {
-        $(#[test]
-        $(#[$attribute])*
+    ($($(#[drill($($class:tt)*)])? $name:ident: $outer:expr, $kind:expr;)*) => {
+        $(#[drill$(($($class)*))?]
         fn $name() -> Result<()> {
             carry($outer, $kind)
         })*
@@ -148,19 +147,20 @@ macro_rules! rows {
 }
 
 rows! {
+    #[drill(quick)]
     an_interface_of_its_own: V4, Kind::Nothing;
     a_bridge: V4, Kind::Bridge;
     a_bridge_with_ipv6: V6, Kind::Bridge;
     a_macvlan: V6, Kind::Macvlan;
-    #[ignore = "needs a kernel with VLANs: runs in the guest"]
+    #[drill(everything, guest)]
     a_vlan: V6, Kind::Vlan;
-    #[ignore = "needs a kernel with bonds: runs in the guest"]
+    #[drill(everything, guest)]
     a_bond: V4, Kind::Bond;
 }
 
 /// Control test: without the fast path nothing passes these firewalls, so the drills above did use
 /// it.
-#[test]
+#[drill]
 fn without_the_fast_path_the_firewalls_refuse_all() -> Result<()> {
     let ends = Ends::start(V4, Kind::Nothing, "")?;
     let flow = ends.traffic(V4)?;

@@ -52,7 +52,7 @@ fn is_cookie(response: &[u8]) -> bool {
 }
 
 /// Only the address that keeps initiating IKE SAs has to return cookies.
-#[test]
+#[drill]
 fn a_flood_from_one_address_costs_nobody_else_a_round_trip() -> Result<()> {
     let (duo, unknown_peer, mut message) = recorded()?;
     let address = "192.0.2.100";
@@ -86,7 +86,7 @@ fn a_flood_from_one_address_costs_nobody_else_a_round_trip() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_flood_of_first_messages_costs_the_peer_one_round_trip() -> Result<()> {
     let (duo, unknown_peer, mut message) = recorded()?;
     let mut random = Random(8);

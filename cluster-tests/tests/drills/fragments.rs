@@ -77,27 +77,27 @@ fn long_auth(by_peer: bool, outer: Family, esp: Esp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_long_auth_by_strongswan_5_9() -> Result<()> {
     long_auth(true, V4, InUdp)
 }
 
-#[test]
+#[drill(everything)]
 fn a_long_auth_by_strongswan_6_1() -> Result<()> {
     long_auth(true, V6, Plain)
 }
 
-#[test]
+#[drill(everything)]
 fn a_long_auth_by_the_member_to_strongswan_5_9() -> Result<()> {
     long_auth(false, V6, InUdp)
 }
 
-#[test]
+#[drill]
 fn a_long_auth_by_the_member_to_strongswan_6_1() -> Result<()> {
     long_auth(false, V4, Plain)
 }
 
-#[test]
+#[drill]
 fn rekeys_by_both_sides_in_small_fragments() -> Result<()> {
     let duo = start(V4, InUdp, many_selectors)?;
     duo.peer.initiate(C1, C1)?;
@@ -121,7 +121,7 @@ fn rekeys_by_both_sides_in_small_fragments() -> Result<()> {
 }
 
 /// Control test: the path is as restrictive as the drills above assume.
-#[test]
+#[drill]
 fn without_fragmentation_a_long_auth_does_not_arrive() -> Result<()> {
     let change = |c: &mut Connection| {
         long_identities(c);

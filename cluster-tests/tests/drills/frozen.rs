@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 use evergate_cluster_tests::{Result, frozen};
 use evergate_testkit::frozen::releases;
 
-#[test]
+#[drill(quick)]
 fn a_member_starts_from_the_state_and_the_backup_of_each_release() -> Result<()> {
     let releases = releases()?;
     ensure!(!releases.is_empty(), "no release is frozen");

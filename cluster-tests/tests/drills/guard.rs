@@ -38,7 +38,7 @@ pub(crate) fn is_dropped(lab: &Lab, member: &Member, to: (&str, u16), reason: &s
 const MASQUERADED: &str = "[pools.v4]\naddrs = '172.20.0.0/24'\nmasquerade = true\n\
                            [pools.v6]\naddrs = 'fd00:20::/112'\nmasquerade = true\n";
 
-#[test]
+#[drill]
 fn a_masqueraded_user_reaches_no_port_of_any_member_and_no_metadata() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |c| {
         c.local_ts.clear();
@@ -93,7 +93,7 @@ fn a_masqueraded_user_reaches_no_port_of_any_member_and_no_metadata() -> Result<
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_site_manages_a_member_only_if_allowed_and_is_answered_through_its_tunnel() -> Result<()> {
     let pki = Pki::new("Root", Key::P256)?;
     let own = pki.issue("m1.test", Key::P256)?;

@@ -37,7 +37,7 @@ fn classes(setup: &Setup) -> Result<Vec<String>> {
     Ok(seen)
 }
 
-#[test]
+#[drill]
 fn marks_are_copied_outwards_or_not() -> Result<()> {
     let mut setup = Setup::new(V4);
     let copied = classes(&setup)?;
@@ -48,7 +48,7 @@ fn marks_are_copied_outwards_or_not() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_gateway_shows_up_in_a_traceroute() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;

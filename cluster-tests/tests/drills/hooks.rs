@@ -25,7 +25,7 @@ fn heard(hook: &Hook, verbs: &[&str]) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-#[test]
+#[drill(quick)]
 fn a_program_hears_of_up_takeover_release_and_down() -> Result<()> {
     let hook = Hook::new()?;
     let mut duo = Duo::start(&setup(&hook))?;
@@ -77,7 +77,7 @@ fn a_program_hears_of_up_takeover_release_and_down() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(idle)]
 fn a_program_that_hangs_or_is_missing_holds_nothing_up() -> Result<()> {
     let hook = Hook::new()?;
     let duo = Duo::start(&setup(&hook))?;

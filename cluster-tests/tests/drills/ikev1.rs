@@ -18,7 +18,7 @@ fn names_the_peer_and_the_remedy(member: &Member) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn strongswan_gives_up_at_once_and_connects_after_the_advised_change() -> Result<()> {
     let setup = Setup::new(V4).both(|c| c.proposals = vec!["aes256-sha256-modp2048".into()]);
     let duo = Duo::start(&setup)?;
@@ -40,7 +40,7 @@ fn strongswan_gives_up_at_once_and_connects_after_the_advised_change() -> Result
 }
 
 /// Libreswan acts on no notification that is not protected, but names it.
-#[test]
+#[drill]
 fn libreswan_logs_the_answer() -> Result<()> {
     for (release, version) in [
         (Release::V4, "ikev2=no"),

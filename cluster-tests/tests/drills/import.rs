@@ -56,7 +56,7 @@ fn carries_traffic(file: &Path, setup: &Setup) -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill(quick)]
 fn an_imported_swanctl_conf_with_certificates_carries_traffic() -> Result<()> {
     let (directory, pki) = (tempfile::tempdir()?, Pki::new("Company", Key::P256)?);
     let mut setup = Setup::new(V4);
@@ -94,12 +94,12 @@ conn c1\n left=192.0.2.1\n leftid=@peer1.test\n leftsubnet=10.10.1.0/24,fd00:10:
     carries_traffic(&directory.path().join("ipsec.conf"), &Setup::new(V4))
 }
 
-#[test]
+#[drill]
 fn an_imported_ipsec_conf_of_strongswan_carries_traffic() -> Result<()> {
     ipsec_conf_carries_traffic("margintime=5m")
 }
 
-#[test]
+#[drill]
 fn an_imported_ipsec_conf_of_libreswan_carries_traffic() -> Result<()> {
     ipsec_conf_carries_traffic("ike=aes_gcm256-sha2_384;dh31")
 }
@@ -129,7 +129,7 @@ fn import_and_check(file: &Path, arguments: &[&str]) -> Result<String> {
 }
 
 /// The packages' swanctl.conf lists every option with its default, as a comment.
-#[test]
+#[drill]
 fn every_option_of_the_packaged_swanctl_conf_is_known() -> Result<()> {
     for root in [Path::new("/"), &forky_root()] {
         let packaged = root.join("etc/swanctl/swanctl.conf");
@@ -160,7 +160,7 @@ fn every_option_of_the_packaged_swanctl_conf_is_known() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_examples_of_libreswan_give_valid_policies() -> Result<()> {
     let root = forky_root();
     let arguments = ["--from", "libreswan", "--root", text(&root)?];

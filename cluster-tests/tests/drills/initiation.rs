@@ -2,6 +2,7 @@
 //! by name.
 
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::{Family::V4, PROTECTED, inside};
 use evergate_cluster_tests::member::{HOSTS, Member};
 use evergate_cluster_tests::sa::{Endpoint, Spis};
@@ -40,7 +41,7 @@ fn pings_within(duo: &Duo, tries: &str, patience: u64) -> Result<()> {
     })
 }
 
-#[test]
+#[drill(finds("panic", Invariant::Sound))]
 fn the_first_packet_brings_the_tunnel_up() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.actions = "start_action = \"trap\"".into();
@@ -89,7 +90,7 @@ fn comes_back(duo: Duo, setup: &Setup, once: impl FnOnce(&Member) -> Result<()>)
     })
 }
 
-#[test]
+#[drill]
 fn it_is_started_again_when_its_peer_died_and_came_back() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.dpd = 1);
     setup.gateway.actions = "start_action = \"start\"\ndpd_action = \"restart\"".into();
@@ -108,7 +109,7 @@ fn it_is_started_again_when_its_peer_died_and_came_back() -> Result<()> {
 }
 
 /// Without `dpd_delay`, unanswered traffic triggers a liveness check.
-#[test]
+#[drill(idle)]
 fn a_peer_that_forgot_everything_is_noticed_by_its_silence() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.actions = "start_action = \"start\"".into();
@@ -122,7 +123,7 @@ fn a_peer_that_forgot_everything_is_noticed_by_its_silence() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn what_the_peer_closed_rests_if_the_configuration_says_so() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.actions = "start_action = \"start\"\nclose_action = \"none\"".into();
@@ -138,7 +139,7 @@ fn what_the_peer_closed_rests_if_the_configuration_says_so() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_second_address_is_used_when_the_first_is_dead() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.remote = "192.0.2.99,192.0.2.1".into();
@@ -151,7 +152,7 @@ fn the_second_address_is_used_when_the_first_is_dead() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_name_is_looked_up() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.remote = "branch.evergate.test".into();
@@ -172,7 +173,7 @@ fn a_name_is_looked_up() -> Result<()> {
 
 /// Both children share one IKE SA, at startup and after the peer closes them, so no IKE SA sends
 /// INITIAL_CONTACT while another exists.
-#[test]
+#[drill]
 fn children_that_start_together_are_in_one_ike_sa() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.split = true);
     setup.gateway.actions = "start_action = \"start\"".into();

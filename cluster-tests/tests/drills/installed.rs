@@ -111,7 +111,7 @@ fn no_second_cluster_is_founded(hosts: &mut Hosts) -> Result<()> {
     })
 }
 
-#[test]
+#[drill(long)]
 fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Result<()> {
     let mut hosts = Hosts::boot()?;
     ALL.into_iter()
@@ -335,7 +335,7 @@ fn an_interrupted_join_is_repeated(hosts: &mut Hosts) -> Result<()> {
     hosts.refuses("m3", &format!("evergate join {used}"), "was used already")
 }
 
-#[test]
+#[drill(long)]
 fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> Result<()> {
     let mut hosts = Hosts::boot()?;
     let kernel = "ip rule; ip -6 rule; ip -4 -brief addr; ip route show table all | grep -v fe80; nft list tables";

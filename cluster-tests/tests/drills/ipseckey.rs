@@ -129,7 +129,7 @@ fn cases(keys: &Keys) -> [(&'static str, &Certificate, Option<&'static str>); 16
     ]
 }
 
-#[test]
+#[drill(idle)]
 fn only_keys_that_dnssec_proves_let_a_peer_in() -> Result<()> {
     let pki = Pki::new("unused", Key::P256)?;
     let own = pki.issue("gw.test", Key::P256)?;
@@ -196,7 +196,7 @@ fn only_keys_that_dnssec_proves_let_a_peer_in() -> Result<()> {
 
 /// Each end prints its own record, and finds the other's through the host's `resolv.conf`. The
 /// member begins, because Libreswan as initiator does not wait for its lookup.
-#[test]
+#[drill(quick)]
 fn libreswan_and_a_member_know_each_other_only_from_dns() -> Result<()> {
     let pki = Pki::new("unused", Key::P256)?;
     // Libreswan's resolver answers for `test.` itself (RFC 6761 §6.2).

@@ -29,7 +29,7 @@ fn paced(connection: &mut Connection) {
     connection.actions += "\niptfs_bandwidth = '512kbit'\niptfs_packet_size = 256";
 }
 
-#[test]
+#[drill]
 fn a_paced_tunnel_outlives_a_kill_a_drain_and_a_rekey() -> Result<()> {
     let mut trio: Trio<Member> =
         Trio::start_against_member(Pace::Patient, &[Gateway::usual()], paced)?;
@@ -56,7 +56,7 @@ fn a_paced_tunnel_outlives_a_kill_a_drain_and_a_rekey() -> Result<()> {
 }
 
 /// strongSwan's ESP in user space has no IP-TFS, which it finds out after it has agreed to it.
-#[test]
+#[drill]
 fn a_peer_that_agrees_and_then_refuses_gets_a_tunnel() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.mode = "iptfs");
     setup.esp = Esp::Plain;

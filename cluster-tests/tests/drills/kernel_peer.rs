@@ -33,14 +33,12 @@ fn tunnel(outer: Family, encap: bool, child: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(everything, guest)]
 fn tunnel_in_udp() -> Result<()> {
     tunnel(V4, true, "aes256gcm16")
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(guest)]
 fn tunnel_in_plain_esp() -> Result<()> {
     tunnel(V6, false, "aes128-sha256")
 }

@@ -21,8 +21,7 @@ pub(crate) fn in_kernel(c: &mut Connection) {
 
 /// Both ends rekey, then the member is killed. The kernel keeps forwarding without it and with its
 /// successor. Finally the sequence number reservation must be extended.
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(guest)]
 fn the_kernel_goes_on_while_the_member_does_not() -> Result<()> {
     let mut setup = Setup::new(V6).both(in_kernel);
     setup.esp = Esp::Kernel;
@@ -76,8 +75,7 @@ fn the_kernel_goes_on_while_the_member_does_not() -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(guest)]
 fn nothing_is_left_of_a_tunnel_in_udp() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| {
         in_kernel(c);
@@ -132,8 +130,7 @@ fn states_are_at(duo: &Duo, address: &str) -> Result<bool> {
 
 /// The peer changes its address under traffic (RFC 4555). Both kernels keep their states, and
 /// sequence numbers continue.
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(guest)]
 fn states_follow_a_peer_that_moves() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| {
         in_kernel(c);

@@ -15,7 +15,7 @@ fn insisting(esp: &str) -> Setup {
     setup
 }
 
-#[test]
+#[drill]
 fn both_sides_rekey_with_a_peer_that_insists_on_one() -> Result<()> {
     let duo = Duo::start(&insisting("aes256gcm16-modp2048"))?;
     duo.member.initiate(C1, C1)?;
@@ -35,7 +35,7 @@ fn both_sides_rekey_with_a_peer_that_insists_on_one() -> Result<()> {
 }
 
 /// The IKE SA has another one instead, and the member asks once more.
-#[test]
+#[drill]
 fn both_sides_rekey_with_a_peer_that_has_none() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.peer.esp = vec!["aes256gcm16".into()];
@@ -56,7 +56,7 @@ fn both_sides_rekey_with_a_peer_that_has_none() -> Result<()> {
 }
 
 /// With no common group, the Child SA can only be created along with a new IKE SA.
-#[test]
+#[drill]
 fn what_the_peer_refuses_comes_with_a_new_ike_sa() -> Result<()> {
     let duo = Duo::start(&insisting("aes256gcm16-modp1536"))?;
     duo.member.initiate(C1, C1)?;

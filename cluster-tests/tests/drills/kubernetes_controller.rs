@@ -94,7 +94,7 @@ fn connections(release: &mut Release) -> Result<Value> {
     Ok(release.members[leader].status()?["connections"].clone())
 }
 
-#[test]
+#[drill(long)]
 fn objects_become_tunnels_and_only_their_deletion_ends_one() -> Result<()> {
     let mut release = Release::install(3, on_host_network())?;
     let user = json!({ "id": "peer1.test", "psk": { "name": "branch", "key": "psk" } });
@@ -214,7 +214,7 @@ fn a_token_opens_the_admin_api(release: &Release) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(long)]
 fn one_member_grows_to_two_with_an_arbiter_and_to_three_and_back() -> Result<()> {
     let mut values = on_host_network();
     values["replicas"] = 1.into();
@@ -280,7 +280,7 @@ fn one_member_grows_to_two_with_an_arbiter_and_to_three_and_back() -> Result<()>
     Ok(())
 }
 
-#[test]
+#[drill(long)]
 fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
     let (mut release, tunnel) = with_tunnel(5, on_host_network())?;
     release.scale(5)?;
@@ -337,7 +337,7 @@ fn members_follow_the_replicas_under_a_tunnel() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(long)]
 fn tunnels_go_on_while_the_api_server_hangs_or_forbids() -> Result<()> {
     let mut release = Release::install(3, on_host_network())?;
     create_key(&release)?;
@@ -401,7 +401,7 @@ fn service_leads_to(release: &Release, siblings: usize, pods: &[usize]) -> Resul
     })
 }
 
-#[test]
+#[drill(long)]
 fn every_member_is_an_endpoint_and_siblings_outlast_their_members() -> Result<()> {
     let values = json!({ "mode": "service", "gateways": { "main": { "outer": ["192.0.2.2"] } } });
     let mut release = Release::install(4, values)?;
@@ -447,7 +447,7 @@ fn endpoint_is_owner(release: &mut Release, candidates: &[usize]) -> Result<usiz
     Ok(owner)
 }
 
-#[test]
+#[drill(long)]
 fn the_one_endpoint_follows_the_owner_and_never_goes_back() -> Result<()> {
     let values = json!({
         "mode": "service",

@@ -39,14 +39,14 @@ fn kills(asker: u8, capture: &Capture, mut kill: impl FnMut() -> Result<()>) -> 
     Ok(())
 }
 
-#[test]
+#[drill(everything)]
 fn with_strongswan_5_9() -> Result<()> {
     ASKERS
         .into_iter()
         .try_for_each(|asker| with_strongswan(Esp::InUdp, asker))
 }
 
-#[test]
+#[drill]
 fn with_strongswan_6_1() -> Result<()> {
     ASKERS
         .into_iter()
@@ -136,7 +136,7 @@ impl Twins {
     }
 }
 
-#[test]
+#[drill]
 fn with_a_peer_that_has_no_message_id_synchronisation() -> Result<()> {
     ASKERS.into_iter().try_for_each(without_synchronisation)
 }
@@ -181,7 +181,7 @@ fn without_synchronisation(asker: u8) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(idle, long)]
 fn a_dead_peer_is_noticed() -> Result<()> {
     let setup = Setup::new(V4).both(|c| c.dpd = 1);
     let mut duo = Duo::start(&setup)?;

@@ -1,5 +1,8 @@
 //! The drills: what a person would try on a lab bench, against real processes.
 
+#[macro_use]
+extern crate evergate_drill_attribute;
+
 mod addresses;
 mod algorithms;
 mod api;
@@ -121,3 +124,9 @@ mod users;
 mod watching;
 mod wesp;
 mod withdrawal;
+
+use evergate_cluster_tests::suite;
+
+fn main() -> std::process::ExitCode {
+    suite::main(suite::declared())
+}

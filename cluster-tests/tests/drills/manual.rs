@@ -4,7 +4,7 @@ use evergate_cluster_tests::Result;
 use evergate_cluster_tests::member::binary;
 use evergate_cluster_tests::process::run;
 
-#[test]
+#[drill]
 fn bash_completes_a_nested_command() -> Result<()> {
     let script = r#"source <("$0" completions bash)
         COMP_WORDS=(evergate ctl member prom) COMP_CWORD=3
@@ -14,7 +14,7 @@ fn bash_completes_a_nested_command() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_nested_command_has_a_page_with_its_options() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let pages = directory.path().join("man1");

@@ -59,7 +59,7 @@ fn shows(duo: &Duo, wanted: &[(&str, f64)]) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn every_alert_has_a_test_that_passes_a_drill_and_a_runbook() -> Result<()> {
     let tests = "cluster-tests/tests/alerts/alerts.test.yaml";
     run(&["promtool", "check", "rules", &path(ALERTS)])?;
@@ -91,7 +91,7 @@ fn every_alert_has_a_test_that_passes_a_drill_and_a_runbook() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn every_panel_has_a_description() -> Result<()> {
     let dashboard: Value = serde_json::from_str(&read(DASHBOARD)?)?;
     let panels = dashboard["panels"].as_array().context("no panels")?;
@@ -108,7 +108,7 @@ fn every_panel_has_a_description() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(quick)]
 fn metrics_follow_a_tunnel_and_are_as_documented() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.tables = TELEMETRY.into();
@@ -173,7 +173,7 @@ fn metrics_follow_a_tunnel_and_are_as_documented() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn prometheus_fires_for_a_tunnel_a_certificate_a_pool_and_refused_peers() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let expired = pki.issue_expired("absent.test", Key::P256)?;
@@ -205,7 +205,7 @@ fn prometheus_fires_for_a_tunnel_a_certificate_a_pool_and_refused_peers() -> Res
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn prometheus_fires_for_packets_that_cannot_be_sent_and_a_full_disk() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.tables = TELEMETRY.into();
@@ -239,7 +239,7 @@ fn prometheus_fires_for_packets_that_cannot_be_sent_and_a_full_disk() -> Result<
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn prometheus_fires_for_members_with_slow_disks() -> Result<()> {
     let mut crowd = Crowd::start(Pace::Patient, |c| c.tables = TELEMETRY.into())?;
     let leader = crowd.place(true)?;
@@ -281,7 +281,7 @@ fn prometheus_fires_for_members_with_slow_disks() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn prometheus_fires_as_members_die_and_answers_the_dashboard() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
         c.tables = TELEMETRY.into();

@@ -95,17 +95,17 @@ fn roams(esp: Esp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_5_9_roams() -> Result<()> {
     roams(Esp::InUdp)
 }
 
-#[test]
+#[drill(quick)]
 fn strongswan_6_1_roams() -> Result<()> {
     roams(Esp::Plain)
 }
 
-#[test]
+#[drill]
 fn strongswan_moves_from_ipv4_to_ipv6() -> Result<()> {
     let duo = Duo::start(&setup(Esp::Plain))?;
     duo.peer.initiate(C1, C1)?;
@@ -123,7 +123,7 @@ fn strongswan_moves_from_ipv4_to_ipv6() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_peer_roams_while_the_member_is_killed() -> Result<()> {
     let mut duo = Duo::start(&setup(Esp::InUdp))?;
     // Otherwise the peer may find out first that the member is back at IPv6.
@@ -143,7 +143,7 @@ fn the_peer_roams_while_the_member_is_killed() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn addresses_that_the_connection_is_not_for_are_refused() -> Result<()> {
     let mut setup = setup(Esp::InUdp);
     setup.gateway.remote = "192.0.2.0/26".into();
@@ -206,17 +206,17 @@ fn nat_reboots(mobike: bool) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_nat_reboots_with_mobike() -> Result<()> {
     nat_reboots(true)
 }
 
-#[test]
+#[drill]
 fn a_nat_reboots_without_mobike() -> Result<()> {
     nat_reboots(false)
 }
 
-#[test]
+#[drill]
 fn our_initiator_roams_with_strongswan_as_responder() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.mobike = true);
     setup.peer.remote = "%any".into();
@@ -250,7 +250,7 @@ fn our_initiator_roams_with_strongswan_as_responder() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn two_members_one_roams_and_both_are_killed() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;

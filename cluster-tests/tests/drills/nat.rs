@@ -11,7 +11,7 @@ use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, millis, secs};
 
-#[test]
+#[drill(quick)]
 fn a_peer_behind_a_nat_keeps_its_tunnel_through_a_kill() -> Result<()> {
     // strongSwan 6.1 would send plain ESP, were it not for the NAT.
     let mut setup = Setup::new(V4);

@@ -54,8 +54,7 @@ fn kernel_packs(duo: &Duo, size: &str, expected: std::cmp::Ordering) -> Result<(
     })
 }
 
-#[test]
-#[ignore = "needs a kernel with IP-TFS: runs in the guest"]
+#[drill(everything, newer_guest)]
 fn iptfs_with_linux() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.mode = "iptfs");
     setup.esp = Esp::NewerKernel;

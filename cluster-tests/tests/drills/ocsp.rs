@@ -21,7 +21,7 @@ fn told(pki: &Pki, status: Option<Status>) -> Result<(Duo, Responder)> {
     Ok((duo, responder))
 }
 
-#[test]
+#[drill]
 fn a_responder_tells() -> Result<()> {
     for by_member in [false, true] {
         let pki = Pki::new("root", Key::P256)?;
@@ -38,7 +38,7 @@ fn a_responder_tells() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_responder_tells_of_a_revocation() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let (duo, _responder) = told(&pki, Some(Status::Revoked))?;
@@ -47,7 +47,7 @@ fn a_responder_tells_of_a_revocation() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_responder_that_knows_nothing_tells_nothing() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let (duo, _responder) = told(&pki, None)?;

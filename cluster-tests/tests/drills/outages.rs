@@ -90,12 +90,12 @@ fn at_and_after_a_start(esp: Esp) -> Result<()> {
     duo.finish()?.nobody_authenticated_after(established)
 }
 
-#[test]
+#[drill(idle)]
 fn at_and_after_a_start_with_strongswan_5_9() -> Result<()> {
     at_and_after_a_start(Esp::InUdp)
 }
 
-#[test]
+#[drill(everything, idle)]
 fn at_and_after_a_start_with_strongswan_6_1() -> Result<()> {
     at_and_after_a_start(Esp::Plain)
 }
@@ -124,12 +124,12 @@ fn at_and_after_a_takeover(esp: Esp) -> Result<()> {
     trio.finish()?.nobody_authenticated_after(established)
 }
 
-#[test]
+#[drill(everything)]
 fn at_and_after_a_takeover_with_strongswan_5_9() -> Result<()> {
     at_and_after_a_takeover(Esp::InUdp)
 }
 
-#[test]
+#[drill]
 fn at_and_after_a_takeover_with_strongswan_6_1() -> Result<()> {
     at_and_after_a_takeover(Esp::Plain)
 }

@@ -84,7 +84,7 @@ fn rekey_all(member: &Member) -> Result<()> {
 }
 
 /// Its data plane in user space has no use for the SAs, but receives on all of them.
-#[test]
+#[drill]
 fn strongswan_has_one_for_each_of_our_workers() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| c.per_cpu_sas = "yes");
     setup.esp = Esp::Plain;
@@ -113,7 +113,7 @@ fn strongswan_has_one_for_each_of_our_workers() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn flows_keep_their_order_through_rekeys_and_successors_have_other_cpus() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;
@@ -181,8 +181,7 @@ fn ping_from_each_cpu(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "needs Linux 6.13: runs in the guest"]
+#[drill(everything, newer_guest)]
 fn newer_kernels_send_on_the_sa_of_each_cpu() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| (c.per_cpu_sas, c.plane) = ("yes", Plane::Kernel));
     setup.esp = Esp::NewerKernel;
@@ -209,8 +208,7 @@ fn newer_kernels_send_on_the_sa_of_each_cpu() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
-#[ignore = "needs Linux 6.13: runs in the guest"]
+#[drill(everything, newer_guest)]
 fn newer_kernels_may_send_each_sa_from_its_own_port() -> Result<()> {
     let mut setup = Setup::new(V4).both(|c| (c.per_cpu_sas, c.encap) = ("encap", true));
     setup.esp = Esp::NewerKernel;

@@ -3,16 +3,17 @@
 
 use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::{Capture, now};
+use evergate_cluster_tests::checker::MARKER;
 use evergate_cluster_tests::cluster::{Gateway, Pace, Trio};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::flow::Flow;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::{Family::V4, Lab, PROTECTED, inside};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, millis, secs, until};
 
-#[test]
-#[ignore = "breaks an invariant, which cluster-tests/run wants to see"]
+#[drill(breaks(Invariant::Secrecy))]
 fn traffic_in_the_clear() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;
@@ -25,8 +26,7 @@ fn traffic_in_the_clear() -> Result<()> {
     capture.check(&[])?.verdict()
 }
 
-#[test]
-#[ignore = "breaks an invariant, which cluster-tests/run wants to see"]
+#[drill(breaks(Invariant::Sas))]
 fn an_sa_that_is_made_anew() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;
@@ -36,8 +36,7 @@ fn an_sa_that_is_made_anew() -> Result<()> {
     duo.keeps(&before)
 }
 
-#[test]
-#[ignore = "breaks an invariant, which cluster-tests/run wants to see"]
+#[drill(breaks(Invariant::Owner))]
 fn a_gateway_with_two_owners() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     let other = trio.lab.add_peer(9)?;
@@ -50,4 +49,44 @@ fn a_gateway_with_two_owners() -> Result<()> {
     let flow = trio.traffic(V4, 5)?;
     until(secs(10), "the member speaks", || Ok(flow.arrived().1 > 0))?;
     trio.has_one_owner_since(since)
+}
+
+/// Runs a flow in which a firewall sets the byte at this offset of each datagram to zero. The drill
+/// asks nothing of the flow: it is judged all the same.
+fn zero_byte(offset: usize) -> Result<()> {
+    let lab = Lab::new(1500)?;
+    let bit = 8 * (UDP_HEADER + offset);
+    let rules = format!(
+        "table ip fault {{ chain out {{ type filter hook output priority 0; \
+         meta l4proto udp @th,{bit},8 set 0 counter; }}; }}"
+    );
+    lab.exec("host", &["nft", &rules])?;
+    let _flow = Flow::start(
+        &lab,
+        ("host", "127.0.0.1"),
+        ("host", "127.0.0.2"),
+        millis(5),
+        200,
+    )?;
+    until(secs(10), "some datagrams have passed", || {
+        let listed = lab.exec("host", &["nft", "list", "table", "ip", "fault"])?;
+        let packets = listed
+            .split("packets ")
+            .nth(1)
+            .and_then(|rest| rest.split(' ').next());
+        Ok(packets.and_then(|count| count.parse::<u32>().ok()) > Some(20))
+    })
+}
+
+const UDP_HEADER: usize = 8;
+
+#[drill(breaks(Invariant::Delivery))]
+fn a_datagram_that_arrives_twice() -> Result<()> {
+    let end_of_number = MARKER.len() + size_of::<u64>();
+    zero_byte(end_of_number - 1)
+}
+
+#[drill(breaks(Invariant::Delivery))]
+fn a_datagram_that_is_changed() -> Result<()> {
+    zero_byte(100)
 }

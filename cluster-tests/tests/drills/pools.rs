@@ -60,7 +60,7 @@ fn neighbour(lab: &Lab, address: &str) -> Result<Option<String>> {
     Ok(mac.map(str::to_owned))
 }
 
-#[test]
+#[drill]
 fn each_pool_has_its_people_its_settings_and_its_way_to_them() -> Result<()> {
     let mut connections = [1, 3, 4].map(|n| roaming(n, &["0.0.0.0", "::"]));
     for (peer, gateway) in &mut connections {
@@ -207,7 +207,7 @@ fn devices_of_carol(
     Ok(connections)
 }
 
-#[test]
+#[drill]
 fn a_phone_and_a_laptop_of_one_user_each_keep_their_tunnel_and_address() -> Result<()> {
     let pki = Pki::new("Root", Key::P256)?;
     let connections = devices_of_carol(&pki, &["guests", "staff"], PEOPLE)?;
@@ -252,7 +252,7 @@ client_to_client = false
 addresses = ["172.21.0.7"]
 "#;
 
-#[test]
+#[drill]
 fn an_address_outside_every_pool_is_masqueraded_and_isolated_as_its_pool() -> Result<()> {
     let pki = Pki::new("Root", Key::P256)?;
     let mut connections = devices_of_carol(&pki, &["guests"], GUESTS)?;
@@ -298,7 +298,7 @@ gateway = "g1"
 proxy_arp = true
 "#;
 
-#[test]
+#[drill]
 fn only_the_owner_answers_for_a_peer_and_a_successor_announces_it() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &Gateway::several(2), |c| {
         c.local_ts.clear();
@@ -373,7 +373,7 @@ fn only_the_owner_answers_for_a_peer_and_a_successor_announces_it() -> Result<()
     Ok(())
 }
 
-#[test]
+#[drill]
 fn no_member_gives_away_the_address_of_another() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
         c.local_ts.clear();

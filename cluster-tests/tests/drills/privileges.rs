@@ -79,7 +79,7 @@ fn keeps_only(member: &mut Member, capabilities: u64) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(quick)]
 fn every_thread_of_a_member_that_root_starts_keeps_only_what_it_needs() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     let mut member = Member::start(&lab, "gw", &[Setup::new(V4).gateway], &[])?;
@@ -101,7 +101,7 @@ fn every_thread_of_a_member_that_root_starts_keeps_only_what_it_needs() -> Resul
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_hook_reaches_no_secret_unless_it_is_trusted_and_can_be_switched_off() -> Result<()> {
     let own = tempfile::tempdir()?;
     let (program, report) = (own.path().join("probe"), own.path().join("report"));

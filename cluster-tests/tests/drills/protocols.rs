@@ -292,13 +292,12 @@ impl Sites {
     }
 }
 
-#[test]
+#[drill]
 fn each_child_carries_its_protocol_and_nothing_else() -> Result<()> {
     Sites::start(Plane::Userspace)?.carries_all()
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(everything, guest)]
 fn the_kernel_tells_them_apart_in_the_same_way() -> Result<()> {
     Sites::start(Plane::Kernel)?.carries_all()
 }

@@ -59,32 +59,32 @@ fn by_peer(esp: Esp, unique: &'static str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(everything)]
 fn by_the_member_without_a_loss() -> Result<()> {
     by_member(Esp::InUdp)
 }
 
-#[test]
+#[drill]
 fn by_the_member_with_strongswan_6_1() -> Result<()> {
     by_member(Esp::Plain)
 }
 
-#[test]
+#[drill]
 fn by_the_peer_without_a_loss() -> Result<()> {
     by_peer(Esp::InUdp, "no")
 }
 
-#[test]
+#[drill(everything)]
 fn by_strongswan_6_1_without_a_loss() -> Result<()> {
     by_peer(Esp::Plain, "no")
 }
 
-#[test]
+#[drill]
 fn where_one_ike_sa_of_a_peer_is_kept() -> Result<()> {
     by_peer(Esp::InUdp, "keep")
 }
 
-#[test]
+#[drill]
 fn where_a_new_ike_sa_replaces_others() -> Result<()> {
     by_peer(Esp::Plain, "replace")
 }
@@ -92,7 +92,7 @@ fn where_a_new_ike_sa_replaces_others() -> Result<()> {
 /// A packet limit low enough to be exceeded at every usage check.
 const PACKETS: u32 = 300;
 
-#[test]
+#[drill]
 fn by_the_member_after_so_many_packets() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.together_packets = (0, PACKETS);
@@ -115,12 +115,12 @@ fn asked(esp: Esp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(everything)]
 fn the_peer_is_asked_after_so_many_packets() -> Result<()> {
     asked(Esp::InUdp)
 }
 
-#[test]
+#[drill]
 fn strongswan_6_1_is_asked_after_so_many_packets() -> Result<()> {
     asked(Esp::Plain)
 }
@@ -145,17 +145,17 @@ fn asked_in_time(esp: Esp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_peer_is_asked_when_the_time_has_come() -> Result<()> {
     asked_in_time(Esp::InUdp)
 }
 
-#[test]
+#[drill(everything)]
 fn strongswan_6_1_is_asked_when_the_time_has_come() -> Result<()> {
     asked_in_time(Esp::Plain)
 }
 
-#[test]
+#[drill]
 fn a_peer_keeps_its_virtual_address() -> Result<()> {
     let mut setup = Setup::new(V4);
     (setup.peer, setup.gateway) = roaming(1, &["0.0.0.0"]);

@@ -99,7 +99,7 @@ fn in_all_three_places<P: Endpoint>(trio: &mut Trio<P>) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_follows_in_all_three_places_and_stays_if_it_cannot() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::Plain, &Gateway::several(2), |_| {})?;
     in_all_three_places(&mut trio)?;
@@ -118,7 +118,7 @@ fn strongswan_follows_in_all_three_places_and_stays_if_it_cannot() -> Result<()>
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_member_follows_in_all_three_places() -> Result<()> {
     let mut trio = Trio::start_against_member(Pace::Patient, &Gateway::several(2), |_| {})?;
     in_all_three_places(&mut trio)?;
@@ -130,7 +130,7 @@ fn a_member_follows_in_all_three_places() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill(quick)]
 fn strongswan_5_9_follows_what_is_sent_by_default() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &Gateway::several(2), |_| {})?;
     configure(&trio, "redirect = 'g2'", OTHERS)?;
@@ -166,7 +166,7 @@ fn drained_during_a_takeover(gateway: &str, point: &str) -> Result<Trio> {
     Ok(trio)
 }
 
-#[test]
+#[drill]
 fn the_old_gateway_dies_before_it_sends_the_redirect() -> Result<()> {
     let mut trio = drained_during_a_takeover(KNOWN, "after-commit:INFORMATIONAL:1")?;
     // Its successor knows of the drain.
@@ -185,14 +185,14 @@ fn the_old_gateway_dies_before_it_sends_the_redirect() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn the_new_gateway_dies_before_it_answers() -> Result<()> {
     drained_during_a_takeover(OTHER, "after-commit:IKE_AUTH:1")?
         .finish()
         .map(drop)
 }
 
-#[test]
+#[drill]
 fn a_site_is_emptied_and_its_always_on_client_does_not_come_back() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     let (client_host, other_host) = (lab.add_peer(1)?, lab.add_peer(3)?);

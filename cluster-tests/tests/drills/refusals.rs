@@ -96,7 +96,7 @@ fn one_line(crowd: &Crowd, before: usize, cause: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(quick)]
 fn a_wrong_key() -> Result<()> {
     Refusal {
         wrong: &|c| c.secret = "not the right one".into(),
@@ -107,7 +107,7 @@ fn a_wrong_key() -> Result<()> {
     .run()
 }
 
-#[test]
+#[drill]
 fn a_wrong_identity() -> Result<()> {
     Refusal {
         wrong: &|c| c.local_id = "stranger.test".into(),
@@ -118,7 +118,7 @@ fn a_wrong_identity() -> Result<()> {
     .run()
 }
 
-#[test]
+#[drill]
 fn no_common_ike_proposal() -> Result<()> {
     Refusal {
         wrong: &|c| c.proposals = vec!["aes128gcm16-prfsha256-ecp256".into()],
@@ -129,7 +129,7 @@ fn no_common_ike_proposal() -> Result<()> {
     .run()
 }
 
-#[test]
+#[drill]
 fn a_security_label() -> Result<()> {
     Refusal {
         wrong: &|c| c.label = Some("system_u:object_r:ipsec_spd_t:s0"),
@@ -140,7 +140,7 @@ fn a_security_label() -> Result<()> {
     .run()
 }
 
-#[test]
+#[drill]
 fn no_common_esp_proposal() -> Result<()> {
     Refusal {
         wrong: &|c| c.esp = vec!["chacha20poly1305".into()],
@@ -151,7 +151,7 @@ fn no_common_esp_proposal() -> Result<()> {
     .run()
 }
 
-#[test]
+#[drill]
 fn no_acceptable_selectors() -> Result<()> {
     Refusal {
         wrong: &|c| c.remote_ts = vec!["10.66.0.0/16".into()],
@@ -164,7 +164,7 @@ fn no_acceptable_selectors() -> Result<()> {
 
 /// A peer that got an error would never retry. It gets no response instead, and is served
 /// automatically once an address is free.
-#[test]
+#[drill(finds("address", Invariant::Refusals))]
 fn an_exhausted_pool() -> Result<()> {
     let any = ["0.0.0.0", "::"];
     let connections = [roaming(1, &any), roaming(3, &any)];
@@ -185,7 +185,7 @@ fn an_exhausted_pool() -> Result<()> {
     crowd.finish()
 }
 
-#[test]
+#[drill]
 fn what_the_peer_refuses_is_told_to_the_operator() -> Result<()> {
     let three = Connection::peer(3, V4);
     let mut theirs = three.clone();

@@ -1,11 +1,11 @@
-//! Rekeys every two seconds for a minute, from either side, under traffic: not
-//! one datagram is lost, and none arrives twice.
+//! Rekeys from either side under traffic: not one datagram is lost, and none arrives twice.
 
 use anyhow::ensure;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::Family::{V4, V6};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
+use evergate_cluster_tests::wire::{Exchange, Kind, Loss, lose};
 use evergate_cluster_tests::{Result, log, patience, secs, until};
 use std::time::{Duration, Instant};
 
@@ -44,27 +44,78 @@ fn minute(esp: Esp, rekey: impl Fn(&Duo) -> Result<()>) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(everything, long)]
 fn child_sa_by_the_peer_for_a_minute() -> Result<()> {
     minute(Esp::InUdp, |duo| duo.peer.rekey_child(C1))
 }
 
-#[test]
+#[drill(everything, long)]
 fn child_sa_by_the_member_for_a_minute() -> Result<()> {
     minute(Esp::Plain, |duo| duo.member.rekey_child(C1))
 }
 
-#[test]
+#[drill(everything, long)]
 fn ike_sa_by_the_peer_for_a_minute() -> Result<()> {
     minute(Esp::Plain, |duo| duo.peer.rekey_ike(C1))
 }
 
-#[test]
+#[drill(everything, long)]
 fn ike_sa_by_the_member_for_a_minute() -> Result<()> {
     minute(Esp::InUdp, |duo| duo.member.rekey_ike(C1))
 }
 
-#[test]
+/// In the second half, the peer rekeys a Child SA whose predecessor the member has yet to delete.
+#[drill(quick)]
+fn each_side_rekeys_each_sa() -> Result<()> {
+    let mut setup = Setup::new(V4);
+    setup.esp = Esp::Plain;
+    let duo = Duo::start(&setup)?;
+    duo.peer.initiate(C1, C1)?;
+    let mut spis = duo.agree(1)?;
+    let flow = duo.traffic(V4, 4)?;
+    let sides: [&dyn Endpoint; 2] = [&duo.member, &duo.peer];
+    for side in sides {
+        flow.runs(50, secs(20))?;
+        side.rekey_ike(C1)?;
+        spis = duo.agree_on(1, |now| now.ike.is_disjoint(&spis.ike))?;
+    }
+    for side in sides {
+        flow.runs(20, secs(20))?;
+        side.rekey_child(C1)?;
+        spis = duo.agree_on(1, |now| now.child.is_disjoint(&spis.child))?;
+    }
+    flow.runs(50, secs(20))?;
+    flow.stop().is_lossless()?;
+    duo.finish().map(drop)
+}
+
+/// strongSwan 6.1 drops the Child SA in the middle without a Delete, if it rekeys that SA before it
+/// has got the Delete for the first. No packet of the peer shows the member which SA to use.
+#[drill]
+fn the_peers_rekey_overtakes_the_delete_after_ours() -> Result<()> {
+    let mut setup = Setup::new(V4);
+    setup.esp = Esp::Plain;
+    let duo = Duo::start(&setup)?;
+    duo.peer.initiate(C1, C1)?;
+    duo.agree(1)?;
+    let deletes = Loss {
+        from: &V4.outer(2),
+        exchange: Exchange::Informational,
+        kind: Kind::Request,
+        count: 1,
+    };
+    lose(&duo.lab, &[deletes])?;
+    duo.member.rekey_child(C1)?;
+    let middle = duo.spis()?;
+    duo.peer.rekey_child(C1)?;
+    duo.agree_on(1, |now| now.child.is_disjoint(&middle.child))?;
+    let flow = duo.traffic(V4, 4)?;
+    flow.runs(20, secs(20))?;
+    flow.stop().is_lossless()?;
+    duo.finish().map(drop)
+}
+
+#[drill(everything)]
 fn both_sides_rekey_by_the_same_clock() -> Result<()> {
     // Equal lifetimes make the exchanges cross (RFC 7296 §2.8.1, §2.8.2).
     let setup = Setup::new(V4).both(|c| (c.rekey, c.child_rekey) = (5, 3));
@@ -86,7 +137,7 @@ fn both_sides_rekey_by_the_same_clock() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn both_sides_rekey_at_once() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     duo.peer.initiate(C1, C1)?;
@@ -116,7 +167,7 @@ fn both_sides_rekey_at_once() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn ike_sa_by_the_number_of_packets() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.together_packets = (600, 0);
@@ -136,7 +187,7 @@ fn ike_sa_by_the_number_of_packets() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn child_sa_by_the_number_of_packets() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.child_rekey_packets = 300;

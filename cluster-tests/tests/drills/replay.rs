@@ -13,7 +13,7 @@ use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, millis, secs, until};
 
-#[test]
+#[drill]
 fn recorded_packets_are_not_delivered_again() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
     let unknown_peer = duo.lab.add_peer(9)?;
@@ -51,7 +51,7 @@ fn recorded_packets_are_not_delivered_again() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn successors_know_the_replay_edges_although_traffic_commits_nothing() -> Result<()> {
     let gateway = Gateway::usual();
     let mut trio = Trio::unstarted(Esp::InUdp, gateway.clone(), |_| {})?;

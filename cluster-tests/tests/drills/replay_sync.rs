@@ -104,13 +104,12 @@ fn windows_close(plane: Plane) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn packets_after_the_last_report_are_refused() -> Result<()> {
     windows_close(Plane::Userspace)
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(guest)]
 fn packets_after_the_last_report_are_refused_by_the_kernel() -> Result<()> {
     windows_close(Plane::Kernel)
 }
@@ -124,7 +123,7 @@ fn kill_both(sites: &mut [Vec<Member>; 2]) -> Result<[usize; 2]> {
     Ok(victims)
 }
 
-#[test]
+#[drill]
 fn two_clusters_fail_over_at_the_same_moment_twice() -> Result<()> {
     let mut both = TwoSites::start(|c| {
         c.esp = vec!["aes256gcm16-esn".into()];

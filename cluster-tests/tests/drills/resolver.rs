@@ -31,12 +31,12 @@ esac
 
 const SERVERS: &str = "nameserver 10.10.2.53\nnameserver fd00:10:2::53\n";
 
-#[test]
+#[drill]
 fn dns_servers_are_used_while_the_tunnel_is_up_and_not_after_a_kill() -> Result<()> {
     resolver_is_given(&format!("{SERVERS}search corp.test lab.test\n"), None)
 }
 
-#[test]
+#[drill]
 fn a_full_tunnel_gets_all_queries_whatever_domains_its_peer_names() -> Result<()> {
     resolver_is_given(SERVERS, Some("0.0.0.0/0"))
 }

@@ -5,6 +5,7 @@
 use evergate_cluster_tests::Verdict;
 use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Family::{V4, V6};
 use evergate_cluster_tests::raw::Random;
 use evergate_cluster_tests::sa::Endpoint;
@@ -95,17 +96,17 @@ fn five_kills(by: By, esp: Esp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(everything)]
 fn five_kills_under_traffic_as_responder_in_udp() -> Result<()> {
     five_kills(By::Peer, Esp::InUdp)
 }
 
-#[test]
+#[drill]
 fn five_kills_under_traffic_as_initiator_plain() -> Result<()> {
     five_kills(By::Member, Esp::Plain)
 }
 
-#[test]
+#[drill(quick, finds("reservation", Invariant::Ivs))]
 fn a_clean_stop_leaves_the_tunnels_to_the_next_start() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V6))?;
     initiate(&duo, By::Peer)?;
@@ -121,7 +122,7 @@ fn a_clean_stop_leaves_the_tunnels_to_the_next_start() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_half_open_sa_that_is_lost_costs_the_peer_another_attempt() -> Result<()> {
     // IKE_AUTH comes at once, before the half-open SA is committed.
     let point = [("EVERGATE_FAILPOINT", "request-arrived:IKE_AUTH:1")];
@@ -141,7 +142,7 @@ fn a_half_open_sa_that_is_lost_costs_the_peer_another_attempt() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn killed_at_any_moment_of_rekeys() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
     initiate(&duo, By::Peer)?;

@@ -18,7 +18,7 @@ const CLIENT: [&str; 6] = [
     "rightsubnet=10.99.2.0/24",
 ];
 
-#[test]
+#[drill]
 fn libreswan_resumes_and_gets_in_when_its_ticket_is_refused() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;

@@ -49,7 +49,7 @@ fn runs(change: impl Fn(&Pki, &mut Setup) -> Result<()>, verified: &[&str]) -> R
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_certificate_then_a_key_of_the_peer() -> Result<()> {
     let key = |_: &Pki, s: &mut Setup| {
         s.peer.local_rounds = vec![(Auth::Psk, "alice@staff.test".to_owned())];
@@ -58,7 +58,7 @@ fn a_certificate_then_a_key_of_the_peer() -> Result<()> {
     runs(key, &["gw.test"])
 }
 
-#[test]
+#[drill]
 fn two_certificates_of_the_peer() -> Result<()> {
     let certificate = |pki: &Pki, s: &mut Setup| {
         let alice = pki.issue("alice.test", Key::P384)?;
@@ -68,7 +68,7 @@ fn two_certificates_of_the_peer() -> Result<()> {
     runs(certificate, &["gw.test"])
 }
 
-#[test]
+#[drill]
 fn two_rounds_of_both_sides() -> Result<()> {
     let both = |pki: &Pki, s: &mut Setup| {
         let second = pki.issue("gw2.test", Key::Rsa)?;
@@ -79,7 +79,7 @@ fn two_rounds_of_both_sides() -> Result<()> {
     runs(both, &["gw.test", "gw2.test"])
 }
 
-#[test]
+#[drill]
 fn three_rounds_of_the_member() -> Result<()> {
     let three = |pki: &Pki, s: &mut Setup| {
         let third = pki.issue("gw3.test", Key::Ed25519)?;
@@ -92,7 +92,7 @@ fn three_rounds_of_the_member() -> Result<()> {
     runs(three, &["gw.test", "gw2.test", "gw3.test"])
 }
 
-#[test]
+#[drill]
 fn who_leaves_out_the_second_round_is_refused() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut setup = setup(&pki, |s| {
@@ -109,7 +109,7 @@ fn who_leaves_out_the_second_round_is_refused() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_wrong_key_in_the_second_round_is_refused() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut setup = setup(&pki, |s| {

@@ -47,17 +47,17 @@ fn traffic_passes_only_through_the_tunnel(esp: Esp, outer: Family) -> Result<()>
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_with_itself_in_udp() -> Result<()> {
     traffic_passes_only_through_the_tunnel(Esp::InUdp, Family::V4)
 }
 
-#[test]
+#[drill]
 fn strongswan_with_itself_in_plain_esp() -> Result<()> {
     traffic_passes_only_through_the_tunnel(Esp::Plain, Family::V6)
 }
 
-#[test]
+#[drill]
 fn lost_messages_are_sent_again_byte_for_byte() -> Result<()> {
     let duo = start(&Setup::new(Family::V4))?;
     let (peer, gateway) = (Family::V4.outer(1), Family::V4.outer(2));
@@ -99,7 +99,7 @@ fn lost_messages_are_sent_again_byte_for_byte() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_with_itself_loses_nothing_when_it_rekeys() -> Result<()> {
     let duo = start(&Setup::new(Family::V4))?;
     duo.peer.initiate(C1, C1)?;
@@ -148,7 +148,7 @@ const PROFILE: [(&str, &str); 2] = [
     ),
 ];
 
-#[test]
+#[drill]
 fn a_wrong_tag_is_found_by_wireshark() -> Result<()> {
     let dir = tempfile::tempdir()?;
     for (name, table) in PROFILE {

@@ -35,7 +35,7 @@ fn kernel_state(duo: &Duo) -> Result<String> {
     duo.lab.exec("gw", &["sh", "-ec", list])
 }
 
-#[test]
+#[drill]
 fn a_member_reports_to_its_manager_and_can_be_cleaned_up_after() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let socket = directory.path().join("notify");
@@ -88,7 +88,7 @@ fn a_member_reports_to_its_manager_and_can_be_cleaned_up_after() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_package_and_the_workflow_pass_their_linters() -> Result<()> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/check-packaging");
     run(&[script, &binary()?]).map(drop)

@@ -41,19 +41,19 @@ fn get_through_in_pieces(family: Family) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn datagrams_larger_than_the_tunnel_get_through_in_pieces() -> Result<()> {
     get_through_in_pieces(V4)
 }
 
 /// An IPv6 packet may have 1280 bytes on every path (RFC 8200 §5), also where an ESP packet around
 /// it does not fit.
-#[test]
+#[drill]
 fn ipv6_datagrams_larger_than_the_tunnel_get_through_in_pieces() -> Result<()> {
     get_through_in_pieces(V6)
 }
 
-#[test]
+#[drill]
 fn tcp_through_a_narrow_path_is_clamped_and_complete() -> Result<()> {
     const SIZE: usize = 2_000_000;
     let mut setup = Setup::new(V6);

@@ -27,7 +27,7 @@ fn is_ended(duo: &Duo, reason: &str) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn groups_that_are_added_to_a_connection_reach_its_sessions() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let duo = Duo::start(&Eap::password().setup(&pki)?)?;
@@ -61,7 +61,7 @@ fn groups_that_are_added_to_a_connection_reach_its_sessions() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_crl_that_is_fetched_later_ends_the_tunnel() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let own = pki.issue_with(USER, Key::P256, |p| {

@@ -103,7 +103,7 @@ impl Two {
     /// Wireshark decrypts all of it, and finds nothing wrong.
     fn wireshark_agrees(&self) -> Result<()> {
         let datagrams = self.lab.dir().join("datagrams.pcap");
-        let keys = self.gateway.dir().join("keys");
+        let keys = self.gateway.key_log()?;
         // The capture may lag.
         until(secs(30), "the capture has all of it", || {
             let count = as_datagrams(&self.capture.so_far()?, &datagrams)?;
@@ -139,7 +139,7 @@ impl Two {
     }
 }
 
-#[test]
+#[drill]
 fn where_udp_is_dropped_everything_goes_by_tcp() -> Result<()> {
     let mut two = Two::start(V4, falls_back)?;
     only_tcp(&two.lab, "peer1")?;
@@ -194,7 +194,7 @@ fn where_udp_is_dropped_everything_goes_by_tcp() -> Result<()> {
     two.finish(true)
 }
 
-#[test]
+#[drill(quick, key_log)]
 fn with_udp_there_is_no_tcp_unless_it_is_wanted_only() -> Result<()> {
     let two = Two::start(V4, falls_back)?;
     two.initiator.initiate(C1, C1)?;
@@ -237,7 +237,7 @@ fn ends(mut stream: TcpStream, within: Duration) -> Result<bool> {
     }
 }
 
-#[test]
+#[drill]
 fn malformed_streams_end_and_hurt_nobody() -> Result<()> {
     let two = Two::start(V6, |c| c.enable_tcp = "yes")?;
     two.initiator.initiate(C1, C1)?;

@@ -46,7 +46,7 @@ fn name(member: usize) -> String {
     format!("m{}", member + 1)
 }
 
-#[test]
+#[drill(quick)]
 fn a_handshake_is_one_trace_in_either_role_whatever_is_logged() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut setup = Setup::new(V4);
@@ -105,7 +105,7 @@ fn a_handshake_is_one_trace_in_either_role_whatever_is_logged() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_handover_and_a_takeover_are_one_trace_each_across_members() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
         c.tables = TELEMETRY.into();
@@ -159,7 +159,7 @@ fn a_handover_and_a_takeover_are_one_trace_each_across_members() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_collector_that_is_away_refuses_or_hangs_costs_no_packet() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.tables = TELEMETRY.into();
@@ -197,7 +197,7 @@ fn a_collector_that_is_away_refuses_or_hangs_costs_no_packet() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_storm_of_handshakes_is_sampled_in_whole_traces() -> Result<()> {
     let mut crowd = Crowd::start(Pace::Patient, |c| {
         c.tables = format!("{TELEMETRY}handshake_traces_per_second = 2\n");

@@ -257,9 +257,8 @@ fn kernel(lab: &Lab, connection: Connection) -> Result<StrongSwan> {
 }
 
 macro_rules! rows {
-    ($peer:ident: $($(#[$attribute:meta])* $name:ident: $outer:expr, $encap:literal, $esp:literal, $by_member:literal;)*) => {
-        $(#[test]
-        $(#[$attribute])*
+    ($peer:ident: $($(#[drill($($class:tt)*)])? $name:ident: $outer:expr, $encap:literal, $esp:literal, $by_member:literal;)*) => {
+        $(#[drill$(($($class)*))?]
         fn $name() -> Result<()> {
             let change = |c: &mut Connection| (c.encap, c.esp) = ($encap, vec![$esp.into()]);
             all_of_it(Ends::start($outer, Place::Open, change, $peer)?, $by_member, $encap)
@@ -269,17 +268,19 @@ macro_rules! rows {
 
 rows! { member:
     plain_esp_by_the_member: V4, false, "aes256gcm16", true;
+    #[drill(everything)]
     plain_esp_of_ipv6_by_the_peer: V6, false, "aes128-sha256", false;
+    #[drill(everything)]
     in_udp_by_the_peer: V4, true, "aes128gcm16", false;
     in_udp_of_ipv6_by_the_member: V6, true, "chacha20poly1305", true;
 }
 
 rows! { kernel:
-    #[ignore = "needs a kernel with ESP: runs in the guest"]
+    #[drill(guest)]
     plain_esp_to_the_kernel_by_the_member: V4, false, "aes256gcm16", true;
-    #[ignore = "needs a kernel with ESP: runs in the guest"]
+    #[drill(everything, guest)]
     plain_esp_of_ipv6_by_the_kernel: V6, false, "aes128-sha256", false;
-    #[ignore = "needs a kernel with ESP: runs in the guest"]
+    #[drill(everything, guest)]
     in_udp_by_the_kernel: V4, true, "aes128gcm16", false;
 }
 
@@ -306,20 +307,19 @@ fn through_a_nat<P: Endpoint>(ends: Ends<P>) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn two_members_and_a_nat_between_them() -> Result<()> {
     through_a_nat(Ends::start(V4, Place::BehindNat, |_| {}, member)?)
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(everything, guest)]
 fn the_kernel_and_a_nat_in_front_of_it() -> Result<()> {
     through_a_nat(Ends::start(V4, Place::BehindNat, |_| {}, kernel)?)
 }
 
 /// strongSwan's userspace ESP supports only tunnel mode. It declines transport mode, and the
 /// resulting tunnel works normally.
-#[test]
+#[drill]
 fn a_peer_that_declines_gets_a_tunnel() -> Result<()> {
     let mut setup = Setup::new(V4).both(Connection::host_to_host);
     setup.peer.mode = "tunnel";
@@ -347,7 +347,7 @@ fn a_peer_that_declines_gets_a_tunnel() -> Result<()> {
 }
 
 /// Packets that transport mode cannot carry are counted and never sent in the clear.
-#[test]
+#[drill]
 fn what_cannot_be_carried_stays_in() -> Result<()> {
     let ends = Ends::start(V4, Place::Open, |_| {}, member)?;
     ends.peer.initiate(C1, C1)?;

@@ -48,12 +48,12 @@ fn killed_and_back(esp: Esp) -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_peer_that_was_killed_comes_again_with_the_same_address() -> Result<()> {
     killed_and_back(InUdp)
 }
 
-#[test]
+#[drill]
 fn so_does_strongswan_6_1() -> Result<()> {
     killed_and_back(Plain)
 }
@@ -86,7 +86,7 @@ fn second_with_the_same_identity(unique: &'static str) -> Result<(Duo, Result<St
     Ok((duo, outcome))
 }
 
-#[test]
+#[drill]
 fn a_second_one_is_refused_where_the_first_is_kept() -> Result<()> {
     let (duo, outcome) = second_with_the_same_identity("keep")?;
     let refusal = refused(outcome)?.to_string();
@@ -96,7 +96,7 @@ fn a_second_one_is_refused_where_the_first_is_kept() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_second_one_replaces_the_first_which_is_told() -> Result<()> {
     let (duo, outcome) = second_with_the_same_identity("replace")?;
     outcome?;

@@ -21,7 +21,7 @@ children.net.local_ts = ['10.10.0.0/16']
 password = 'of the configuration'
 ";
 
-#[test]
+#[drill]
 fn users_are_managed_beside_those_of_the_configuration() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     let mut connection = Connection::peer(1, Family::V4).mirrored();

@@ -15,7 +15,7 @@ fn prints(process: &Process, text: &str, times: usize) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn a_watch_shows_changes_and_outlasts_the_member() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
     let socket = duo.member.dir().join("admin.sock").display().to_string();

@@ -83,7 +83,7 @@ const FORMS: [Form; 7] = [
     (V6, "aes128gcm16", |_| {}, "ipv6:wesp:esp 0 1"),
 ];
 
-#[test]
+#[drill]
 fn wireshark_reads_every_form_without_keys() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     let (mut peers, mut gateway) = (Vec::new(), Vec::new());
@@ -125,7 +125,7 @@ fn wireshark_reads_every_form_without_keys() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn it_outlasts_a_kill_a_handover_and_rekeys() -> Result<()> {
     let change = |c: &mut Connection| wrapped(c, "aes256gmac-esn", "require");
     let mut trio: Trio<Member> =
@@ -163,7 +163,7 @@ fn it_outlasts_a_kill_a_handover_and_rekeys() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_gets_esp_unless_wesp_is_required() -> Result<()> {
     let start = |wesp| {
         let mut setup = Setup::new(V4);
@@ -202,14 +202,12 @@ fn gmac_with_the_kernel(plane: Plane, outer: Family, proposal: &str) -> Result<(
     Ok(())
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(everything, guest)]
 fn gmac_in_user_space_is_the_kernels() -> Result<()> {
     gmac_with_the_kernel(Plane::Userspace, V4, "aes256gmac-esn")
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(everything, guest)]
 fn gmac_in_the_kernels_plane() -> Result<()> {
     gmac_with_the_kernel(Plane::Kernel, V6, "aes128gmac")
 }

@@ -76,7 +76,7 @@ fn terminate_fails(scenario: &WithdrawalScenario, n: usize, why: &str) -> Result
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_peer_that_resists_is_gone_after_terminate_disable_and_revocation() -> Result<()> {
     // With these leases, nobody takes over before `ctl terminate` has given up on the owner.
     let mut scenario = start(Pace::Emulated, &[("thieves", "")])?;
@@ -118,7 +118,7 @@ fn a_peer_that_resists_is_gone_after_terminate_disable_and_revocation() -> Resul
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_peer_that_resists_is_gone_at_the_end_of_each_lifetime() -> Result<()> {
     let life = 4 + 2 * patience();
     let soft = life - 1;
@@ -158,7 +158,7 @@ fn a_peer_that_resists_is_gone_at_the_end_of_each_lifetime() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_successor_carries_out_withdrawals_and_without_one_terminate_fails() -> Result<()> {
     let mut scenario = start(Pace::Patient, &[])?;
     let mut peers = peers(

@@ -80,7 +80,7 @@ fn connect(client: &StrongSwan, on: &str, lab: &Lab, member: &Member, ca: &Pebbl
     client.initiate("office", "office")
 }
 
-#[test]
+#[drill]
 fn a_successor_completes_the_renewal_under_a_tunnel() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     let ca = Pebble::start(&mut trio.lab, 5, secs(20) * patience())?;
@@ -151,7 +151,7 @@ fn a_successor_completes_the_renewal_under_a_tunnel() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(quick)]
 fn the_console_of_a_standalone_member_presents_its_certificate() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     let ca = Pebble::start(&mut lab, 5, secs(3600))?;

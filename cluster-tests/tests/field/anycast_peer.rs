@@ -10,7 +10,7 @@ use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, millis, secs, until};
 use std::net::IpAddr;
 
-#[test]
+#[drill]
 fn without_a_window_a_number_is_taken_again_but_moves_nothing() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.gateway.actions += "\nreplay_window = 0";

@@ -35,7 +35,7 @@ fn directory() -> Result<Files> {
     ))
 }
 
-#[test]
+#[drill]
 fn a_branch_comes_and_goes_with_its_file() -> Result<()> {
     let files = directory()?;
     let mut lab = Lab::new(1500)?;
@@ -62,7 +62,7 @@ fn a_branch_comes_and_goes_with_its_file() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill(idle)]
 fn an_idle_tunnel_is_closed_and_the_script_gets_its_arguments() -> Result<()> {
     let files = directory()?;
     let lines = files.path("lines");

@@ -30,7 +30,7 @@ fn networks(duo: &Duo) -> Result<usize> {
 }
 
 /// It comes with the next rekey, and at once where the child is to stay up.
-#[test]
+#[drill]
 fn an_added_network_is_carried() -> Result<()> {
     for action in ["none", "start"] {
         let mut setup = Setup::new(V4);
@@ -57,7 +57,7 @@ fn an_added_network_is_carried() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn sas_that_belong_to_nothing_are_listed_and_closed() -> Result<()> {
     let setup = Setup::new(V4);
     let duo = Duo::start(&setup)?;
@@ -84,7 +84,7 @@ fn sas_that_belong_to_nothing_are_listed_and_closed() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_hundred_networks_fit_into_one_child_sa() -> Result<()> {
     let mut setup = Setup::new(V4);
     let more = (0..98).map(|n| format!("10.20.{n}.0/24"));

@@ -103,7 +103,7 @@ mask=MASK:0x800
 issue bmp root '/O=Zürich AG/CN=bmp' basicConstraints=CA:FALSE
 "#;
 
-#[test]
+#[drill]
 fn chains_are_accepted_or_refused_for_the_true_reason() -> Result<()> {
     let cases: [Case<'_>; 15] = [
         ("mapped", "", None),
@@ -185,7 +185,7 @@ list large
 [ "$(stat -c %s large.crl)" -gt $((8 << 20)) ]
 "#;
 
-#[test]
+#[drill]
 fn no_kind_of_list_lets_a_revoked_peer_in() -> Result<()> {
     let (revoked, unknown) = (
         Some("the certificate or an issuer was revoked"),
@@ -230,7 +230,7 @@ for ca in good stolen excess root; do
 done
 "#;
 
-#[test]
+#[drill]
 fn the_api_heeds_a_revoked_intermediate_and_the_path_length_of_a_root() -> Result<()> {
     let (files, mut lab) = (Files::made_by(CALLERS)?, Lab::new(1500)?);
     let admin = format!(

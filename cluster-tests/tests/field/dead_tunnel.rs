@@ -12,7 +12,7 @@ use evergate_cluster_tests::{Result, secs, until};
 
 const FIXED: &str = "10.98.0.7";
 
-#[test]
+#[drill]
 fn its_user_has_the_fixed_address_again_and_may_still_use_a_second_device() -> Result<()> {
     let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
     let people = policy(&format!("{LOCAL}\npools = ['p']"));
@@ -39,7 +39,7 @@ fn its_user_has_the_fixed_address_again_and_may_still_use_a_second_device() -> R
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_site_that_is_back_without_initial_contact_gets_our_packets() -> Result<()> {
     let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
     let host = lab.add_peer(1)?;

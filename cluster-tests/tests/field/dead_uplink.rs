@@ -42,7 +42,7 @@ fn doctor_says(trio: &Trio, text: &str) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn a_member_without_carrier_gives_way_unless_nobody_has_one() -> Result<()> {
     let mut trio = start()?;
     let spis = trio.up(G)?;
@@ -70,7 +70,7 @@ fn a_member_without_carrier_gives_way_unless_nobody_has_one() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_silent_next_hop_and_a_missing_route_cost_the_gateway() -> Result<()> {
     let mut trio = start()?;
     let spis = trio.up(G)?;
@@ -87,7 +87,7 @@ fn a_silent_next_hop_and_a_missing_route_cost_the_gateway() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn an_inner_port_that_passes_nothing_costs_the_gateway() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     for n in 0..MEMBERS {
@@ -105,7 +105,7 @@ fn an_inner_port_that_passes_nothing_costs_the_gateway() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn the_second_provider_is_tried_when_the_first_is_dead() -> Result<()> {
     let providers = ["192.0.2.2", "192.0.2.22"];
     let mut setup = Setup::new(V4).both(|c| c.mobike = true);

@@ -44,7 +44,7 @@ fn from_dhcp(table: &str) -> String {
     format!("{people}{USERS}[pools.lan]\ndhcp = {table}\nproxy_arp = true\n")
 }
 
-#[test]
+#[drill]
 fn a_lease_from_kea_is_renewed_after_a_takeover_and_not_used_beyond_its_end() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     fs::write(trio.lab.dir_of("host")?.join("kea.json"), KEA)?;
@@ -87,7 +87,7 @@ fn a_lease_from_kea_is_renewed_after_a_takeover_and_not_used_beyond_its_end() ->
     Ok(())
 }
 
-#[test]
+#[drill]
 fn dnsmasq_gives_each_device_an_address_and_a_name_server() -> Result<()> {
     let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
     let command = "/usr/sbin/dnsmasq --no-daemon --conf-file=/dev/null --port=0 \

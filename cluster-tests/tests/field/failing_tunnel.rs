@@ -32,7 +32,7 @@ fn child(member: &Member) -> Result<Value> {
     Ok(all[0]["children"][0].take())
 }
 
-#[test]
+#[drill]
 fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     let right = Connection::peer(1, V4);
@@ -96,7 +96,7 @@ fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() 
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn the_mistakes_of_a_peer_that_initiates_are_named() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.peer.secret = "not the key that the gateway has".into();
@@ -148,7 +148,7 @@ fn the_mistakes_of_a_peer_that_initiates_are_named() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_error_that_ends_a_member_is_json_like_the_rest_of_its_log() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (program, file) = (binary()?, directory.path().join("evergate.toml"));

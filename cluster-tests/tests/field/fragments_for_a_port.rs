@@ -68,7 +68,7 @@ fn carries_sctp(lab: &Lab) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn strongswan_gets_datagrams_of_every_size_for_its_port() -> Result<()> {
     let mut setup = Setup::new(V4);
     setup.peer = limited(["[udp/5060]"; 2], ["[udp]"; 2]);
@@ -80,7 +80,7 @@ fn strongswan_gets_datagrams_of_every_size_for_its_port() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn two_members_carry_them_both_ways_and_by_icmp_type_too() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;

@@ -18,7 +18,7 @@ start_action = 'trap'
 secret = 'of all hosts'
 ";
 
-#[test]
+#[drill]
 fn traffic_to_any_host_sets_up_a_tunnel_with_it() -> Result<()> {
     let files = Files::made_by("")?;
     let mut lab = Lab::new(1500)?;

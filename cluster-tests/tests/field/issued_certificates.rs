@@ -71,7 +71,7 @@ fn shows(member: &Member, serial: &str) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn those_of_ad_cs_lets_encrypt_opnsense_and_easy_rsa_work() -> Result<()> {
     let (files, mut lab) = (
         Files::made_by(&format!("{ACME}{CLIENTS}"))?,
@@ -118,7 +118,7 @@ fn those_of_ad_cs_lets_encrypt_opnsense_and_easy_rsa_work() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_reload_on_one_member_renews_the_certificate_of_the_cluster() -> Result<()> {
     let files = Files::made_by(&format!("{ACME}\nauthority root root\nacme 1 6"))?;
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;

@@ -52,7 +52,7 @@ fn policy(certificate: &str, key: &str) -> String {
     )
 }
 
-#[test]
+#[drill]
 fn every_usual_file_is_read_and_every_other_is_named() -> Result<()> {
     let files = Files::made_by(FILES)?;
     for (certificate, key) in [
@@ -113,7 +113,7 @@ fn every_usual_file_is_read_and_every_other_is_named() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_certificate_of_ours_that_peers_will_refuse_is_warned_of_everywhere() -> Result<()> {
     let files = Files::made_by(FILES)?;
     let second = policy("soon.chain", "soon.key").replace("c1", "c2");
@@ -136,7 +136,7 @@ fn a_certificate_of_ours_that_peers_will_refuse_is_warned_of_everywhere() -> Res
     Ok(())
 }
 
-#[test]
+#[drill]
 fn strongswan_and_we_sign_with_keys_for_pss_and_ours_is_in_pkcs12() -> Result<()> {
     let files = Files::made_by(
         "authority root root; authority between root; echo passphrase >passphrase

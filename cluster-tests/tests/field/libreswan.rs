@@ -86,7 +86,7 @@ impl Ends {
     }
 }
 
-#[test]
+#[drill]
 fn defaults_last_through_all_rekeys_when_libreswan_begins() -> Result<()> {
     for release in RELEASES {
         let ends = Ends::start(&Setup::new(release, &SITE), site(), &[])?;
@@ -97,7 +97,7 @@ fn defaults_last_through_all_rekeys_when_libreswan_begins() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn defaults_last_through_all_rekeys_when_the_member_begins() -> Result<()> {
     for release in RELEASES {
         let ends = Ends::start(&Setup::new(release, &SITE), site(), &[])?;
@@ -111,8 +111,7 @@ fn defaults_last_through_all_rekeys_when_the_member_begins() -> Result<()> {
     Ok(())
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(everything, guest)]
 fn defaults_carry_traffic_after_each_rekey() -> Result<()> {
     for release in RELEASES {
         let setup = Setup {
@@ -135,7 +134,7 @@ fn defaults_carry_traffic_after_each_rekey() -> Result<()> {
 }
 
 /// Libreswan returns COOKIE2 only if the request has NAT detection notifies, too.
-#[test]
+#[drill]
 fn a_road_warrior_that_moves_keeps_its_tunnel() -> Result<()> {
     let lines = [
         "authby=secret",
@@ -176,7 +175,7 @@ fn a_road_warrior_that_moves_keeps_its_tunnel() -> Result<()> {
 }
 
 /// Without `rightca`, Libreswan sends no CERTREQ.
-#[test]
+#[drill]
 fn our_certificate_reaches_a_peer_that_does_not_ask_for_it() -> Result<()> {
     let pki = Pki::new("root", Key::Rsa)?;
     let theirs = pki.issue("peer1.test", Key::Rsa)?;
@@ -198,7 +197,7 @@ fn our_certificate_reaches_a_peer_that_does_not_ask_for_it() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn each_pair_of_networks_gets_a_child_sa_of_its_own() -> Result<()> {
     for (release, action) in RELEASES
         .into_iter()

@@ -16,7 +16,7 @@ fn stops_soon(member: &mut Member) -> Result<()> {
 }
 
 /// The cluster also uses another port than usual, as beside strongSwan's `ha` plugin.
-#[test]
+#[drill]
 fn without_a_majority_it_says_what_it_waits_for_and_stops_when_asked() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     for member in &mut trio.members {

@@ -59,7 +59,7 @@ fn run(files: &Files, script: &str) -> Result<String> {
     ))
 }
 
-#[test]
+#[drill]
 fn openssl_makes_and_checks_the_signatures_of_a_peer() -> Result<()> {
     let files = Files::made_by("")?;
     run(&files, FILES)?;
@@ -102,7 +102,7 @@ openssl x509 -in pki/gateways/gw.test.pem -noout -ext keyUsage
 openssl pkcs12 -in pki/users/dave.p12 -passin file:password -noenc | openssl pkey -noout -text_pub | sed -n 1p
 "#;
 
-#[test]
+#[drill]
 fn members_connect_with_what_our_authority_issues_and_openssl_accepts_it() -> Result<()> {
     let files = Files::made_by("")?;
     let said = run(&files, OWN_AUTHORITY)?;

@@ -253,7 +253,7 @@ fn from_libreswan(out: Option<&Path>) -> Result<Outcome> {
     })
 }
 
-#[test]
+#[drill]
 fn a_person_gets_from_us_what_strongswan_gave_with_and_without_ignored_keys() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let (out, source) = (directory.path().join("out"), (PEOPLE, PEOPLE_SETTINGS));
@@ -264,7 +264,7 @@ fn a_person_gets_from_us_what_strongswan_gave_with_and_without_ignored_keys() ->
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_cloud_gets_from_us_what_strongswan_gave() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let out = directory.path().join("out");
@@ -274,7 +274,7 @@ fn a_cloud_gets_from_us_what_strongswan_gave() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn a_phone_gets_from_us_what_libreswan_gave_with_and_without_ignored_keys() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let out = directory.path().join("out");

@@ -11,7 +11,7 @@ use evergate_cluster_tests::strongswan::Esp;
 use nix::sys::socket::{getsockopt, sockopt::TcpMaxSeg};
 use std::net::{TcpListener, TcpStream};
 
-#[test]
+#[drill]
 fn a_full_tunnel_comes_up_under_a_strict_filter() -> Result<()> {
     let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
     let host = lab.add_peer(1)?;
@@ -60,14 +60,13 @@ fn first_connection_fits(plane: Plane) -> Result<[bool; 2]> {
     Ok(sizes.map(|size| size + HEADERS <= OUTER_MTU))
 }
 
-#[test]
+#[drill]
 fn the_first_tcp_connection_fits_a_narrow_link() -> Result<()> {
     ensure!(first_connection_fits(Plane::Userspace)? == [true; 2]);
     Ok(())
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(everything, guest)]
 fn the_kernel_clamps_the_mss_too() -> Result<()> {
     ensure!(first_connection_fits(Plane::Kernel)?[0]);
     Ok(())

@@ -4,6 +4,7 @@
 use crate::establish::both_families;
 use anyhow::ensure;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
+use evergate_cluster_tests::invariant::refused;
 use evergate_cluster_tests::lab::{Family::V4, inside};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs, until};
@@ -15,7 +16,7 @@ fn split_peer(action: &str) -> Setup {
     setup
 }
 
-#[test]
+#[drill]
 fn all_pairs_come_up_and_stay_up() -> Result<()> {
     let duo = Duo::start(&split_peer("start"))?;
     let first = duo.agree_on(2, |now| now.child.len() == 2)?;
@@ -32,7 +33,7 @@ fn all_pairs_come_up_and_stay_up() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn a_packet_gets_its_own_pair_first() -> Result<()> {
     let duo = Duo::start(&split_peer("trap"))?;
     until(secs(30), "an answer over IPv6", || {
@@ -45,7 +46,7 @@ fn a_packet_gets_its_own_pair_first() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn what_the_peer_lacks_is_named() -> Result<()> {
     let mut setup = split_peer("start");
     setup.gateway.remote_ts.push("10.11.1.0/24".into());
@@ -57,8 +58,8 @@ fn what_the_peer_lacks_is_named() -> Result<()> {
         let doctor = doctor.unwrap_or_else(|said| said.to_string());
         Ok(doctor.contains(missing) && duo.member.log()?.contains(missing))
     })?;
-    let refused = duo.member.initiate(C1, C1).unwrap_err().to_string();
-    ensure!(refused.contains(missing), "{refused}");
+    let refusal = refused(duo.member.initiate(C1, C1))?.to_string();
+    ensure!(refusal.contains(missing), "{refusal}");
     duo.keeps(&up)?;
     duo.finish().map(drop)
 }

@@ -20,7 +20,7 @@ dave Cleartext-Password := "password of dave"
 const PEOPLE: &str = "remote.auth = 'eap-radius'\npools = ['p']";
 const POOL: &str = "[pools.p]\naddrs = '10.99.0.0/24'\n";
 
-#[test]
+#[drill]
 fn at_headquarters_behind_a_tunnel_with_groups_in_class() -> Result<()> {
     let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
     let mut server = FreeRadius::shipped(&mut lab, 5, USERS)?;
@@ -61,7 +61,7 @@ fn at_headquarters_behind_a_tunnel_with_groups_in_class() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn waiting_for_a_confirmation_on_a_phone_over_udp_and_tls() -> Result<()> {
     let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
     let pki = Pki::new("Company", Key::P256)?;

@@ -33,7 +33,7 @@ fn cluster() -> Result<Trio> {
     Ok(trio)
 }
 
-#[test]
+#[drill]
 fn strongswan_keeps_a_working_tunnel_in_every_way() -> Result<()> {
     let mut trio = cluster()?;
     let laptops = [
@@ -93,7 +93,7 @@ fn strongswan_keeps_a_working_tunnel_in_every_way() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn libreswan_has_a_child_sa_for_its_new_address() -> Result<()> {
     let mut trio = cluster()?;
     let people = policy("pools = ['a', 'b']").replace("remote.eap_id = '%any'\n", "");

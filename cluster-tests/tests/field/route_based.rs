@@ -76,7 +76,7 @@ fn goes_by(sites: &TwoSites, device: &str) -> Result<()> {
     })
 }
 
-#[test]
+#[drill]
 fn bgp_chooses_between_two_tunnels_and_a_kill_leaks_nothing() -> Result<()> {
     let mut sites = TwoSites::start(|c, n| {
         c.actions = format!("interface = \"aws{n}\"\nstart_action = \"start\"");
@@ -121,13 +121,12 @@ fn bgp_chooses_between_two_tunnels_and_a_kill_leaks_nothing() -> Result<()> {
     sites.finish()
 }
 
-#[test]
+#[drill]
 fn a_standby_tunnel_carries_only_while_the_preferred_one_is_down() -> Result<()> {
     standby(Plane::usual())
 }
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(guest)]
 fn a_standby_tunnel_in_the_kernel() -> Result<()> {
     standby(Plane::Kernel)
 }
@@ -215,7 +214,7 @@ fn standby(plane: Plane) -> Result<()> {
     sites.finish()
 }
 
-#[test]
+#[drill]
 fn a_handover_loses_nothing_that_is_routed_into_an_interface() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |c| {
         c.actions += "\ninterface = \"site\"";
@@ -232,7 +231,7 @@ fn a_handover_loses_nothing_that_is_routed_into_an_interface() -> Result<()> {
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill(long)]
 fn routes_that_bird_or_frr_has_learnt_follow_the_gateway() -> Result<()> {
     let mut trio = bgp::cluster(Pace::Patient, None)?;
     let mut routers = Routers {

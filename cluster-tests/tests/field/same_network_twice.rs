@@ -20,7 +20,7 @@ const FIREWALL: &str = "add table inet site ; \
     add rule inet site out ip daddr 192.0.2.1 udp sport 4500 @th,64,32 != 0 meta mark != 0x10e6 drop ; \
     add rule inet site out ip daddr 192.0.2.3 udp sport 4500 @th,64,32 != 0 meta mark != 0x30e6 drop";
 
-#[test]
+#[drill]
 fn marks_tell_two_customers_with_one_network_apart() -> Result<()> {
     let mut sites = TwoSites::start(|c, n| {
         (c.local_ts, c.remote_ts) = (vec!["10.10.2.0/24".into()], vec![format!("{FAR}/32")]);
@@ -59,7 +59,7 @@ fn marks_tell_two_customers_with_one_network_apart() -> Result<()> {
     sites.finish()
 }
 
-#[test]
+#[drill]
 fn the_same_network_at_both_ends_is_an_error_with_both_lines() -> Result<()> {
     let config = "[connections.c.children.x]\nlocal_ts = ['10.10.2.0/24']\nrekey_time = '1h'\n\
                   remote_ts = ['10.9.0.0/24', '10.10.2.0/24']\n";

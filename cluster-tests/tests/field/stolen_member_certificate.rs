@@ -10,7 +10,7 @@ use evergate_cluster_tests::{Result, secs, until};
 
 const G: &str = "g1";
 
-#[test]
+#[drill(quick)]
 fn a_revoked_member_is_cut_off_until_it_has_a_new_certificate() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     let authority = trio.lab.dir().join("pki/ca");

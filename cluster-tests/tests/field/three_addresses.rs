@@ -6,7 +6,7 @@ use evergate_cluster_tests::lab::Lab;
 use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
 use evergate_cluster_tests::{Result, secs, until};
 
-#[test]
+#[drill(idle)]
 fn a_tunnel_that_we_keep_up_returns() -> Result<()> {
     let mut lab = Lab::new(1500)?;
     let host = lab.add_peer(1)?;

@@ -40,7 +40,7 @@ pub(crate) fn scenarios() -> Vec<Scenario> {
     ]
 }
 
-const CIPHERS: [Row; 13] = [
+const CIPHERS: [Row; 14] = [
     (
         "aes192gcm16",
         "AES-192-GCM",
@@ -118,6 +118,12 @@ const CIPHERS: [Row; 13] = [
         "AES-128-CTR for the IKE SA",
         "aes128ctr-sha256-x25519",
         "aes128-sha256-esn-noesn",
+    ),
+    (
+        "aes256ctr",
+        "AES-256-CTR for the IKE SA",
+        "aes256ctr-sha512-x25519",
+        "aes256-sha512",
     ),
 ];
 
@@ -225,11 +231,9 @@ pub(crate) fn series() -> Vec<Series> {
     let of = |name, rows| Series {
         name,
         rows,
-        changes_keys: false,
         without: None,
     };
     let hybrid = Series {
-        changes_keys: true,
         without: Some((
             Version::V5_9,
             "strongSwan has ML-KEM and additional key exchanges since 6.0.",

@@ -1,8 +1,7 @@
 //! Interoperability with strongSwan 5.9 and 6.1: a table of scenarios, each run as one test per
 //! initiator.
 //!
-//! `cargo xtask interop` generates `docs/reference/interop.md` from the results. Every run fails
-//! unless the page shows all cases as passing.
+//! `docs/reference/interop.md` is written from the record of `cluster-tests/run everything`.
 
 mod algorithms;
 mod authentication;
@@ -13,13 +12,12 @@ mod play;
 mod scenario;
 mod series;
 
-use evergate_cluster_tests::Result;
-use evergate_sync::Mutex;
-use libtest_mimic::{Arguments, Failed, Trial};
-use page::{Line, Results};
+use evergate_cluster_tests::class::Class;
+use evergate_cluster_tests::suite::{self, Drill};
+use page::Line;
 use scenario::{Case, Scenario};
 use series::Series;
-use std::{process::ExitCode, sync::Arc};
+use std::process::ExitCode;
 
 /// The tests for one table of the page.
 struct Topic {
@@ -53,79 +51,58 @@ impl Topic {
         (self.name, own.chain(others).collect())
     }
 
-    /// Returns the tests and the number of cells they fill. Tests outside the default run are
-    /// marked as ignored.
-    fn trials(&self, results: &Arc<Mutex<Results>>) -> (Vec<Trial>, usize) {
-        let (mut trials, mut cells) = (Vec::new(), 0);
+    /// Returns a drill for each case of each scenario and series.
+    fn drills(&self) -> Vec<Drill> {
+        let mut drills = Vec::new();
         for (row, scenario) in self.scenarios.iter().enumerate() {
-            let alone = scenario.cases().count() < Case::ALL.len();
-            for case in scenario.cases() {
-                let (scenario, results) = (scenario.clone(), Arc::clone(results));
-                cells += 1;
-                let name = format!("interop::{}::{}", scenario.name, case.name());
-                let trial = Trial::test(name, move || {
-                    let played = play::play(&scenario, case);
-                    note(&results, case, vec![(scenario.name, played)])
+            let cases = Vec::from_iter(scenario.cases());
+            for &case in &cases {
+                let scenario = scenario.clone();
+                drills.push(Drill {
+                    name: format!("interop::{}::{}", scenario.name, case.name()),
+                    class: class(&[scenario.name], case, case == in_ci(&cases, row)),
+                    run: Box::new(move || play::play(&scenario, case)),
                 });
-                trials.push(trial.with_ignored_flag(!alone && !case.is_usual(row)));
             }
         }
         for (row, series) in self.series.iter().enumerate() {
-            let alone = series.cases().count() < Case::ALL.len();
-            for case in series.cases() {
-                let (series, results) = (series.clone(), Arc::clone(results));
-                cells += series.rows.len();
-                let name = format!("interop::{}::{}", series.name, case.name());
-                let trial = Trial::test(name, move || note(&results, case, series.play(case)));
-                trials.push(trial.with_ignored_flag(!alone && !case.is_usual(row)));
+            let cases = Vec::from_iter(series.cases());
+            let rows = Vec::from_iter(series.rows.iter().map(|(name, ..)| *name));
+            for &case in &cases {
+                let series = series.clone();
+                drills.push(Drill {
+                    name: format!("interop::{}::{}", series.name, case.name()),
+                    class: class(&rows, case, case == in_ci(&cases, row)).long(),
+                    run: Box::new(move || series.play(case)),
+                });
             }
         }
-        (trials, cells)
+        drills
     }
 }
 
-/// Records the results for rows of a column, and fails if any row failed.
-fn note(
-    results: &Mutex<Results>,
-    case: Case,
-    played: Vec<(&'static str, Result<()>)>,
-) -> std::result::Result<(), Failed> {
-    let mut results = results.lock();
-    let mut failed = Vec::new();
-    for (name, played) in played {
-        results.insert((name, case), played.is_ok());
-        if let Err(error) = played {
-            failed.push(format!("{name}: {error:?}"));
-        }
-    }
-    if failed.is_empty() {
-        return Ok(());
-    }
-    Err(Failed::from(failed.join("\n")))
+/// The one case of a row that CI runs. The rows of a table take the columns in turn.
+fn in_ci(cases: &[Case], row: usize) -> Case {
+    cases[row % cases.len()]
+}
+
+/// The class of the drill that fills a column in these rows.
+fn class(rows: &[&str], case: Case, is_in_ci: bool) -> Class {
+    let class = Class {
+        cells: rows.iter().map(|row| page::cell(row, case)).collect(),
+        ..Class::default().key_log()
+    };
+    if is_in_ci { class } else { class.everything() }
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::from_args();
     let table = table();
-    let results = Arc::new(Mutex::new(Results::default()));
-    let (mut trials, mut all) = (Vec::new(), 0);
-    for topic in &table {
-        let (more, cells) = topic.trials(&results);
-        trials.extend(more);
-        all += cells;
-    }
-    trials.push(Trial::test("interop::the_page", {
-        let lines: Vec<_> = table.iter().map(Topic::lines).collect();
-        move || page::is_right(&lines).map_err(Failed::from)
-    }));
-    let conclusion = libtest_mimic::run(&arguments, trials);
-    if std::env::var_os("EVERGATE_WRITE_INTEROP").is_some() {
-        let results = results.lock();
-        let lines: Vec<_> = table.iter().map(Topic::lines).collect();
-        if let Err(error) = page::write(&lines, &results, all) {
-            eprintln!("{error:?}");
-            return ExitCode::FAILURE;
-        }
-    }
-    conclusion.exit_code()
+    let mut drills = Vec::from_iter(table.iter().flat_map(Topic::drills));
+    let lines = Vec::from_iter(table.iter().map(Topic::lines));
+    drills.push(Drill {
+        name: "interop::the_page".to_owned(),
+        class: Class::default().quick(),
+        run: Box::new(move || page::follows_the_record(&lines)),
+    });
+    suite::main(drills)
 }

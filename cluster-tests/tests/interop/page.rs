@@ -3,15 +3,8 @@
 use crate::scenario::Case;
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
-use std::{
-    collections::BTreeMap,
-    fmt::Write,
-    fs,
-    path::{Path, PathBuf},
-};
-
-/// Whether each case of each scenario passed.
-pub(crate) type Results = BTreeMap<(&'static str, Case), bool>;
+use evergate_cluster_tests::record::{self, Pass};
+use std::{fmt::Write, fs, path::Path};
 
 /// A line of a table.
 pub(crate) struct Line {
@@ -23,55 +16,52 @@ pub(crate) struct Line {
     pub(crate) without: Vec<(Case, &'static str)>,
 }
 
-/// Checks that the page shows every tested cell as passing. A failing cell fails its own test.
-pub(crate) fn is_right(table: &[(&'static str, Vec<Line>)]) -> Result<()> {
-    let lines = table.iter().flat_map(|(_, lines)| lines);
-    let cells = lines.flat_map(|line| Case::ALL.map(|case| ((line.name, case), true)));
-    let path = path();
+/// The name by which the record knows a cell.
+pub(crate) fn cell(row: &str, case: Case) -> String {
+    format!("{row} {}", case.name())
+}
+
+/// Checks that the page says what the record says. With `EVERGATE_REWRITE`, writes the page.
+pub(crate) fn follows_the_record(table: &[(&'static str, Vec<Line>)]) -> Result<()> {
+    let pass = record::read()?.remove("interop").unwrap_or_default();
+    let page = page(table, &pass);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/interop.md");
+    if std::env::var_os("EVERGATE_REWRITE").is_some() {
+        return fs::write(&path, page).with_context(|| path.display().to_string());
+    }
     ensure!(
-        fs::read_to_string(&path).unwrap_or_default() == page(table, &cells.collect()),
-        "docs/reference/interop.md is not what is played: cargo xtask interop writes it"
+        fs::read_to_string(&path).unwrap_or_default() == page,
+        "docs/reference/interop.md is outdated: `cluster-tests/run everything interop` writes it"
     );
     Ok(())
-}
-
-/// Writes the page from the results of all `cells`.
-pub(crate) fn write(
-    table: &[(&'static str, Vec<Line>)],
-    results: &Results,
-    cells: usize,
-) -> Result<()> {
-    let path = path();
-    ensure!(
-        results.len() == cells,
-        "not all scenarios were played, so that {} is not written",
-        path.display()
-    );
-    fs::write(&path, page(table, results)).with_context(|| path.display().to_string())
-}
-
-fn path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/interop.md")
 }
 
 /// The text above the tables.
 const HEAD: &str = "\
 # Interoperability
 
-This page is written by `cargo xtask interop` from what it saw: each cell was played with real
-processes in network namespaces. The tunnel comes up, carries numbered datagrams of both IP versions
-both ways, the other side rekeys the Child SA and the initiator the IKE SA, datagrams again, and the
-responder ends it. No datagram is lost, no IV is used twice, and Wireshark finds nothing wrong with
-any message (of hybrid key exchanges, with what is not encrypted). `cluster-tests/run` plays half of
-it each time, so that every row meets both versions and both initiators, and
-`cluster-tests/run everything` all.
+A cell says *yes* if it has passed with real processes in network namespaces. The tunnel comes up,
+carries numbered datagrams of both IP versions both ways, the other side rekeys the Child SA and the
+initiator the IKE SA, datagrams again, and the responder ends it. No datagram is lost, no IV is used
+twice, and Wireshark finds nothing wrong with any message (of hybrid key exchanges, with what is not
+encrypted).
 
 *5.9* is strongSwan of Debian 12 (ESP in UDP from user space), *6.1* that of Debian forky (plain
 ESP). *starts* means that strongSwan is the initiator, *answers* that Evergate is.
+
+CI runs one cell of each row. `cluster-tests/run everything interop` runs all, and writes this page
+from its [record](../../cluster-tests/everything.json).
 ";
 
-fn page(table: &[(&'static str, Vec<Line>)], results: &Results) -> String {
+fn page(table: &[(&'static str, Vec<Line>)], pass: &Pass) -> String {
     let mut out = HEAD.to_owned();
+    if let Some(commit) = pass.commit.get(..8) {
+        let _ = writeln!(
+            out,
+            "That was last done on {}, with commit {commit}.",
+            pass.date
+        );
+    }
     let mut notes: Vec<&str> = Vec::new();
     for (topic, lines) in table {
         let _ = write!(
@@ -83,8 +73,8 @@ fn page(table: &[(&'static str, Vec<Line>)], results: &Results) -> String {
                 Case::ALL.map(
                     |case| match line.without.iter().find(|(other, _)| *other == case) {
                         Some((_, why)) => format!("[{}]", note(&mut notes, why)),
-                        None if results.get(&(line.name, case)) == Some(&true) => "yes".to_owned(),
-                        None => "**no**".to_owned(),
+                        None if pass.cells.contains(&cell(line.name, case)) => "yes".to_owned(),
+                        None => "not run".to_owned(),
                     },
                 );
             let _ = writeln!(

@@ -89,7 +89,7 @@ pub(crate) fn between_networks(duo: &Duo) -> Result<()> {
 /// can decrypt.
 pub(crate) fn dissected(duo: &Duo, keys: bool) -> Result<()> {
     let profile = if keys {
-        duo.member.dir().join("keys")
+        duo.member.key_log()?
     } else {
         duo.lab.dir_of("no-keys")?
     };
@@ -100,7 +100,7 @@ pub(crate) fn dissected(duo: &Duo, keys: bool) -> Result<()> {
 
 /// Checks that Wireshark decrypts everything whose keys and algorithm it knows.
 fn decoded(duo: &Duo, scenario: &Scenario) -> Result<()> {
-    let (capture, keys) = (duo.capture.copy()?, duo.member.dir().join("keys"));
+    let (capture, keys) = (duo.capture.copy()?, duo.member.key_log()?);
     if scenario.decrypted {
         let decoded = decode(&capture, &keys)?;
         ensure!(

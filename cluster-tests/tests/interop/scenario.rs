@@ -51,14 +51,6 @@ impl Case {
         Self::of(Version::V6_1, By::Member),
     ];
 
-    /// Whether this case runs by default for the given row, rather than only with the full table.
-    /// Rows alternate, so that each covers both versions and both initiators, and each version gets
-    /// each initiator in every other row.
-    pub(crate) fn is_usual(self, row: usize) -> bool {
-        let crossed = (self.version == Version::V5_9) == (self.by == By::Peer);
-        crossed == row.is_multiple_of(2)
-    }
-
     /// The default setup for this case.
     pub(crate) fn setup(self) -> Setup {
         Setup {

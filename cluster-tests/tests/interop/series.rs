@@ -3,11 +3,14 @@
 
 use crate::page::Line;
 use crate::play;
-use crate::scenario::{Case, Version};
-use anyhow::Context;
+use crate::scenario::{By, Case, Version};
+use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
+use evergate_cluster_tests::checker::Findings;
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{Duo, Setup};
+use evergate_cluster_tests::lab::Family::V4;
+use evergate_cluster_tests::wire::{Exchange, Kind};
 
 /// A row of the table: its name, what it shows, and the proposals for the IKE SA and the Child SA.
 pub(crate) type Row = (&'static str, &'static str, &'static str, &'static str);
@@ -19,9 +22,6 @@ pub(crate) struct Series {
     pub(crate) name: &'static str,
     /// The rows.
     pub(crate) rows: &'static [Row],
-    /// Whether the IKE SA's keys change during setup (RFC 9370 §2.2.2). Debian 12's Wireshark
-    /// supports one key set per SA, so it checks only the unencrypted parts.
-    pub(crate) changes_keys: bool,
     /// A version that is left out, and why.
     pub(crate) without: Option<(Version, &'static str)>,
 }
@@ -57,31 +57,40 @@ impl Series {
 
     /// Runs all rows of a column. The member accepts all their proposals, the peer only the current
     /// row's.
-    pub(crate) fn play(&self, case: Case) -> Vec<(&'static str, Result<()>)> {
-        let failed = |why: &anyhow::Error| {
-            let all = self.rows.iter();
-            all.map(|row| (row.0, Err(anyhow::anyhow!("{why:?}"))))
-                .collect()
-        };
+    pub(crate) fn play(&self, case: Case) -> Result<()> {
         let setup = self.setup(case);
-        let duo = match Duo::start(&setup) {
-            Ok(duo) => duo,
-            Err(error) => return failed(&error),
-        };
-        let mut results = Vec::new();
+        let duo = Duo::start(&setup)?;
         for (name, _, ike, esp) in self.rows {
             let played = one(&duo, &setup.peer, case, (ike, esp));
-            results.push((*name, played.with_context(|| format!("{ike} / {esp}"))));
+            played.with_context(|| format!("{name}: {ike} / {esp}"))?;
         }
         // The capture holds all rows, so Wireshark reads it once.
-        match play::dissected(&duo, !self.changes_keys).and_then(|()| duo.finish()) {
-            Ok(_) => results,
-            Err(error) => {
-                let rows = results.into_iter();
-                rows.map(|(name, own)| (name, own.and(Err(anyhow::anyhow!("{error:?}")))))
-                    .collect()
-            }
+        play::dissected(&duo, !self.has_additional_exchanges())?;
+        self.made_additional_exchanges(&duo.finish()?, case.by)
+    }
+
+    /// Whether the keys of an IKE SA change during its setup (RFC 9370 §2.2.2). Debian 12's
+    /// Wireshark supports one key set per SA, so it then checks only the unencrypted parts.
+    fn has_additional_exchanges(&self) -> bool {
+        self.rows.iter().any(|(_, _, ike, _)| additional(ike) > 0)
+    }
+
+    /// Checks on the wire that each additional key exchange of the proposals has taken place: in
+    /// the setup, and in each side's rekeys.
+    fn made_additional_exchanges(&self, found: &Findings, by: By) -> Result<()> {
+        let of_ike: u64 = self.rows.iter().map(|row| additional(row.2)).sum();
+        let of_child: u64 = self.rows.iter().map(|row| additional(row.3)).sum();
+        let initiator = V4.outer(if by == By::Peer { 1 } else { 2 });
+        let made = found.count(&initiator, Exchange::Intermediate, Kind::Request);
+        ensure!(made >= of_ike, "{made} IKE_INTERMEDIATE requests");
+        for side in [V4.outer(1), V4.outer(2)] {
+            let made = found.count(&side, Exchange::FollowUpKe, Kind::Request);
+            ensure!(
+                made >= of_ike + of_child,
+                "{made} IKE_FOLLOWUP_KE by {side}"
+            );
         }
+        Ok(())
     }
 
     fn setup(&self, case: Case) -> Setup {
@@ -92,6 +101,11 @@ impl Series {
     }
 }
 
+/// The number of additional key exchanges in a proposal.
+fn additional(proposal: &str) -> u64 {
+    proposal.matches("-ke").count() as u64
+}
+
 fn one(duo: &Duo, peer: &Connection, case: Case, (ike, esp): (&str, &str)) -> Result<()> {
     duo.peer.load(&[Connection {
         proposals: vec![ike.into()],
@@ -99,9 +113,13 @@ fn one(duo: &Duo, peer: &Connection, case: Case, (ike, esp): (&str, &str)) -> Re
         ..peer.clone()
     }])?;
     play::initiate(duo, case.by)?;
-    let first = duo.agree(1)?;
+    let mut spis = duo.agree(1)?;
     play::between_networks(duo)?;
-    play::rekey(duo, 1, case.by, &first)?;
+    // Each side rekeys each kind of SA.
+    for by in [By::Peer, By::Member] {
+        play::rekey(duo, 1, by, &spis)?;
+        spis = duo.agree(1)?;
+    }
     play::between_networks(duo)?;
     play::end(duo, case.by)
 }

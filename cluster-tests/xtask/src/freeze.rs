@@ -61,7 +61,7 @@ impl Args {
 /// Has the tests of the crates write their samples, because the messages are private types.
 fn write_samples(release: &Path) -> Result<()> {
     for suite in built::read()? {
-        if !suite.tests(false, &[TEST.to_owned()])?.is_empty() {
+        if suite.has_tests(&[TEST.to_owned()])? {
             run(command(&suite.program)
                 .current_dir(&suite.directory)
                 .env(FREEZE, release)

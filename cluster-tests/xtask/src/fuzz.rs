@@ -2,7 +2,6 @@
 
 use crate::project::{ALL_PACKAGES, absolute, cargo, command, exec, run, script, target, top};
 use anyhow::{Result, bail, ensure};
-use evergate_cluster_tests::process::tail;
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
@@ -24,32 +23,22 @@ const TARGETS: [&str; 12] = [
     "ipseckey",
 ];
 
-/// The bugs that can be planted in the target `sa`, each with the finding that it must cause.
-const PLANTS: [(&str, &str); 5] = [
-    ("epoch", "an IV was used twice"),
-    ("early", "the ends have other Child SAs"),
-    ("forgetful", "the same message in other words"),
-    ("plane", "the data plane has other Child SAs"),
-    ("consent", "an SA has outlived its deadline"),
-];
-
 /// The program that writes the first inputs of all targets.
 const SEEDS: &str = "seeds";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Number of random inputs for each target, after its corpus [default: the same 20,000 in every
-    /// run, or as many of them as 10 s allow]
-    #[arg(long, value_name = "N")]
-    runs: Option<u64>,
+    /// Time for each target, in which it gets its corpus and then new random inputs
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    seconds: u32,
     /// Add the inputs that were found to the corpus, and keep the fewest with the same coverage
-    #[arg(long, conflicts_with_all = ["runs", "inputs"])]
+    #[arg(long, conflicts_with_all = ["seconds", "inputs"])]
     minimise: bool,
     /// The fuzz target [default: all]
     #[arg(value_parser = TARGETS)]
     target: Option<String>,
     /// Files to run once each, such as a finding in cluster-tests/fuzz/artifacts
-    #[arg(value_parser = absolute, conflicts_with = "runs")]
+    #[arg(value_parser = absolute, conflicts_with = "seconds")]
     inputs: Vec<PathBuf>,
 }
 
@@ -61,16 +50,13 @@ impl Args {
         if !self.inputs.is_empty() {
             return exec(fuzzer(chosen[0]).args(self.inputs));
         }
-        if chosen.contains(&"sa") {
-            PLANTS.into_iter().try_for_each(find_plant)?;
-        }
         for name in chosen {
             for directory in [corpus(name), artifacts(name), found(name)] {
                 fs::create_dir_all(directory)?;
             }
             match self.minimise {
                 true => minimise(name)?,
-                false => fuzz(name, self.runs)?,
+                false => fuzz(name, self.seconds)?,
             }
         }
         Ok(())
@@ -108,6 +94,7 @@ fn build(names: &[&str]) -> Result<()> {
     // macros differently than for the other tests, and so all that uses them.
     run(cargo(&["build", "--quiet", "--test", "api"])
         .args(ALL_PACKAGES)
+        .args(["--features", "evergate-fuzz/libfuzzer"])
         .args(programs.iter().flat_map(|name| ["--bin", name]))
         .env("RUSTC_WORKSPACE_WRAPPER", source("instrument")))?;
     fs::create_dir_all(work(""))?;
@@ -147,31 +134,10 @@ fn files_in(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Fails unless some input of the corpus shows a planted bug.
-fn find_plant((plant, finding): (&str, &str)) -> Result<()> {
-    let log = work("planted.log");
-    for input in files_in(&corpus("sa"))? {
-        let mut fuzzer = fuzzer("sa");
-        fuzzer
-            .env("EVERGATE_FUZZ_PLANT", plant)
-            .arg(format!("-artifact_prefix={}", work("").display()))
-            .arg(input);
-        let (has_passed, output) = logged(&mut fuzzer, &log)?;
-        if !has_passed && output.contains(finding) {
-            return Ok(());
-        }
-    }
-    println!("{}", tail(&log, 40));
-    bail!("the target sa does not find the planted bug `{plant}`")
-}
-
-fn fuzz(name: &str, runs: Option<u64>) -> Result<()> {
+fn fuzz(name: &str, seconds: u32) -> Result<()> {
     let mut fuzzer = fuzzer(name);
     fuzzer.args(["-max_len=16384", "-print_final_stats=1"]);
-    match runs {
-        Some(runs) => fuzzer.arg(format!("-runs={runs}")),
-        None => fuzzer.args(["-runs=20000", "-max_total_time=10", "-seed=1"]),
-    };
+    fuzzer.arg(format!("-max_total_time={seconds}"));
     let dictionary = source("dictionaries").join(name);
     if dictionary.exists() {
         fuzzer.arg(format!("-dict={}", dictionary.display()));

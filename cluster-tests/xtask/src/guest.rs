@@ -1,11 +1,17 @@
 //! Commands and drills in the guest: a virtual machine whose kernel has ESP.
 
 use crate::{
-    project::{absolute, exec, kept, run, script, target},
-    runner::built,
+    project::{absolute, exec, script},
+    runner::{
+        self, built, play,
+        report::{self, Stages},
+        task::Part,
+        tiers,
+    },
 };
 use anyhow::{Result, ensure};
-use std::{env, ffi::OsString, fs, path::PathBuf};
+use evergate_cluster_tests::class::Kernel;
+use std::{ffi::OsString, path::PathBuf, process::ExitCode, thread};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -47,10 +53,7 @@ impl Args {
 /// Drills that make no sense with the kernel's data plane: the starts of their names, and the
 /// reason.
 const LEFT_OUT: [(&[&str], &str); 14] = [
-    (
-        &["selfcheck::", "documents::", "planted::"],
-        "they have no member",
-    ),
+    (&["selfcheck::", "documents::"], "they have no member"),
     (
         &["cluster_fencer::what_a_peer_sends"],
         "the kernel cannot hold ESP back",
@@ -105,7 +108,6 @@ const LEFT_OUT: [(&[&str], &str); 14] = [
             "cluster_many::",
             "cluster_membership::",
             "cluster_operators::",
-            "cluster_placement::",
             "cluster_reauthentication::",
             "cluster_recovery::",
             "cluster_roaming::",
@@ -123,55 +125,34 @@ const LEFT_OUT: [(&[&str], &str); 14] = [
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Drills {
-    /// Time limit for all drills together
-    #[arg(long, short, value_name = "SECONDS", default_value_t = 21_600)]
-    timeout: u32,
     /// Run only drills whose name contains one of these; all take hours on emulated processors
     names: Vec<String>,
 }
 
 impl Drills {
-    pub(crate) fn run(self) -> Result<()> {
-        let suite = built::prepare("drills")?;
-        let mut names = suite.tests(false, &self.names)?;
-        names.extend(suite.tests(true, &self.names)?);
-        let mut leave_out = |is_meant: &dyn Fn(&str) -> bool, reason: &str| {
-            let count = names.extract_if(.., |name| is_meant(name)).count();
-            if count > 0 {
-                eprintln!("{count} drills are left out: {reason}");
-            }
-        };
-        leave_out(
-            &|name| name.contains("newer_kernel"),
-            "they need another kernel",
-        );
+    pub(crate) fn run(self) -> Result<ExitCode> {
+        let mut tasks = tiers::drills(&built::prepare("drills")?)?;
+        tasks.retain(|task| task.part != Part::Planted && task.class.kernel != Kernel::NewerGuest);
         for (starts, reason) in LEFT_OUT {
-            leave_out(&|name| starts.iter().any(|s| name.starts_with(s)), reason);
+            for start in starts {
+                let count = tasks
+                    .extract_if(.., |task| task.name.starts_with(start))
+                    .count();
+                ensure!(count > 0, "no drill is called {start} any more");
+                eprintln!("{start} is left out: {reason}");
+            }
         }
-        ensure!(!names.is_empty(), "no drill is left to run");
-        eprintln!("{} drills run", names.len());
-
-        // The guest runs copies, so that the tree may be built meanwhile.
-        let copies = kept("guest-drills");
-        fs::create_dir_all(&copies)?;
-        fs::copy(&suite.program, copies.join("drills"))?;
-        let mut guest = script("guest");
-        for (variable, name) in [
-            ("EVERGATE_BIN", "evergate"),
-            ("BENCH_BIN", "evergate-bench"),
-        ] {
-            let original = env::var_os(variable).map_or(target("debug").join(name), PathBuf::from);
-            fs::copy(original, copies.join(name))?;
-            guest.env(variable, copies.join(name));
+        let names = &self.names;
+        tasks.retain(|task| names.is_empty() || names.iter().any(|name| task.name.contains(name)));
+        ensure!(!tasks.is_empty(), "no drill is left to run");
+        for task in &mut tasks {
+            task.part = Part::Guest;
+            task.environment = vec![("EVERGATE_DRILL_DATAPLANE".to_owned(), "xfrm".to_owned())];
         }
-        run(script("guest").arg("--prepare"))?;
-        exec(
-            guest
-                .env("EVERGATE_DRILL_DATAPLANE", "xfrm")
-                .args(["-t", &self.timeout.to_string()])
-                .arg(copies.join("drills"))
-                .args(["--include-ignored", "--test-threads=1", "--exact"])
-                .args(names),
-        )
+        play::expect(tasks.len());
+        let machines = thread::available_parallelism()?.get();
+        let mut stages = Stages::default();
+        let played = stages.time("guest", || runner::guest::play(&tasks, machines));
+        Ok(report::say(&played, &stages))
     }
 }

@@ -67,13 +67,6 @@ enum Task {
     Release(release::Args),
     /// Cross-compile the unit tests that need no kernel for aarch64, and run them under qemu-user
     TestAarch64,
-    /// Run every interoperability scenario with strongSwan 5.9 and 6.1, and write
-    /// docs/reference/interop.md
-    Interop {
-        /// Number of scenarios that run at the same time
-        #[arg(long, default_value_t = 4)]
-        jobs: usize,
-    },
     /// Run a command as root under Debian's kernel, in a virtual machine
     ///
     /// The command sees this machine's files at the same paths, and its changes to them are
@@ -126,6 +119,7 @@ fn main() -> Result<ExitCode> {
     match Task::parse() {
         Task::RunBuilt(args) => return args.run(),
         Task::BesideLoad(args) => return args.run(),
+        Task::GuestDrills(args) => return args.run(),
         Task::Build => project::build_tests(),
         Task::RunInGuest(args) => args.run(),
         Task::Simulate(args) => args.run(),
@@ -135,9 +129,7 @@ fn main() -> Result<ExitCode> {
         Task::Screenshot(args) => args.run(),
         Task::Release(args) => args.run(),
         Task::TestAarch64 => release::test_aarch64(),
-        Task::Interop { jobs } => write_interop_page(jobs),
         Task::Guest(args) => args.run(),
-        Task::GuestDrills(args) => args.run(),
         Task::Kubernetes(args) => args.run(),
         Task::UpgradeFrom(args) => args.run(),
         Task::Freeze(args) => args.run(),
@@ -150,14 +142,4 @@ fn main() -> Result<ExitCode> {
         Task::Install(args) => args.run(),
     }?;
     Ok(ExitCode::SUCCESS)
-}
-
-fn write_interop_page(jobs: usize) -> Result<()> {
-    let suite = runner::built::prepare("interop")?;
-    exec(
-        project::command(&suite.program)
-            .current_dir(&suite.directory)
-            .env("EVERGATE_WRITE_INTEROP", "1")
-            .args(["--include-ignored", &format!("--test-threads={jobs}")]),
-    )
 }

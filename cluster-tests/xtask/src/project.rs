@@ -106,6 +106,15 @@ pub(crate) fn build_tests() -> Result<()> {
     run(&mut script("build"))
 }
 
+/// The hash of the commit that is checked out.
+pub(crate) fn head() -> Result<String> {
+    stdout_of(
+        command("git")
+            .current_dir(top())
+            .args(["rev-parse", "HEAD"]),
+    )
+}
+
 /// Writes the files of a commit to a new directory, and downloads its libraries. The files get the
 /// present time, so that cargo takes nothing that it has built before for theirs.
 pub(crate) fn unpack(commit: &str, tree: &Path) -> Result<()> {

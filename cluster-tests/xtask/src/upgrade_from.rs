@@ -11,10 +11,10 @@ use anyhow::{Context, Result, ensure};
 use evergate_cluster_tests::{
     cluster::{Build, Losses, MEMBERS, Pace, Rollout, Trio},
     lab::Family::V4,
-    member::WITH_FENCER,
+    member::{PRODUCTION, WITH_FENCER},
     secs,
 };
-use std::{fs, path::PathBuf};
+use std::{env, fs, path::PathBuf};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -31,7 +31,10 @@ pub(crate) struct Args {
 impl Args {
     pub(crate) fn run(self) -> Result<()> {
         need_root()?;
-        let new = self.gateway.for_drills()?;
+        let new = match env::var_os(PRODUCTION) {
+            Some(production) => production.into(),
+            None => self.gateway.for_drills()?,
+        };
         let old = match self.old_binary {
             Some(path) => path,
             None => build_commit(&self.commit.context("no commit is named")?)?,

@@ -1,6 +1,7 @@
 //! `evergate demo` as a user runs it. It needs root, or a kernel that allows user namespaces.
 #![allow(clippy::unwrap_used)]
 
+use evergate_testkit::invariant::Invariant;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
@@ -87,6 +88,15 @@ fn await_processes(dir: &Path, count: usize) {
 
 /// Checks the invariants after two kills, whichever member took over.
 fn assert_held(output: &Output, report: &Value) {
+    for (invariant, count) in [
+        (Invariant::Ivs, "iv_reuse"),
+        (Invariant::Secrecy, "in_clear"),
+        (Invariant::Delivery, "packets_duplicated"),
+        (Invariant::Sas, "reauthentications"),
+    ] {
+        let is_kept = report[count].as_u64().is_none_or(|count| count == 0);
+        invariant.kept(is_kept, report).unwrap();
+    }
     assert!(output.status.success(), "{report:#}");
     for (name, value) in [
         ("kills", 2),

@@ -12,7 +12,7 @@ macro_rules! trace {
 mod checks;
 mod end;
 mod pair;
-mod plant;
+pub(crate) mod plant;
 mod script;
 mod states;
 

@@ -1,12 +1,15 @@
 //! Planted bugs, which prove that the checkers work. They are planted in the ends, which stand in
-//! for members here. `run` selects each with the environment variable `EVERGATE_FUZZ_PLANT` and
-//! expects a finding.
+//! for members here. The tests in `corpus.rs` plant each, and expect a finding.
 
-use std::sync::OnceLock;
+use std::cell::Cell;
+
+thread_local! {
+    static PLANTED: Cell<Option<Plant>> = const { Cell::new(None) };
+}
 
 /// A bug planted in both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Plant {
+pub(crate) enum Plant {
     /// A process reuses its predecessor's epoch.
     Epoch,
     /// Messages are sent before their state change is committed.
@@ -20,20 +23,14 @@ pub(super) enum Plant {
 }
 
 impl Plant {
+    /// Plants it for the rest of this thread.
+    #[cfg(test)]
+    pub(crate) fn plant(self) {
+        PLANTED.set(Some(self));
+    }
+
     /// Whether it is planted.
     pub(super) fn is_there(self) -> bool {
-        static PLANTED: OnceLock<Option<Plant>> = OnceLock::new();
-        let planted = PLANTED.get_or_init(|| {
-            let name = std::env::var("EVERGATE_FUZZ_PLANT").ok()?;
-            Some(match name.as_str() {
-                "epoch" => Self::Epoch,
-                "early" => Self::Early,
-                "forgetful" => Self::Forgetful,
-                "plane" => Self::Plane,
-                "consent" => Self::Consent,
-                _ => panic!("EVERGATE_FUZZ_PLANT: there is no {name}"),
-            })
-        });
-        *planted == Some(self)
+        PLANTED.get() == Some(self)
     }
 }

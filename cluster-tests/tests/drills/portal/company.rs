@@ -355,7 +355,7 @@ fn groups_give_roles_at_the_console(company: &Company) -> Result<()> {
     is_signed_out(&alice)
 }
 
-#[test]
+#[drill(timed, long)]
 fn a_person_signs_in_with_a_company_account_and_reaches_what_the_rules_allow() -> Result<()> {
     let mut company = Company::start()?;
     let (laptop, login) = alice_sets_her_laptop_up(&company)?;

@@ -244,7 +244,7 @@ fn guessing_is_slowed(office: &Office, key: &str) -> Result<()> {
     anyhow::bail!("20 guesses in a row were all checked")
 }
 
-#[test]
+#[drill(quick)]
 fn an_invited_person_signs_in_with_a_password_and_a_code() -> Result<()> {
     let mut office = Office::start()?;
     let (bob, key) = an_invitation_and_its_code_work_once(&office).context("the invitation")?;

@@ -12,8 +12,7 @@ use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
 
-#[test]
-#[ignore = "needs a kernel with ESP: runs in the guest"]
+#[drill(guest)]
 fn rules_and_rates_hold_in_the_kernel() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut setup = Eap::password().setup(&pki)?.both(in_kernel);
@@ -36,8 +35,7 @@ fn rules_and_rates_hold_in_the_kernel() -> Result<()> {
     duo.finish().map(drop)
 }
 
-#[test]
-#[ignore = "needs a kernel before 6.9: runs in the guest"]
+#[drill(guest)]
 fn a_firewall_reload_leaves_the_rules_of_the_user_space_plane() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut duo = Duo::start(&Eap::password().setup(&pki)?)?;

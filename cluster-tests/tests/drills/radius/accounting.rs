@@ -84,7 +84,7 @@ fn counts(record: &Detail) -> Vec<usize> {
 }
 
 /// The server is asked over IPv6, and the peer comes over IPv4.
-#[test]
+#[drill]
 fn one_session_is_booked_exactly_across_rekeys_a_handover_and_kills() -> Result<()> {
     let settings = "servers = [\"2001:db8:5::5\"]\ninterim_interval = \"1s\"\ntimeout = \"5s\"";
     let (mut trio, mut server) = accounted(settings)?;

@@ -54,7 +54,7 @@ fn is_acknowledged(socket: &UdpSocket) -> Result<bool> {
     Ok(Packet::parse(&buffer[..length])?.code() == Code::DisconnectAck)
 }
 
-#[test]
+#[drill]
 fn a_disconnect_request_ends_the_session_that_it_means_and_no_other() -> Result<()> {
     let (mut trio, server) = accounted(SETTINGS)?;
     let sas = trio.up(G)?;
@@ -140,7 +140,7 @@ fn a_disconnect_request_ends_the_session_that_it_means_and_no_other() -> Result<
     trio.finish().map(drop)
 }
 
-#[test]
+#[drill]
 fn the_successor_keeps_the_timeouts_of_a_coa_request() -> Result<()> {
     let (mut trio, server) = accounted(SETTINGS)?;
     trio.up(G)?;

@@ -99,7 +99,7 @@ impl Site {
     }
 }
 
-#[test]
+#[drill(quick)]
 fn the_server_decides_who_gets_what() -> Result<()> {
     let mut site = Site::start("accounting = true\ntimeout = \"10s\"")?;
     site.trio.up(G)?;
@@ -151,7 +151,7 @@ fn the_server_decides_who_gets_what() -> Result<()> {
     site.finish()
 }
 
-#[test]
+#[drill]
 fn silent_servers_cost_time_and_never_the_login() -> Result<()> {
     let mut site = Site::start("timeout = \"500ms\"")?;
     site.servers[1].start()?;
@@ -219,7 +219,7 @@ fn silent_servers_cost_time_and_never_the_login() -> Result<()> {
 
 /// The second IKE_AUTH response has the server's challenge, and the third its verdict on the
 /// password.
-#[test]
+#[drill]
 fn a_login_outlasts_its_member() -> Result<()> {
     let mut site = Site::start("timeout = \"10s\"")?;
     for (point, challenges) in [

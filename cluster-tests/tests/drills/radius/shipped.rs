@@ -80,7 +80,7 @@ fn as_boss(duo: &Duo, method: &str) -> Result<String> {
     )
 }
 
-#[test]
+#[drill]
 fn by_default_nobody_logs_in_under_another_name() -> Result<()> {
     let (mut server, mut duo, _pki) = start("")?;
     let carol = format!("{USER} Cleartext-Password := \"of carol\"");
@@ -100,7 +100,7 @@ fn by_default_nobody_logs_in_under_another_name() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn with_the_lines_of_the_manual_the_inner_name_decides() -> Result<()> {
     let methods = "methods = ['mschapv2', 'peap', 'ttls']\nreturns_inner_name = true";
     let (mut server, mut duo, _pki) = start(methods)?;
@@ -119,7 +119,7 @@ fn with_the_lines_of_the_manual_the_inner_name_decides() -> Result<()> {
     Ok(())
 }
 
-#[test]
+#[drill]
 fn the_right_one_of_many_guesses_at_once_is_not_confirmed() -> Result<()> {
     let (mut server, mut duo, _pki) = start("")?;
     server.start()?;

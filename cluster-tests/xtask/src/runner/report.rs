@@ -1,7 +1,9 @@
-//! The final summary: task counts, durations, flaky drills and failures.
+//! The final summary: task counts, durations, repeated drills and failures.
 
+use super::play::repeated;
 use super::task::{Outcome, Part, Played};
 use std::collections::BTreeMap;
+use std::fs;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -9,21 +11,22 @@ use std::time::{Duration, Instant};
 const WIDTH: usize = 300;
 
 /// Wall-clock time of each stage of a run, in order.
-pub(crate) struct Stages(Vec<(&'static str, Duration)>);
+#[derive(Default)]
+pub(crate) struct Stages(Vec<(String, Duration)>);
 
 impl Stages {
     /// Starts with the build, whose time `cluster-tests/run` passes in the environment.
     pub(crate) fn after_build() -> Self {
         let seconds = std::env::var("EVERGATE_BUILT_IN").ok();
         let seconds = seconds.and_then(|s| s.parse().ok()).unwrap_or(0);
-        Self(vec![("build", Duration::from_secs(seconds))])
+        Self(vec![("build".to_owned(), Duration::from_secs(seconds))])
     }
 
     /// Runs a stage and records how long it took.
-    pub(crate) fn time<T>(&mut self, name: &'static str, stage: impl FnOnce() -> T) -> T {
+    pub(crate) fn time<T>(&mut self, name: &str, stage: impl FnOnce() -> T) -> T {
         let started = Instant::now();
         let result = stage();
-        self.0.push((name, started.elapsed()));
+        self.0.push((name.to_owned(), started.elapsed()));
         result
     }
 
@@ -49,27 +52,42 @@ pub(crate) fn say(played: &[Played], stages: &Stages) -> ExitCode {
     println!("\ntests   summed      CPU");
     for (part, (count, took, cpu)) in parts {
         let (took, cpu) = (took.as_secs_f32(), cpu.as_secs_f32());
-        println!("{count:5} {took:6.0} s {cpu:6.0} s  {part:?}");
+        println!("{count:5} {took:6.0} s {cpu:6.0} s  {part}");
     }
     stages.print();
+    say_repetitions(played);
     let mut failed = 0;
     for this in played {
         let name = &this.task.name;
-        match (&this.outcome, &this.before) {
-            (Outcome::Passed, None) => {}
-            (Outcome::Passed, Some(before)) => println!("flaky: {name}: {}", short(before)),
-            (Outcome::Broken(why), _) => {
-                failed += 1;
-                println!("FAILED for good: {name}: {}", short(why));
-            }
-            (Outcome::Failed(why), _) => {
-                failed += 1;
-                println!("FAILED: {name}: {}", short(why));
-            }
+        match &this.outcome {
+            Outcome::Passed => continue,
+            Outcome::Broken(why) => println!("FAILED for good: {name}: {}", short(why)),
+            Outcome::Failed(why) => println!("FAILED: {name}: {}", short(why)),
         }
+        failed += 1;
     }
     println!("{} passed, {failed} failed", played.len() - failed);
     ExitCode::from(u8::from(failed > 0))
+}
+
+fn say_repetitions(played: &[Played]) {
+    let mut count = 0;
+    for this in played {
+        if let Some((why, log)) = &this.first_failure {
+            count += 1;
+            println!("repeated: {}: {}", this.task.name, short(why));
+            println!("          {}", log.display());
+        }
+    }
+    println!("repeated drills: {count}");
+    let kept = fs::read_dir(repeated()).map_or(0, Iterator::count);
+    if kept > 0 {
+        let directory = repeated();
+        println!(
+            "logs in {} that wait for a cause: {kept}",
+            directory.display()
+        );
+    }
 }
 
 fn short(text: &str) -> String {

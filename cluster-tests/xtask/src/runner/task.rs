@@ -1,7 +1,9 @@
 //! One process and its outcome.
 
-use crate::project::{command, kept};
+use crate::project::{command, kept, names};
 use anyhow::Context;
+use clap::ValueEnum;
+use evergate_cluster_tests::class::Class;
 use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::process::{run, tail};
 use evergate_cluster_tests::{Result, millis, patience, secs};
@@ -9,6 +11,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -16,23 +19,56 @@ use std::process::{Child, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Task categories, in report order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// The kinds of task, in the order of the report. They are the parts of `cluster-tests/run
+/// everything`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 pub(crate) enum Part {
-    /// Tests that need no drill network. Some create their own.
+    /// Tests that need no drill network, and the replay of the fuzz corpus.
     Units,
+    /// Drills and simulations with planted faults, each of which must be found.
+    Planted,
     /// Whole clusters in virtual time.
     Simulation,
-    /// Drills under planted faults, each of which must be found.
-    Planted,
-    /// Real processes in network namespaces.
-    Drills,
     /// The table of `docs/reference/interop.md`.
     Interop,
+    /// Real processes in network namespaces.
+    Drills,
     /// Drills under another kernel.
     Guest,
-    /// Fuzz targets.
+    /// Fuzz targets, with new inputs.
     Fuzzing,
+    /// A rolling upgrade from the first release, and its rollback.
+    Upgrade,
+    /// The chart in a real Kubernetes cluster.
+    Kubernetes,
+}
+
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&names(&[*self]).concat())
+    }
+}
+
+/// The queue in which a task waits: see [`super::schedule`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Lane {
+    Units,
+    Timed,
+    Patient,
+    Idle,
+    Guest,
+    /// Uses the CPU time that the other lanes leave.
+    Background,
+}
+
+impl Lane {
+    pub(super) fn niceness(self) -> u8 {
+        match self {
+            Self::Units | Self::Timed | Self::Guest => 0,
+            Self::Patient | Self::Idle => 5,
+            Self::Background => 19,
+        }
+    }
 }
 
 /// A command to run.
@@ -47,10 +83,11 @@ pub(crate) struct Task {
     pub(crate) environment: Vec<(String, String)>,
     /// The nice value, 0 to 19.
     pub(crate) niceness: u8,
-    /// Whether to retry after a failure that breaks no invariant.
+    /// Whether to repeat it after a failure that breaks no invariant.
     pub(crate) again: bool,
-    /// The invariant that a planted bug breaks. If set, the task is expected to fail.
-    pub(crate) breaks: Option<String>,
+    pub(crate) lane: Lane,
+    /// What a drill has declared; the default for other tasks.
+    pub(crate) class: Class,
 }
 
 /// The outcome of a task.
@@ -73,18 +110,18 @@ pub(crate) struct Played {
     pub(crate) cpu: Duration,
     /// The end of its output, if it did not pass.
     pub(crate) said: String,
-    /// The error of the first attempt, if the task was retried.
-    pub(crate) before: Option<String>,
+    /// The error of the first attempt and the copy of its log, if the task was repeated.
+    pub(crate) first_failure: Option<(String, PathBuf)>,
 }
 
 /// The kernel's unit for process times, on every architecture we know of.
 const TICK: Duration = millis(10);
 
 /// Time after which a task is considered hung.
-const LIMIT: Duration = secs(3600);
+const LIMIT: Duration = secs(2 * 3600);
 
 impl Task {
-    /// Creates a task with no retry and no extra environment.
+    /// Creates a task with no repetition and no extra environment.
     pub(crate) fn new(part: Part, name: &str, command: &[&str], directory: PathBuf) -> Self {
         Self {
             part,
@@ -94,15 +131,24 @@ impl Task {
             environment: Vec::new(),
             niceness: 0,
             again: false,
-            breaks: None,
+            lane: Lane::Units,
+            class: Class::default(),
         }
     }
 
+    /// The invariant that the task must report as broken, if it runs with a planted fault.
+    pub(super) fn breaks(&self) -> Option<&str> {
+        let plant = self.class.plant.as_ref();
+        plant
+            .filter(|_| self.part == Part::Planted)
+            .map(|plant| plant.breaks.as_str())
+    }
+
     /// The path of the task's log.
-    fn log(&self) -> PathBuf {
+    pub(super) fn log(&self) -> PathBuf {
         let name = |c: char| if c.is_alphanumeric() { c } else { '_' };
         let name: String = self.name.chars().map(name).collect();
-        logs().join(format!("{:?}-{name}.log", self.part))
+        logs().join(format!("{}-{name}.log", self.part))
     }
 
     /// Runs the task to completion.
@@ -125,7 +171,7 @@ impl Task {
             took: begun.elapsed(),
             cpu,
             said,
-            before: None,
+            first_failure: None,
         }
     }
 
@@ -164,7 +210,7 @@ impl Task {
         let said = fs::read(self.log()).unwrap_or_default();
         let said = String::from_utf8_lossy(&said);
         let broken = said.lines().find_map(Invariant::read);
-        if let Some(expected) = &self.breaks {
+        if let Some(expected) = self.breaks() {
             return match broken {
                 Some((invariant, _)) if invariant.name() == expected => Outcome::Passed,
                 other => Outcome::Failed(format!(
@@ -247,10 +293,10 @@ fn end_all(child: &mut Child) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn play(script: &str, breaks: Option<&str>) -> Outcome {
+    fn play(script: &str, breaks: Option<Invariant>) -> Outcome {
         let name = format!("runner {script}");
-        let mut task = Task::new(Part::Units, &name, &["sh", "-c", script], ".".into());
-        task.breaks = breaks.map(str::to_owned);
+        let mut task = Task::new(Part::Planted, &name, &["sh", "-c", script], ".".into());
+        task.class = breaks.map_or_else(Class::default, |it| Class::default().breaks(it));
         task.run().outcome
     }
 
@@ -260,10 +306,13 @@ mod tests {
         let broken = Outcome::Broken("no panic: here".to_owned());
         assert_eq!(play(said, None), broken);
         assert_eq!(play(&format!("{said}; exit 1"), None), broken);
-        assert_eq!(play(said, Some("no panic")), Outcome::Passed);
-        assert!(matches!(play(said, Some("SAs stay")), Outcome::Failed(_)));
+        assert_eq!(play(said, Some(Invariant::Sound)), Outcome::Passed);
         assert!(matches!(
-            play("exit 1", Some("SAs stay")),
+            play(said, Some(Invariant::Sas)),
+            Outcome::Failed(_)
+        ));
+        assert!(matches!(
+            play("exit 1", Some(Invariant::Sas)),
             Outcome::Failed(_)
         ));
     }

@@ -1,0 +1,140 @@
+//! `cluster-tests/run everything`: runs one part after the other, and records each that passes.
+//!
+//! A part that has passed for the present files is left out, so an interrupted run goes on where it
+//! stopped. A part that is named runs in any case.
+
+use super::built::Suite;
+use super::report::{self, Stages};
+use super::task::{Outcome, Part, Played};
+use super::{schedule, tiers};
+use crate::project::{self, cargo, command, head, stdout_of, target, top};
+use anyhow::{Context, anyhow};
+use clap::ValueEnum;
+use evergate_cluster_tests::Result;
+use evergate_cluster_tests::class::Tier;
+use evergate_cluster_tests::member::PRODUCTION;
+use evergate_cluster_tests::record::{self, Pass};
+use std::process::{Command, ExitCode, Stdio};
+use std::time::{Duration, Instant};
+
+/// The page that is written from the record.
+const PAGE: &str = "docs/reference/interop.md";
+
+/// The test that checks or writes that page.
+const PAGE_TEST: &str = "interop::the_page";
+
+/// Runs these parts, or else all that are due.
+pub(super) fn run(suites: &[Suite], names: &[&str]) -> Result<ExitCode> {
+    let parts = match names {
+        [] => due()?,
+        _ => names
+            .iter()
+            .map(|name| parse(name))
+            .collect::<Result<_>>()?,
+    };
+    let commit = head()?;
+    let is_committed = is_unchanged_since(&commit)?;
+    if !is_committed {
+        println!("some changes are not committed, so nothing will be recorded");
+    }
+    let mut all = tiers::tasks(suites, Tier::Everything)?;
+    // The page is outdated until the record is written.
+    all.retain(|task| task.name != PAGE_TEST);
+    let mut stages = Stages::after_build();
+    let mut played = Vec::new();
+    for part in parts {
+        println!("\n==== {part} ====");
+        let mut tasks = Vec::from_iter(all.iter().filter(|task| task.part == part).cloned());
+        if starts_production(part) {
+            let binary = stages.time("production build", build_production)?;
+            for task in &mut tasks {
+                task.environment
+                    .push((PRODUCTION.to_owned(), binary.clone()));
+            }
+        }
+        let began = Instant::now();
+        let of_part = stages.time(&part.to_string(), || {
+            schedule::play_all(tasks, &mut Stages::default())
+        })?;
+        if is_committed && of_part.iter().all(|p| p.outcome == Outcome::Passed) {
+            record::update(&part.to_string(), pass(&commit, began.elapsed(), &of_part)?)?;
+            write_page(suites)?;
+            println!("{part} has passed: commit {}", record::FILE);
+        }
+        played.extend(of_part);
+    }
+    Ok(report::say(&played, &stages))
+}
+
+fn parse(name: &str) -> Result<Part> {
+    let all = project::names(Part::value_variants()).join(", ");
+    Part::from_str(name, false).map_err(|_| anyhow!("there is no part {name:?}, only {all}"))
+}
+
+/// The parts that have not passed for the present files.
+fn due() -> Result<Vec<Part>> {
+    let record = record::read()?;
+    let mut parts = Vec::new();
+    for &part in Part::value_variants() {
+        match record.get(&part.to_string()) {
+            Some(pass) if is_unchanged_since(&pass.commit)? => {
+                println!("{part} has passed with these files on {}", pass.date);
+            }
+            _ => parts.push(part),
+        }
+    }
+    Ok(parts)
+}
+
+/// Whether the work tree is that of a commit, apart from the record and its page. A commit that
+/// this clone does not have counts as different.
+fn is_unchanged_since(commit: &str) -> Result<bool> {
+    let paths = [record::FILE, PAGE].map(|path| format!(":!{path}"));
+    let mut diff = git(&["diff", "--quiet", commit, "--"]);
+    let is_same = diff.args(paths).stderr(Stdio::null()).status()?.success();
+    let untracked = stdout_of(&mut git(&["ls-files", "--others", "--exclude-standard"]))?;
+    Ok(is_same && untracked.is_empty())
+}
+
+fn git(arguments: &[&str]) -> Command {
+    let mut git = command("git");
+    git.current_dir(top()).args(arguments);
+    git
+}
+
+/// Whether a part has members that need neither a fault nor the key log.
+fn starts_production(part: Part) -> bool {
+    match part {
+        Part::Drills | Part::Guest | Part::Upgrade | Part::Kubernetes => true,
+        Part::Units | Part::Planted | Part::Simulation | Part::Interop | Part::Fuzzing => false,
+    }
+}
+
+/// Builds the gateway as users do, and the controller beside it. Returns the gateway's path.
+fn build_production() -> Result<String> {
+    for selection in [&[][..], &["--package", "evergate-kubernetes"]] {
+        let mut build = cargo(&["build", "--release"]);
+        project::run(build.args(selection).env_remove("RUSTC_WORKSPACE_WRAPPER"))?;
+    }
+    Ok(target("release/evergate").display().to_string())
+}
+
+fn pass(commit: &str, took: Duration, played: &[Played]) -> Result<Pass> {
+    let repeated = played.iter().filter(|p| p.first_failure.is_some());
+    let cells = played.iter().flat_map(|p| p.task.class.cells.clone());
+    Ok(Pass {
+        commit: commit.to_owned(),
+        date: stdout_of(command("date").args(["--utc", "+%F"]))?,
+        seconds: took.as_secs(),
+        tests: played.len(),
+        repeated: repeated.map(|p| p.task.name.clone()).collect(),
+        cells: cells.collect(),
+    })
+}
+
+fn write_page(suites: &[Suite]) -> Result<()> {
+    let suite = suites.iter().find(|suite| suite.is("interop"));
+    let mut test = command(&suite.context("there is no test interop")?.program);
+    test.env("EVERGATE_REWRITE", "1");
+    stdout_of(test.args(["--exact", PAGE_TEST])).map(drop)
+}
