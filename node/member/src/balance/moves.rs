@@ -78,6 +78,11 @@ struct Departure {
 /// A gateway of this process, and the sibling that gets its SAs, each with its epoch.
 type Route = ((GatewayId, u32), (GatewayId, u32));
 
+/// The SAs whose detour had lasted long enough in the last round, each with the detour's member.
+/// They stay due while that detour lasts. An SA cannot move during a rekey, and the new Child SA's
+/// detour starts from zero, so frequent rekeys would otherwise prevent the move for ever.
+type Due = BTreeMap<SaId, String>;
+
 /// SAs that are due for a move, each with its next hold-down time.
 #[derive(Default)]
 struct Batch {
@@ -117,9 +122,10 @@ pub(crate) async fn run(gateways: Arc<Gateways>, masquerades: bool) {
     let Some(directory) = gateways.parts.plane.directory() else {
         return;
     };
+    let mut due = Due::new();
     loop {
         let began = Instant::now();
-        let (batches, next) = plan(&gateways, directory, masquerades);
+        let (batches, next) = plan(&gateways, directory, masquerades, &mut due);
         // Many detours that cannot end must not keep a CPU busy.
         let policy = gateways.parts.policy.load_full();
         let is_urgent = (policy.gateways.iter()).any(|g| g.shared && g.forwarded.is_some());
@@ -145,7 +151,9 @@ fn plan(
     gateways: &Gateways,
     directory: &Directory,
     masquerades: bool,
+    due: &mut Due,
 ) -> (BTreeMap<Route, Batch>, Option<Duration>) {
+    let was_due = std::mem::take(due);
     let (log, policy) = (&gateways.parts.log, gateways.parts.policy.load_full());
     let (mut batches, mut next) = (BTreeMap::<Route, Batch>::new(), None);
     if !policy.gateways.iter().any(|gateway| gateway.shared) {
@@ -169,7 +177,11 @@ fn plan(
         let Some((service, decision)) = service.zip(decision) else {
             continue;
         };
-        let wait = (decision.wait).max(SETTLE.saturating_sub(moves::age(&service)));
+        let wait = match was_due.get(&record.id) == Some(&decision.member) {
+            true => Duration::ZERO,
+            false => decision.wait,
+        };
+        let wait = wait.max(SETTLE.saturating_sub(moves::age(&service)));
         if !wait.is_zero() {
             *next = wait.min(*next);
             continue;
@@ -178,6 +190,9 @@ fn plan(
             placement::target(state, &record, &decision.member, (masquerades, is_unused))
         });
         if let Some(to) = to {
+            if !is_unused {
+                due.insert(record.id, decision.member);
+            }
             let route = ((service.gateway, service.epoch), to);
             let batch = batches.entry(route).or_default();
             if batch.children < BATCH {
