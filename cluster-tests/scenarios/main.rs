@@ -10,4 +10,5 @@ mod membership;
 mod operators;
 mod placement;
 mod policy;
+mod shared;
 mod takeover;

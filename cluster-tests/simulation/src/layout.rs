@@ -75,9 +75,9 @@ impl Layout {
     pub(crate) fn of(setup: &Setup) -> Self {
         Self {
             has_arbiter: setup.has_arbiter,
-            is_routed: setup.is_routed,
+            is_routed: setup.is_routed || setup.is_shared,
             round_trip: nanos(setup.round_trip),
-            is_shared: false,
+            is_shared: setup.is_shared,
             ..Self::shared(setup.founders)
         }
     }

@@ -46,6 +46,14 @@ impl Misdelivery {
         kinds: ALL,
         to: Target::Wrong,
     };
+
+    /// All packets arrive at one member.
+    pub(crate) fn to(host: HostId) -> Self {
+        Self {
+            kinds: ALL,
+            to: Target::Member(host),
+        }
+    }
 }
 
 /// The state of the routers.

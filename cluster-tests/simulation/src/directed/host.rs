@@ -6,6 +6,7 @@ use crate::{
     fencer::FencerFault,
     host::{self, Host},
     network::HostId,
+    routing::Misdelivery,
     script::Act,
     trace::{self, say},
     world::world,
@@ -113,6 +114,11 @@ impl SimulatedHost {
     pub fn cut_towards(self, other: Self) {
         let ways = vec![(self.0, other.0)];
         Act::Cut { ways, cut: true }.perform(world());
+    }
+
+    /// Has the routers send all packets of the tunnel to this host from now on.
+    pub fn attract_packets(self) {
+        Act::Misdeliver(Some(Misdelivery::to(self.0))).perform(world());
     }
 
     /// Whether a process exists, in whatever state.

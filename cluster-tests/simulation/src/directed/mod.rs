@@ -45,6 +45,8 @@ pub struct Setup {
     pub gateways: u8,
     /// Whether the gateways are routed, so that an owner cannot see its successor.
     pub is_routed: bool,
+    /// Whether the gateways are siblings with one shared address, which is routed.
+    pub is_shared: bool,
     /// Whether the cluster starts the tunnel, rather than the peer.
     pub calls_peer: bool,
 }
@@ -59,6 +61,7 @@ impl Default for Setup {
             round_trip: Duration::ZERO,
             gateways: 1,
             is_routed: false,
+            is_shared: false,
             calls_peer: false,
         }
     }
@@ -151,7 +154,10 @@ fn create(
     directory: &Path,
 ) -> anyhow::Result<&'static World> {
     let layout = Layout::of(setup);
-    let gateways = config::gateways(setup.gateways);
+    let gateways = match setup.is_shared {
+        true => config::siblings(setup.gateways),
+        false => config::gateways(setup.gateways),
+    };
     let first = gateways.first().context("there is no gateway")?;
     let peers = vec![Peer::of_site(first, setup.calls_peer)];
     let members = setup.founders + setup.spares;
