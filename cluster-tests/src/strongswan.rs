@@ -66,7 +66,15 @@ impl StrongSwan {
         let dir = lab.dir_of(host)?;
         let vici = format!("unix://{}/vici.sock", dir.display());
         std::fs::write(dir.join(CONF), conf(&dir, &vici, esp, connections, charon))?;
-        let peer = Self::run(lab, host, esp)?;
+        // When it reauthenticates, charon drops the packets that its threads for ESP have yet to
+        // read (findings/strongswan-drops-late-esp-after-a-reauthentication.sh). They must not wait
+        // for a CPU that other drills use.
+        let reauthenticates = connections.iter().any(|c| c.make_before_break);
+        let priority: &[&str] = match reauthenticates {
+            true => &["nice", "-n", "-15"],
+            false => &[],
+        };
+        let peer = Self::run(lab, host, esp, priority)?;
         peer.load(connections)?;
         Ok(peer)
     }
@@ -77,19 +85,20 @@ impl StrongSwan {
         let conf = include_str!("strongswan.conf").replace("{dir}", dir.to_str().context("path")?);
         let raw = if esp == Esp::Plain { "yes" } else { "no" };
         std::fs::write(dir.join(CONF), conf.replace("{raw}", raw))?;
-        let peer = Self::run(lab, host, esp)?;
+        let peer = Self::run(lab, host, esp, &[])?;
         peer.load_text(swanctl)?;
         Ok(peer)
     }
 
-    /// Starts charon with the strongswan.conf in its host's directory.
-    fn run(lab: &Lab, host: &str, esp: Esp) -> Result<Self> {
+    /// Starts charon with the strongswan.conf in its host's directory, behind the words of
+    /// `wrapper`.
+    fn run(lab: &Lab, host: &str, esp: Esp, wrapper: &[&str]) -> Result<Self> {
         let dir = lab.dir_of(host)?;
         let vici = format!("unix://{}/vici.sock", dir.display());
         let namespace = lab.namespace(host);
         let root = forky_root();
         let lab_dir = lab.dir().to_str().context("path")?;
-        let mut command = vec!["ip", "netns", "exec", &namespace];
+        let mut command = [wrapper, &["ip", "netns", "exec", &namespace]].concat();
         if matches!(esp, Esp::Plain | Esp::NewerKernel) {
             let root = root.to_str().context("path")?;
             command.extend(["unshare", "-m", "sh", "-c", IN_ROOT, "-", root, lab_dir]);
