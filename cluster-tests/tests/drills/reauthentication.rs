@@ -11,6 +11,7 @@ use evergate_cluster_tests::lab::{
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, millis, secs, until};
+use std::time::Instant;
 
 /// Number of reauthentications per drill.
 const ROUNDS: usize = 5;
@@ -132,14 +133,15 @@ fn asked_in_time(esp: Esp) -> Result<()> {
     setup.esp = esp;
     setup.gateway.reauth = 4;
     setup.peer.make_before_break = true;
+    let began = Instant::now();
     let duo = without_a_loss(&setup, |duo| duo.peer.initiate(C1, C1))?;
-    let (told, asked) = (
-        duo.peer.logged("received AUTH_LIFETIME of")?,
-        duo.peer.logged("received AUTH_LIFETIME of 0s")?,
-    );
+    let log = duo.peer.log()?;
+    let told = log.matches("received AUTH_LIFETIME of").count();
+    let asked = log.matches("received AUTH_LIFETIME of 0s").count();
+    let most = usize::try_from(began.elapsed().as_secs() / u64::from(setup.gateway.reauth))?;
     assert!(
-        told == asked && (ROUNDS..ROUNDS + 3).contains(&asked),
-        "told {told} times, {asked} times that it is now"
+        told == asked && (ROUNDS..=most).contains(&asked),
+        "told {told} times, {asked} times that it is now, in the time for {most}"
     );
     duo.finish()?;
     Ok(())
