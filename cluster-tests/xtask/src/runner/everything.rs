@@ -46,7 +46,7 @@ pub(super) fn run(suites: &[Suite], names: &[&str]) -> Result<ExitCode> {
         println!("\n==== {part} ====");
         let mut tasks = Vec::from_iter(all.iter().filter(|task| task.part == part).cloned());
         if starts_production(part) {
-            let binary = stages.time("production build", build_production)?;
+            let binary = stages.time("production build", || build_production(part))?;
             for task in &mut tasks {
                 task.environment
                     .push((PRODUCTION.to_owned(), binary.clone()));
@@ -110,11 +110,16 @@ fn starts_production(part: Part) -> bool {
     }
 }
 
-/// Builds the gateway as users do, and the controller beside it. Returns the gateway's path.
-fn build_production() -> Result<String> {
-    for selection in [&[][..], &["--package", "evergate-kubernetes"]] {
+/// Builds the gateway as users do, and returns its path. The controller is built only for the part
+/// that starts it: its libraries have other features, so most of them are compiled again.
+fn build_production(part: Part) -> Result<String> {
+    let build = |selection: &[&str]| {
         let mut build = cargo(&["build", "--release"]);
-        project::run(build.args(selection).env_remove("RUSTC_WORKSPACE_WRAPPER"))?;
+        project::run(build.args(selection).env_remove("RUSTC_WORKSPACE_WRAPPER"))
+    };
+    build(&[])?;
+    if part == Part::Kubernetes {
+        build(&["--package", "evergate-kubernetes"])?;
     }
     Ok(target("release/evergate").display().to_string())
 }
