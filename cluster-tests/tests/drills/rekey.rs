@@ -115,6 +115,24 @@ fn the_peers_rekey_overtakes_the_delete_after_ours() -> Result<()> {
     duo.finish().map(drop)
 }
 
+/// If a rekey overtook the Delete after the one before, strongSwan 6.1 would stop sending.
+#[drill]
+fn the_member_is_told_to_rekey_without_a_pause() -> Result<()> {
+    let mut setup = Setup::new(V4);
+    setup.esp = Esp::Plain;
+    let duo = Duo::start(&setup)?;
+    duo.peer.initiate(C1, C1)?;
+    duo.agree(1)?;
+    let flow = duo.traffic(V4, 4)?;
+    for _ in 0..4 {
+        flow.runs(20, secs(20))?;
+        duo.member.rekey_child(C1)?;
+    }
+    flow.runs(500, secs(20))?;
+    flow.stop().is_lossless()?;
+    duo.finish().map(drop)
+}
+
 #[drill(everything)]
 fn both_sides_rekey_by_the_same_clock() -> Result<()> {
     // Equal lifetimes make the exchanges cross (RFC 7296 §2.8.1, §2.8.2).

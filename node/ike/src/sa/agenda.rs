@@ -190,7 +190,13 @@ fn requests<P>(
     child_deletions(&mut due, e, record);
     if e.replaced_by.is_none() {
         let connection = policy.connection(&record.connection);
-        if !runtime.commands.waiting.is_empty() {
+        let must_wait = |command: &SaCommand| matches!(command, SaCommand::RekeyChild(spi) if replacement::has_predecessor(e, *spi));
+        if runtime
+            .commands
+            .waiting
+            .front()
+            .is_some_and(|c| !must_wait(c))
+        {
             due.push((
                 runtime.commands.not_before.unwrap_or_default(),
                 AgendaItem::Command,
@@ -279,7 +285,9 @@ fn child_renewals(
     for child in e.children.iter().filter(|c| c.state == ChildState::Live) {
         // Skip SAs that the peer is already rekeying.
         let taken = e.children.iter().any(|c| c.replaces == Some(child.spi_in));
-        if let (Some(at), false, None) = (child.rekey_at, taken, child.deadline) {
+        if let (Some(at), false, None) = (child.rekey_at, taken, child.deadline)
+            && !replacement::has_predecessor(e, child.spi_in)
+        {
             due.push((at.max(wait), AgendaItem::RekeyChild(child.spi_in)));
         }
     }

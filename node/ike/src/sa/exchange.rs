@@ -301,6 +301,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         // Only the first fragment triggers the response, so that it is sent once (RFC 7383 §2.6.1).
         if let Some((number, _)) = message.protected.and_then(|p| p.fragment) {
             if number == 1 && message.protected.is_some_and(|p| self.is_authentic(&p)) {
+                self.note_repetition(message.header.exchange);
                 self.retransmit_response(id, local, remote);
             }
             return;
@@ -309,6 +310,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             return;
         };
         if self.record.inbound.response(id).is_some() {
+            self.note_repetition(message.header.exchange);
             return self.retransmit_response(id, local, remote);
         }
         // The response belonged to a side-effect-free exchange in an earlier epoch. Rebuild it: the
@@ -321,6 +323,13 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             self.runtime.heard = self.now();
             self.respond(ExchangeType::INFORMATIONAL, id, &answer);
             self.commit_lazily();
+        }
+    }
+
+    /// Notes that the peer has missed a response, if that response may have made a Child SA.
+    fn note_repetition(&mut self, exchange: ExchangeType) {
+        if exchange != ExchangeType::INFORMATIONAL {
+            self.runtime.pacing.repeated_at = self.now();
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! The end that rekeys deletes the old SA. Neither half of that may take for ever:
 //!
-//! - After our rekey, the old SA is deleted [`OVERLAP`] after it was replaced.
+//! - After our rekey, the old SA is deleted [`OVERLAP`] after it was replaced. The new SA is not
+//!   rekeyed before that.
 //! - After the peer's rekey, the new SA sends after [`GIVES_WAY`], also if no Delete has come. The
 //!   old SA is then deleted at the deadline that every replaced SA has. An earlier Delete could
 //!   reach a peer that still waits for our response, and would end its tunnel (invariant 10).
@@ -38,17 +39,39 @@ pub(super) fn deletion_time(e: &Established, old: &ChildRecord) -> Option<UnixMi
     Some(UnixMillis(lingers.delete_at()?.0.saturating_sub(early.0)))
 }
 
+/// Whether this Child SA comes from a rekey of ours that the Delete has not completed yet. Another
+/// rekey must wait: on that Delete, strongSwan 6.1 would have no SA left that it sends on.
+pub(super) fn has_predecessor(e: &Established, spi_in: u32) -> bool {
+    let Some(new) = (e.children.iter()).find(|c| c.spi_in == spi_in && c.initiated) else {
+        return false;
+    };
+    let namesakes = e.children.iter().filter(|old| old.name == new.name);
+    let mut deletions = namesakes.filter_map(|old| deletion_time(e, old));
+    deletions.any(|at| at <= new.created + OVERLAP)
+}
+
 /// The Child SAs of the peer's rekeys that do not send yet, each with the time at which it starts.
 pub(super) fn promotions<'e>(
     e: &'e Established,
     runtime: &SaRuntime,
 ) -> impl Iterator<Item = (UnixMillis, &'e ChildRecord)> + use<'e> {
     // The predecessor of this process may have died before it sent the response.
-    let resumed = runtime.pacing.resumed_at;
+    let (resumed, repeated) = (runtime.pacing.resumed_at, runtime.pacing.repeated_at);
+    let time = move |child: &ChildRecord| {
+        // A peer that rekeys the new SA has it.
+        if e.children.iter().any(|c| c.replaces == Some(child.spi_in)) {
+            return child.created;
+        }
+        // A peer that repeats its request lacks the new SA, and may miss this response too. Its
+        // intervals grow, but none is twice as long as all before it together.
+        let next_repetition = repeated + 2 * repeated.since(child.created);
+        let usual = child.created.max(resumed) + GIVES_WAY;
+        usual.max(next_repetition.min(child.created + REPLACED_LINGER))
+    };
     let waits = |child: &&ChildRecord| child.state == ChildState::Standby;
     let waiting = e.children.iter().filter(waits);
     let replacing = waiting.filter(|child| child.replaces.is_some());
-    replacing.map(move |child| (child.created.max(resumed) + GIVES_WAY, child))
+    replacing.map(move |child| (time(child), child))
 }
 
 impl EstablishedContext<'_, '_> {

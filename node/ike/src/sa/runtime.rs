@@ -187,6 +187,8 @@ pub(super) struct Pacing {
     pub(super) not_before: Option<UnixMillis>,
     /// The time at which this process took the SA over; zero if it created the SA.
     pub(super) resumed_at: UnixMillis,
+    /// The time at which the peer last repeated a request for a new SA; zero if it never has.
+    pub(super) repeated_at: UnixMillis,
     /// The next time to poll the other IKE SA of a reauthentication.
     pub(super) poll_at: UnixMillis,
     /// Earliest time to act on another INVALID_SPI.
@@ -310,6 +312,7 @@ impl IkeSa {
             pacing: Pacing {
                 not_before: None,
                 resumed_at: now,
+                repeated_at: UnixMillis(0),
                 poll_at: now,
                 next_hint: now,
                 keepalive_at: record.path.wants_keepalives().then_some(now),

@@ -1,12 +1,12 @@
 //! The time in which a Child SA and its replacement both exist (RFC 7296 §2.8).
 
-use super::bench::{End, Pair};
+use super::bench::{End, Packet, Pair};
 use crate::{
     record::{
         ChildState::{self, Live, Replaced, Standby},
-        GIVES_WAY, REPLACED_LINGER,
+        GIVES_WAY, Phase, REPLACED_LINGER,
     },
-    sa::{SaCommand, agenda::OVERLAP},
+    sa::{IkeSa, SaCommand, agenda::OVERLAP},
     wire::ExchangeType,
 };
 use std::time::Duration;
@@ -34,11 +34,16 @@ fn pass_at_b(pair: &mut Pair, time: Duration) {
     pair.a.sas = a;
 }
 
-fn rekeyed_by_a() -> Pair {
+fn connected() -> Pair {
     let no_liveness_checks = |c: &mut crate::policy::Connection| c.dpd_delay = Duration::ZERO;
     let mut pair = Pair::with(no_liveness_checks, no_liveness_checks);
     pair.connect();
     pair.pass(Duration::from_secs(60));
+    pair
+}
+
+fn rekeyed_by_a() -> Pair {
+    let mut pair = connected();
     rekey(&mut pair, false);
     pair.settle();
     pair
@@ -98,17 +103,85 @@ fn a_waiting_delete_goes_before_the_response_to_a_rekey_of_the_successor() {
 }
 
 #[test]
-fn later_rekeys_do_not_put_off_the_delete_of_a_replaced_sa() {
+fn a_commanded_rekey_waits_for_the_delete_after_the_last_one() {
     let mut pair = rekeyed_by_a();
-    for _ in 0..15 {
-        pair.pass(OVERLAP * 9 / 10);
+    for _ in 0..3 {
+        let middle = pair.a.children()[1].spi_in;
         rekey(&mut pair, false);
-        pair.settle();
-        assert_eq!(states(&pair.a), [Replaced, Replaced, Live]);
+        pair.pass(OVERLAP - MOMENT);
+        assert!(pair.wire.is_empty());
+        assert_eq!(pair.a.children()[1].spi_in, middle);
+        pair.pass(MOMENT);
+        assert_eq!(states(&pair.a), [Replaced, Live]);
+        assert_eq!(pair.a.children()[0].spi_in, middle);
     }
     pair.pass(OVERLAP);
     assert_eq!(states(&pair.a), [Live]);
     pair.check_agreement();
+}
+
+#[test]
+fn a_rekey_that_is_due_waits_for_the_delete_after_the_last_one() {
+    let mut pair = rekeyed_by_a();
+    let middle = pair.a.children()[1].spi_in;
+    pair.command(false, SaCommand::VolumeLimit(Some(middle)));
+    pair.settle();
+    pair.pass(OVERLAP - MOMENT);
+    assert_eq!(states(&pair.a), [Replaced, Live]);
+    pair.pass(MOMENT);
+    assert_eq!(states(&pair.a), [Replaced, Live]);
+    assert_eq!(pair.a.children()[0].spi_in, middle);
+}
+
+/// A request of `a` for a rekey, which `b` has answered in vain.
+fn unanswered_rekey() -> (Pair, Packet) {
+    let mut pair = connected();
+    rekey(&mut pair, false);
+    let request = pair.wire.pop_front().unwrap();
+    pair.deliver(&request);
+    pair.wire.clear();
+    (pair, request)
+}
+
+#[test]
+fn the_peers_new_sa_does_not_send_while_the_peer_repeats_its_request() {
+    let (mut pair, request) = unanswered_rekey();
+    // The intervals of strongSwan.
+    for interval in [4000, 7200, 12_960, 23_330] {
+        pass_at_b(&mut pair, interval * MOMENT);
+        assert_eq!(states(&pair.b), [Live, Standby]);
+        pair.deliver(&request);
+        pair.wire.clear();
+    }
+    pass_at_b(&mut pair, Duration::from_secs(100));
+    assert_eq!(states(&pair.b), [Replaced, Live]);
+}
+
+#[test]
+fn copies_of_the_request_do_not_keep_the_old_sa_for_ever() {
+    let (mut pair, request) = unanswered_rekey();
+    for _ in 0..=REPLACED_LINGER.as_secs() {
+        pass_at_b(&mut pair, Duration::from_secs(1));
+        pair.deliver(&request);
+        pair.wire.clear();
+    }
+    assert_eq!(states(&pair.b), [Replaced, Live]);
+}
+
+#[test]
+fn an_sa_is_replaced_when_the_peer_rekeys_its_successor() {
+    let mut pair = rekeyed_by_a();
+    // As strongSwan 6.1 does, the peer drops the first SA without a Delete.
+    let mut record = pair.a.established().clone();
+    if let Phase::Established(e) = &mut record.phase {
+        e.children.remove(0);
+    }
+    pair.a
+        .sas
+        .insert(record.id, IkeSa::created(record, pair.now));
+    rekey(&mut pair, false);
+    pair.settle();
+    assert_eq!(states(&pair.b), [Replaced, Live, Standby]);
 }
 
 #[test]
