@@ -190,13 +190,11 @@ fn requests<P>(
     child_deletions(&mut due, e, record);
     if e.replaced_by.is_none() {
         let connection = policy.connection(&record.connection);
-        let must_wait = |command: &SaCommand| matches!(command, SaCommand::RekeyChild(spi) if replacement::has_predecessor(e, *spi));
-        if runtime
-            .commands
-            .waiting
-            .front()
-            .is_some_and(|c| !must_wait(c))
-        {
+        let is_ready = match runtime.commands.waiting.front() {
+            Some(SaCommand::RekeyChild(spi)) => !replacement::has_predecessor(e, *spi),
+            command => command.is_some(),
+        };
+        if is_ready {
             due.push((
                 runtime.commands.not_before.unwrap_or_default(),
                 AgendaItem::Command,

@@ -42,12 +42,15 @@ pub(super) fn deletion_time(e: &Established, old: &ChildRecord) -> Option<UnixMi
 /// Whether this Child SA comes from a rekey of ours that the Delete has not completed yet. Another
 /// rekey must wait: on that Delete, strongSwan 6.1 would have no SA left that it sends on.
 pub(super) fn has_predecessor(e: &Established, spi_in: u32) -> bool {
-    let Some(new) = (e.children.iter()).find(|c| c.spi_in == spi_in && c.initiated) else {
-        return false;
-    };
-    let namesakes = e.children.iter().filter(|old| old.name == new.name);
-    let mut deletions = namesakes.filter_map(|old| deletion_time(e, old));
-    deletions.any(|at| at <= new.created + OVERLAP)
+    let mut of_our_rekeys =
+        (e.children.iter()).filter(|c| c.initiated && !c.lowest_nonce.is_empty());
+    // The new SA does not name the old one, but one step has made the one and replaced the other.
+    of_our_rekeys
+        .find(|c| c.spi_in == spi_in)
+        .is_some_and(|new| {
+            let mut deletions = e.children.iter().map(|old| deletion_time(e, old));
+            deletions.any(|at| at == Some(new.created + OVERLAP))
+        })
 }
 
 /// The Child SAs of the peer's rekeys that do not send yet, each with the time at which it starts.

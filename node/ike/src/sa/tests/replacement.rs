@@ -133,6 +133,32 @@ fn a_rekey_that_is_due_waits_for_the_delete_after_the_last_one() {
     assert_eq!(pair.a.children()[0].spi_in, middle);
 }
 
+#[test]
+fn each_child_sa_has_its_own_time_for_the_delete_and_for_the_next_rekey() {
+    let mut pair = connected();
+    pair.command(false, SaCommand::CreateChild("net".into()));
+    pair.settle();
+    let rekey_at = |pair: &mut Pair, index: usize| {
+        let spi_in = pair.a.children()[index].spi_in;
+        pair.command(false, SaCommand::RekeyChild(spi_in));
+        pair.settle();
+    };
+    rekey_at(&mut pair, 0);
+    pair.pass(OVERLAP / 2);
+    rekey_at(&mut pair, 1);
+    assert_eq!(states(&pair.a), [Replaced, Replaced, Live, Live]);
+    pair.pass(OVERLAP / 2);
+    assert_eq!(states(&pair.a), [Replaced, Live, Live]);
+    // The successor of the first SA does not wait for the Delete of the second.
+    rekey_at(&mut pair, 1);
+    assert_eq!(states(&pair.a), [Replaced, Replaced, Live, Live]);
+    pair.pass(OVERLAP / 2);
+    assert_eq!(states(&pair.a), [Replaced, Live, Live]);
+    pair.pass(OVERLAP / 2);
+    assert_eq!(states(&pair.a), [Live, Live]);
+    pair.check_agreement();
+}
+
 /// A request of `a` for a rekey, which `b` has answered in vain.
 fn unanswered_rekey() -> (Pair, Packet) {
     let mut pair = connected();

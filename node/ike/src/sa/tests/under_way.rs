@@ -88,8 +88,6 @@ fn child_sas_are_rekeyed_side_by_side_with_the_answers_in_any_order() {
 #[test]
 fn no_more_are_under_way_than_the_peer_allows() {
     let mut pair = wide(6, |_| {});
-    // A Child SA that is as new as a sibling's replacement would wait for that sibling's Delete.
-    pair.pass(OVERLAP);
     let before = spis(&pair.a);
     let requests = rekey(&mut pair, false, &before);
     assert_eq!(requests.len(), 4);
