@@ -6,9 +6,10 @@ use serde_json::Value;
 use std::{
     collections::BTreeMap,
     fs,
+    io::stderr,
     ops::AddAssign,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::{Command, ExitStatus, Stdio},
 };
 
 #[derive(Debug, clap::Args)]
@@ -16,6 +17,9 @@ pub(crate) struct Args {
     /// Run the tests of this package only, such as evergate-esp; repeatable [default: all]
     #[arg(long, short)]
     package: Vec<String>,
+    /// Count the whole tier of CI, with its drills and its guest; needs root
+    #[arg(long, conflicts_with = "package")]
+    ci: bool,
     /// Also write the source with its counts to target/cluster-tests/coverage/html
     #[arg(long)]
     html: bool,
@@ -26,20 +30,14 @@ impl Args {
         let tools = PathBuf::from(stdout_of(&mut script("llvm-tools"))?);
         let directory = kept("coverage");
         let (raw, merged) = (directory.join("raw"), directory.join("merged.profdata"));
-        let built = stdout_of(
-            self.cargo_test(&raw)
-                .args(["--no-run", "--message-format=json-render-diagnostics"]),
-        )?;
-        // It has the counts of build scripts, and of earlier runs.
         if directory.exists() {
             fs::remove_dir_all(&directory)?;
         }
-        let mut tests = self.cargo_test(&raw);
-        tests.args(["--quiet", "--no-fail-fast"]);
-        let status = tests
-            .stdout(std::io::stderr())
-            .stdin(Stdio::null())
-            .status()?;
+        fs::create_dir_all(&raw)?;
+        let (status, built) = match self.ci {
+            true => run_ci(&raw)?,
+            false => self.run_cargo_test(&raw)?,
+        };
 
         run(command(tools.join("llvm-profdata"))
             .args(["merge", "--sparse", "--failure-mode=all", "--output"])
@@ -66,18 +64,44 @@ impl Args {
         Ok(())
     }
 
-    /// Only our own crates are instrumented, so libraries are not compiled again.
-    fn cargo_test(&self, raw: &Path) -> Command {
-        let mut cargo = cargo(&["test", "--tests"]);
-        match &self.package[..] {
-            [] => cargo.arg("--workspace"),
-            names => cargo.args(names.iter().flat_map(|name| ["--package", name])),
+    /// Runs the tests that need no root. Returns the result, and cargo's messages about the build.
+    fn run_cargo_test(&self, raw: &Path) -> Result<(ExitStatus, String)> {
+        let cargo_test = |options: [&str; 2]| {
+            let mut cargo = cargo(&["test", "--tests"]);
+            match &self.package[..] {
+                [] => cargo.arg("--workspace"),
+                names => cargo.args(names.iter().flat_map(|name| ["--package", name])),
+            };
+            count_lines(cargo.args(options), raw);
+            cargo
         };
-        cargo.env("RUSTC_WORKSPACE_WRAPPER", script_path("count-lines"));
-        // With `%m`, all processes of one program add their counts to one file.
-        cargo.env("LLVM_PROFILE_FILE", raw.join("%m.profraw"));
-        cargo
+        let messages = "--message-format=json-render-diagnostics";
+        let built = stdout_of(&mut cargo_test(["--no-run", messages]))?;
+        Ok((
+            cargo_test(["--quiet", "--no-fail-fast"])
+                .stdout(stderr())
+                .status()?,
+            built,
+        ))
     }
+}
+
+/// Runs the tier of CI. Returns the result, and cargo's messages about the build.
+fn run_ci(raw: &Path) -> Result<(ExitStatus, String)> {
+    let mut tier = command(top().join("cluster-tests/run"));
+    let status = count_lines(&mut tier, raw).stdout(stderr()).status()?;
+    Ok((status, fs::read_to_string(kept("built.json"))?))
+}
+
+/// Has a command instrument our own crates, so that libraries are not compiled again, and write the
+/// counts to `raw`.
+fn count_lines<'c>(command: &'c mut Command, raw: &Path) -> &'c mut Command {
+    // With `%m`, all processes of one program add their counts to one file. With `%c`, they map
+    // that file when they start, so a member that is confined or killed loses no count.
+    command
+        .env("RUSTC_WORKSPACE_WRAPPER", script_path("count-lines"))
+        .env("LLVM_PROFILE_FILE", raw.join("%m%c.profraw"))
+        .stdin(Stdio::null())
 }
 
 /// The programs in cargo's messages: tests, and the binaries that tests start.

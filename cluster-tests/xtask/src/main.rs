@@ -48,7 +48,7 @@ enum Task {
     Simulate(simulate::Args),
     /// Fuzz the input that unauthenticated peers, peers, operators and disks can give to a gateway
     Fuzz(fuzz::Args),
-    /// Print the line coverage of each crate by the tests that need no root
+    /// Print the line coverage of each crate by the tests that need no root, or by those of CI
     Coverage(coverage::Args),
     /// Build the manual into target/book
     ///
