@@ -1,6 +1,9 @@
 //! Takeovers by members that have lost their disk, have another time, or are far apart.
 
-use crate::harness::{G, Result, Setup, TAKEOVER, Traffic, millis, scenario, secs};
+use crate::harness::{
+    Cluster, G, Member, Result, Setup, TAKEOVER, Traffic, millis, pass, scenario, secs,
+};
+use anyhow::{Context, ensure};
 
 #[test]
 fn a_member_whose_disk_was_wiped_joins_again_and_takes_over() -> Result<()> {
@@ -63,5 +66,41 @@ fn a_distant_third_member_decides_between_two_near_ones() -> Result<()> {
         traffic.runs(100)?;
         traffic.paused_less_than(TAKEOVER + round_trip * 10)?;
         cluster.rekey(cluster.peer, &tunnel).map(drop)
+    })
+}
+
+/// Waits for a leader, and reads its term from its log.
+fn leader_and_term(cluster: &Cluster) -> Result<(Member, u64)> {
+    let leader = cluster.leader()?;
+    pass(secs(1));
+    let log = leader.log();
+    let (_, rest) =
+        (log.rsplit_once("\"leader-elected\" term=")).context("no election is logged")?;
+    let term = rest.split_whitespace().next().unwrap_or_default();
+    Ok((leader, term.parse()?))
+}
+
+/// The survivors wake up after their turns, and ask for pre-votes at about the same time. The one
+/// that yields must do so until the other's request for its vote can arrive.
+#[test]
+fn two_distant_survivors_do_not_split_their_votes() -> Result<()> {
+    let setup = Setup {
+        round_trip: millis(200),
+        ..Setup::default()
+    };
+    scenario(setup, |cluster| {
+        cluster.start_founders()?;
+        for round in 0..8 {
+            let (leader, term) = leader_and_term(cluster)?;
+            leader.kill_with_fencer();
+            pass(millis(500));
+            let [first, second] = cluster.others(leader);
+            first.pause(millis(1000));
+            second.pause(millis(930) + millis(20) * round);
+            let elections = leader_and_term(cluster)?.1 - term;
+            ensure!(elections == 1, "{elections} elections in round {round}");
+            cluster.start_again(leader)?;
+        }
+        Ok(())
     })
 }

@@ -33,40 +33,35 @@ impl Candidacy {
 }
 
 /// The other members that have recently asked this member for a pre-vote.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct PreVoteTieBreak {
-    patience: Duration,
-    /// The highest-ranking candidacy, and the time when the first candidacy of its term arrived.
+    /// The highest-ranking candidacy, and the time until which it goes first. The time counts from
+    /// the first candidacy of its term.
     best: Option<(Candidacy, Instant)>,
 }
 
 impl PreVoteTieBreak {
-    /// Creates the tie-break of a member that gives a rival this much time to win.
-    pub fn new(patience: Duration) -> Self {
-        Self {
-            patience,
-            best: None,
-        }
-    }
-
     /// Notes another member's request. Call it before Raft answers.
-    pub fn note(&mut self, rival: Candidacy, now: Instant) {
+    ///
+    /// `patience` is the time that the rival gets to win. It must cover the way of the answer, the
+    /// rival's write of its own vote, and the way of its request for this member's vote.
+    pub fn note(&mut self, rival: Candidacy, patience: Duration, now: Instant) {
         match &mut self.best {
-            Some((best, since))
-                if rival.term <= best.term && now < *since + self.patience * PERIODS =>
+            Some((best, until))
+                if rival.term <= best.term && now < *until + patience * (PERIODS - 1) =>
             {
                 if rival.rank() > best.rank() {
                     *best = rival;
                 }
             }
-            _ => self.best = Some((rival, now)),
+            _ => self.best = Some((rival, now + patience)),
         }
     }
 
     /// Whether this member should ignore the answers to its own request.
     pub fn should_yield(&self, own: Candidacy, now: Instant) -> bool {
         self.best
-            .is_some_and(|(best, since)| best.rank() > own.rank() && now < since + self.patience)
+            .is_some_and(|(best, until)| best.rank() > own.rank() && now < until)
     }
 }
 
@@ -87,9 +82,9 @@ mod tests {
     }
 
     fn yields(own: Candidacy, rival: Candidacy) -> bool {
-        let (mut tie_break, now) = (PreVoteTieBreak::new(PATIENCE), some_time());
+        let (mut tie_break, now) = (PreVoteTieBreak::default(), some_time());
         assert!(!tie_break.should_yield(own, now));
-        tie_break.note(rival, now);
+        tie_break.note(rival, PATIENCE, now);
         tie_break.should_yield(own, now)
     }
 
@@ -104,10 +99,10 @@ mod tests {
 
     #[test]
     fn a_rival_that_keeps_asking_leaves_most_of_the_time_to_others() {
-        let (mut tie_break, start) = (PreVoteTieBreak::new(PATIENCE), some_time());
+        let (mut tie_break, start) = (PreVoteTieBreak::default(), some_time());
         let yielded = (0..160).filter(|ms| {
             let now = start + Duration::from_millis(*ms);
-            tie_break.note(candidacy(2, 7, 1), now);
+            tie_break.note(candidacy(2, 7, 1), PATIENCE, now);
             tie_break.should_yield(candidacy(2, 7, 2), now)
         });
         let expected: Vec<u64> = (0..10).chain(80..90).collect();
@@ -116,9 +111,9 @@ mod tests {
 
     #[test]
     fn a_later_term_begins_anew() {
-        let (mut tie_break, start) = (PreVoteTieBreak::new(PATIENCE), some_time());
-        tie_break.note(candidacy(2, 7, 1), start);
-        tie_break.note(candidacy(3, 7, 1), start + PATIENCE * 2);
+        let (mut tie_break, start) = (PreVoteTieBreak::default(), some_time());
+        tie_break.note(candidacy(2, 7, 1), PATIENCE, start);
+        tie_break.note(candidacy(3, 7, 1), PATIENCE, start + PATIENCE * 2);
         assert!(tie_break.should_yield(candidacy(3, 7, 2), start + PATIENCE * 2));
     }
 }

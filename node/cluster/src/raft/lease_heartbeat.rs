@@ -25,8 +25,8 @@ use super::{
 use evergate_catalog::log;
 use evergate_model::wire::Added;
 use evergate_ownership::{
-    Acks, ElectionBackoff, PreVoteTieBreak, Promise, Promises, VOTE_HOLDS_PER_PROMISE, VoteHold,
-    election::ElectionTiming, paths::split,
+    Acks, Candidacy, ElectionBackoff, PreVoteTieBreak, Promise, Promises, VOTE_HOLDS_PER_PROMISE,
+    VoteHold, election::ElectionTiming, paths::split,
 };
 use evergate_sync::{Mutex, MutexGuard};
 use futures::future::{join, join_all, pending};
@@ -117,7 +117,7 @@ impl LeaseHeartbeats {
             backoff: Mutex::new(ElectionBackoff::new(term)),
             vote_hold: Mutex::new(VoteHold::new(timing.election_max, term)),
             promises: Mutex::new(Promises::new(Instant::now())),
-            tie_break: Mutex::new(PreVoteTieBreak::new(timing.election_min / 2)),
+            tie_break: Mutex::default(),
             last: watch::Sender::new(None),
             answered: Acks::default(),
             backed: AtomicBool::new(false),
@@ -159,6 +159,14 @@ impl LeaseHeartbeats {
 
     pub(crate) fn tie_break(&self) -> MutexGuard<'_, PreVoteTieBreak> {
         self.0.tie_break.lock()
+    }
+
+    /// Notes another member's request for a pre-vote. That member gets the measured time to ask
+    /// once more, since the answer may come too late, and then to ask for this member's vote.
+    pub(crate) fn note_rival(&self, rival: Candidacy) {
+        let measured = self.0.measurements.read();
+        let patience = self.0.timing.election_min / 2 + measured.round_trip + measured.commit();
+        self.tie_break().note(rival, patience, Instant::now());
     }
 
     /// Whether this member has agreed not to vote now.

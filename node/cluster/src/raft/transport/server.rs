@@ -302,9 +302,7 @@ impl Member for RpcHandler {
         if self.lease_heartbeats.is_electing(vote_parts(&vote).0) {
             return Err(electing());
         }
-        self.lease_heartbeats
-            .tie_break()
-            .note(candidacy(&rpc), Instant::now());
+        self.lease_heartbeats.note_rival(candidacy(&rpc));
         // This leader has no quorum, or it would be bound by a vote hold. Raft would refuse for
         // much longer.
         let last = self.log.last();
