@@ -1,8 +1,32 @@
 //! Gateways that share one address.
 
-use crate::harness::{Member, Result, Setup, Traffic, scenario, secs, until};
+use crate::harness::{
+    Cluster, Cut, Member, Result, Setup, Traffic, heal, millis, pass, scenario, secs, until,
+};
 use anyhow::{Context, ensure};
 use evergate_proto::admin::IkePhase;
+
+/// Three members with one sibling each.
+fn siblings() -> Setup {
+    Setup {
+        gateways: 3,
+        is_shared: true,
+        ..Setup::default()
+    }
+}
+
+/// Starts the founders, and waits until each has one gateway.
+fn start_siblings(cluster: &Cluster) -> Result<()> {
+    cluster.start_founders()?;
+    for &member in &cluster.members {
+        until(secs(30), "each member has one gateway", || {
+            let gateways = member.status()?.gateways;
+            ensure!(gateways.iter().filter(|g| g.active).count() == 1);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
 
 /// Waits until the peer's IKE SA is at this member.
 fn reaches(member: Member) -> Result<()> {
@@ -19,23 +43,11 @@ fn reaches(member: Member) -> Result<()> {
 /// when the next rekey has begun. The SA cannot move during a rekey.
 #[test]
 fn an_sa_follows_its_packets_although_it_is_rekeyed_every_three_seconds() -> Result<()> {
-    let setup = Setup {
-        gateways: 3,
-        is_shared: true,
-        ..Setup::default()
-    };
-    scenario(setup, |cluster| {
+    scenario(siblings(), |cluster| {
         for member in &cluster.members {
             member.reconfigure("rekey_time = '3600000ms'", "rekey_time = '2800ms'")?;
         }
-        cluster.start_founders()?;
-        for &member in &cluster.members {
-            until(secs(30), "each member has one gateway", || {
-                let gateways = member.status()?.gateways;
-                ensure!(gateways.iter().filter(|g| g.active).count() == 1);
-                Ok(())
-            })?;
-        }
+        start_siblings(cluster)?;
         let [m1, m2, _] = cluster.hosts();
         m1.attract_packets();
         cluster.peer.start()?;
@@ -46,5 +58,42 @@ fn an_sa_follows_its_packets_although_it_is_rekeyed_every_three_seconds() -> Res
         m2.attract_packets();
         reaches(m2)?;
         traffic.lost_nothing()
+    })
+}
+
+/// The former owner cannot tell a lost answer from a lost majority, so it goes on sending. That is
+/// the exception to invariant 2. It must repeat no sequence number, and end with the cut.
+#[test]
+fn an_owner_that_misses_the_outcome_of_a_move_gives_the_sa_up_when_it_learns() -> Result<()> {
+    scenario(siblings(), |cluster| {
+        // The lease must outlast the time for which a move holds packets.
+        for member in &cluster.members {
+            member.reconfigure("[cluster]\n", "[cluster]\nlease = '5s'\n")?;
+        }
+        start_siblings(cluster)?;
+        let leader = cluster.leader()?;
+        let [former, _] = cluster.others(leader);
+        former.attract_packets();
+        cluster.peer.start()?;
+        reaches(former)?;
+        let (tunnel, traffic) = (cluster.tunnel()?, Traffic::start()?);
+        leader.attract_packets();
+        // The move is due after 2 s, and its proposal still gets through a cut that has just begun.
+        pass(millis(1950));
+        cluster.cut(former, Cut::Deaf);
+        reaches(leader)?;
+        traffic.runs(10)?;
+        let before = former.last_sent();
+        former.attract_packets();
+        until(secs(1), "the former owner sends", || {
+            ensure!(former.last_sent() > before);
+            Ok(())
+        })?;
+        heal();
+        former.logs("sas-moved", secs(0))?;
+        let traffic = Traffic::start()?;
+        traffic.runs(100)?;
+        traffic.lost_nothing()?;
+        cluster.keeps(&tunnel)
     })
 }

@@ -54,6 +54,8 @@ struct Installed {
     activity: ActivityMarker,
     seen: BTreeSet<u64>,
     received: bool,
+    /// Whether a hold has begun since the installation. Only a move resumes such a hold.
+    was_held: bool,
     /// The member that has relayed the last authentic packet.
     via: Option<Via>,
     stats: ChildStats,
@@ -387,6 +389,7 @@ impl DataPlane for Plane {
             activity: sa.activity.marker(spi_in),
             seen: BTreeSet::new(),
             received: false,
+            was_held: false,
             via: None,
             stats: ChildStats::default(),
             removed: None,
@@ -541,7 +544,13 @@ impl DataPlane for Plane {
     }
 
     fn hold(&self, scope: &HoldScope, hold: &Arc<Hold>) {
-        self.content().holds.insert(scope, hold);
+        let mut content = self.content();
+        content.holds.insert(scope, hold);
+        for spi_in in &scope.children {
+            if let Some(child) = content.children.get_mut(spi_in) {
+                child.was_held = true;
+            }
+        }
     }
 
     fn unhold(&self, scope: &HoldScope, hold: &Arc<Hold>) {
@@ -550,6 +559,12 @@ impl DataPlane for Plane {
 
     fn resume(&self, scope: &HoldScope, hold: &Arc<Hold>) {
         self.unhold(scope, hold);
+        for spi_in in &scope.children {
+            let key = |c: &mut Installed, _| c.was_held.then(|| name_of(&c.sa.key_out));
+            if let Ok(Some(key)) = self.with(*spi_in, key) {
+                world().scene().ledger.resumed(key, self.host);
+            }
+        }
         self.feed(hold.take(usize::MAX));
     }
 

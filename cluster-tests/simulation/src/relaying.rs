@@ -56,6 +56,8 @@ pub(crate) struct Ledger {
     replayed: Option<u32>,
     /// The highest sequence number of each key at a shared address, and its sender.
     senders: HashMap<u64, (u64, HostId)>,
+    /// The keys with which a host has gone on sending after it had begun to move their SAs.
+    resumed: HashSet<(u64, HostId)>,
     spis: HashSet<u32>,
     /// The time of the last packet that was the first of its SA.
     newest_sa: u64,
@@ -74,13 +76,18 @@ impl Ledger {
         }
     }
 
-    /// Invariant 2 at a shared address: no member sends on an SA after a later owner has. Later
-    /// owners have higher sequence numbers.
+    /// Records that a host has held the packets of a key for a move, and sends them itself again.
+    pub(crate) fn resumed(&mut self, key: u64, host: HostId) {
+        self.resumed.insert((key, host));
+    }
+
+    /// Invariant 2 at a shared address: no member sends on an SA after a later owner has, unless it
+    /// has missed the outcome of its own move. Later owners have higher sequence numbers.
     pub(crate) fn check_sender(&mut self, esp: &Esp, host: HostId) {
         let (highest, sender) = self.senders.entry(esp.key).or_insert((0, host));
         if esp.sequence >= *highest {
             (*highest, *sender) = (esp.sequence, host);
-        } else if *sender != host {
+        } else if *sender != host && !self.resumed.contains(&(esp.key, host)) {
             let what = format!("host {host} sends on SPI {:08x} after {sender}", esp.spi);
             violated("2, one active member", &what);
         }
