@@ -40,10 +40,19 @@ fn arrives(from: &UdpSocket, to: &UdpSocket, len: usize) -> bool {
     from.send_to(&datagram, to.local_addr().unwrap()).is_ok() && to.recv(&mut datagram).is_ok()
 }
 
+/// Binds an address that may have been bound before: a process that another test has just forked
+/// keeps a closed socket open until it starts its program. The later socket gets the datagrams.
+fn bind(at: SocketAddr) -> UdpSocket {
+    let socket = Socket::new(Domain::for_address(at), Type::DGRAM, None).unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.bind(&at.into()).unwrap();
+    socket.into()
+}
+
 /// Whether a client and a server exchange datagrams, which is the same in both directions.
 fn passes(client: &str, server: &str) -> bool {
-    let client = UdpSocket::bind((client, 4000)).unwrap();
-    let server = UdpSocket::bind(server).unwrap();
+    let client = bind(SocketAddr::new(client.parse().unwrap(), 4000));
+    let server = bind(server.parse().unwrap());
     let there = arrives(&client, &server, 1);
     assert_eq!(arrives(&server, &client, 1), there);
     there
