@@ -13,6 +13,9 @@ use std::time::Instant;
 /// The bytes that one call writes or reads.
 const CHUNK: usize = 16_384;
 
+/// The bytes that a gateway lets pass beyond a rate.
+const BURST: u64 = 128 << 10;
+
 /// An endless download. Dropping it ends it.
 #[derive(Debug)]
 pub struct Download {
@@ -70,14 +73,22 @@ impl Download {
     /// Returns the rate that it has.
     pub fn keeps_rate(&self, limit: u32) -> Result<f64> {
         let per_second = u64::from(limit) / 8;
-        self.runs(2 * per_second)?;
-        let (began, before) = (Instant::now(), self.received());
+        // The token bucket holds the bytes of one second, and the burst.
+        let bucket = per_second + BURST;
+        let mark = || (Instant::now(), self.received());
+        let first = mark();
+        self.runs(bucket)?;
+        let steady = mark();
         self.runs(3 * per_second)?;
-        let rate = 8.0 * (self.received() - before) as f64 / began.elapsed().as_secs_f64();
-        let about = 0.5 / f64::from(patience())..1.4;
+        let rate_since = |(began, before): (Instant, u64)| {
+            8.0 * (self.received() - before) as f64 / began.elapsed().as_secs_f64()
+        };
+        // A slow sender leaves tokens for later, so only the whole download has an upper bound.
+        let (rate, beyond_bucket) = (rate_since(steady), rate_since((first.0, first.1 + bucket)));
+        let limit = f64::from(limit);
         ensure!(
-            about.contains(&(rate / f64::from(limit))),
-            "{rate:.0} bit/s with a limit of {limit}"
+            rate > limit * 0.5 / f64::from(patience()) && beyond_bucket < limit * 1.4,
+            "{rate:.0} bit/s, and {beyond_bucket:.0} beyond the bucket, with a limit of {limit}"
         );
         Ok(rate)
     }
