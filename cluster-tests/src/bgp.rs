@@ -218,9 +218,19 @@ pub fn undergo(trio: &mut Trio, event: Event, after: Duration) -> Result<Outcome
 
 /// Adds so many routes into the tunnel on member `n`, as a daemon without a limit would.
 pub fn flood(lab: &Lab, n: usize, routes: u32) -> Result<()> {
+    for_each_route(lab, n, "add", routes)
+}
+
+/// Deletes the routes of a [`flood`]. `ip route flush` would fail after 30 s, which a busy machine
+/// needs for thousands of routes.
+pub fn withdraw(lab: &Lab, n: usize, routes: u32) -> Result<()> {
+    for_each_route(lab, n, "del", routes)
+}
+
+fn for_each_route(lab: &Lab, n: usize, verb: &str, routes: u32) -> Result<()> {
     let line = |i: u32| {
         let address = std::net::Ipv4Addr::from(0x6440_0000 + i);
-        format!("route add {address} dev aws1 table 100 proto 99\n")
+        format!("route {verb} {address} dev aws1 table 100 proto 99\n")
     };
     let file = lab.dir().join("routes");
     fs::write(&file, String::from_iter((0..routes).map(line)))?;

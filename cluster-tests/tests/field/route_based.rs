@@ -273,7 +273,7 @@ fn routes_that_bird_or_frr_has_learnt_follow_the_gateway() -> Result<()> {
     until(secs(30), "a standby has the most copies", || {
         Ok(copies(&trio)? == 10_000)
     })?;
-    trio.lab.ip(&host(owner), "route flush table 100")?;
+    bgp::withdraw(&trio.lab, owner, 12_000)?;
     until(secs(30), "the copies go", || Ok(copies(&trio)? == 1))?;
     ensure!(trio.active("g1")? == owner, "the gateway has moved");
     drop(daemons);
