@@ -52,16 +52,18 @@ fn is_open(lab: &Lab) -> Result<bool> {
     })
 }
 
-/// The number of orders that failed because [`HOLD`] outlasted the CA's patience, as it can on a
-/// busy machine. Each is rightly followed by another order.
-fn timed_out(members: &[Member]) -> Result<usize> {
+/// The number of orders that failed because of [`HOLD`], as they can on a busy machine. Each is
+/// rightly followed by another order. Either the hold has outlasted the CA's patience, or a held
+/// validation has found the port closed after a second validation had made the order ready
+/// (findings/pebble-invalidates-an-order-after-issuing.sh).
+fn failed_by_the_hold(members: &[Member]) -> Result<usize> {
     let logs = members.iter().map(Member::log);
     let all = logs.collect::<Result<String>>()?.to_lowercase();
     let refused = all
         .lines()
         .filter(|line| line.contains("acme:error:connection"));
     let is_late = |line: &&str| line.contains("timeout") || line.contains("deadline exceeded");
-    Ok(refused.filter(is_late).count())
+    Ok(refused.filter(is_late).count() + all.matches("acme:error:ordernotready").count())
 }
 
 /// Connects the client on a host with a profile, which has only the root of the gateway's chain.
@@ -129,14 +131,15 @@ fn a_successor_completes_the_renewal_under_a_tunnel() -> Result<()> {
         .exec(&ca.host, &["nft", "delete table inet hold"])?;
     certificate_after(&trio.members[other], &first["serial"])?;
     ensure!(ca.counts()?[0] == 1, "another account was made");
-    let (renewals, failed) = (ca.outcomes()?.split_off(2), timed_out(&trio.members)?);
+    let renewals = ca.outcomes()?.split_off(2);
+    let failed = failed_by_the_hold(&trio.members)?;
     // The successor has completed the owner's order. Only the CA can have given cause for another.
     let is_completed = match renewals.get(failed..) {
         Some([(issued, _)]) => *issued,
         Some([(true, true), (true, _)]) => true,
         _ => false,
     };
-    ensure!(is_completed, "{renewals:?}, of which {failed} timed out");
+    ensure!(is_completed, "{renewals:?}, of which {failed} were held");
     ensure!(trio.members[other].status()?["policy_version"] == version);
 
     // From now on, a client accepts only the new certificate.
