@@ -8,7 +8,7 @@ use evergate_sync::Mutex;
 use std::time::{Duration, Instant};
 
 evergate_catalog::limits! {
-    /// Delay before majority loss is reported. An election takes less.
+    /// Delay before majority loss is reported. Between near members, an election takes less.
     const LONGER: Duration = Duration::from_secs(1);
 
     /// Time without a reply after which the leader is presumed gone. The leader answers lease
