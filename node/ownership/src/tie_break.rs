@@ -14,6 +14,10 @@ use std::{
 /// keeps asking, and must not keep all other members from starting an election.
 const PERIODS: u32 = 8;
 
+/// The longest time for which a member yields. The measurement of one hung write must not delay an
+/// election in which the rival has died.
+const LONGEST: Duration = Duration::from_secs(1);
+
 /// A request for pre-votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidacy {
@@ -44,8 +48,10 @@ impl PreVoteTieBreak {
     /// Notes another member's request. Call it before Raft answers.
     ///
     /// `patience` is the time that the rival gets to win. It must cover the way of the answer, the
-    /// rival's write of its own vote, and the way of its request for this member's vote.
+    /// rival's write of its own vote, and the way of its request for this member's vote. More
+    /// than a second counts as a second.
     pub fn note(&mut self, rival: Candidacy, patience: Duration, now: Instant) {
+        let patience = patience.min(LONGEST);
         match &mut self.best {
             Some((best, until))
                 if rival.term <= best.term && now < *until + patience * (PERIODS - 1) =>
@@ -107,6 +113,17 @@ mod tests {
         });
         let expected: Vec<u64> = (0..10).chain(80..90).collect();
         assert_eq!(yielded.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_hung_disk_does_not_make_a_member_yield_for_longer_than_a_second() {
+        let (mut tie_break, start) = (PreVoteTieBreak::default(), some_time());
+        tie_break.note(candidacy(2, 7, 1), Duration::from_secs(30), start);
+        let yields = |ms| {
+            let now = start + Duration::from_millis(ms);
+            tie_break.should_yield(candidacy(2, 7, 2), now)
+        };
+        assert!(yields(999) && !yields(1000));
     }
 
     #[test]
