@@ -22,6 +22,8 @@ use std::{
 
 type PlaneResult = Result<(), PlaneError>;
 type InstallHook = dyn Fn(&mut ChildSa) + Send + Sync;
+type RemoveHook = dyn Fn(&dyn DataPlane, u32, Duration) -> PlaneResult + Send + Sync;
+type HoldHook = dyn Fn(&dyn DataPlane, &HoldScope, &Arc<Hold>) + Send + Sync;
 type SendHook = dyn Fn(&dyn DataPlane, Endpoints, &[u8]) -> PlaneResult + Send + Sync;
 
 /// Lets `install` see and change every Child SA before it is installed. None is preinstalled then.
@@ -43,10 +45,13 @@ pub(crate) fn on_start(parts: &mut ServiceParts, start: impl Fn(u32) + Send + Sy
     });
 }
 
-/// Lets `grace` change the time for which every removed Child SA still receives.
-pub(crate) fn on_remove(parts: &mut ServiceParts, grace: fn(Duration) -> Duration) {
+/// Routes every removal of a Child SA through `remove`, which is given the wrapped plane.
+pub(crate) fn on_remove(
+    parts: &mut ServiceParts,
+    remove: impl Fn(&dyn DataPlane, u32, Duration) -> PlaneResult + Send + Sync + 'static,
+) {
     parts.plane = Arc::new(InterceptedPlane {
-        grace,
+        remove: Box::new(remove),
         ..InterceptedPlane::around(parts)
     });
 }
@@ -55,6 +60,17 @@ pub(crate) fn on_remove(parts: &mut ServiceParts, grace: fn(Duration) -> Duratio
 pub(crate) fn on_feed(parts: &mut ServiceParts, feed: fn(&mut Vec<HeldPacket>)) {
     parts.plane = Arc::new(InterceptedPlane {
         feed,
+        ..InterceptedPlane::around(parts)
+    });
+}
+
+/// Routes every hold through `hold`, which is given the wrapped plane.
+pub(crate) fn on_hold(
+    parts: &mut ServiceParts,
+    hold: impl Fn(&dyn DataPlane, &HoldScope, &Arc<Hold>) + Send + Sync + 'static,
+) {
+    parts.plane = Arc::new(InterceptedPlane {
+        hold: Box::new(hold),
         ..InterceptedPlane::around(parts)
     });
 }
@@ -74,8 +90,9 @@ struct InterceptedPlane {
     inner: Arc<dyn DataPlane>,
     install: Option<Box<InstallHook>>,
     start: Box<dyn Fn(u32) + Send + Sync>,
-    grace: fn(Duration) -> Duration,
+    remove: Box<RemoveHook>,
     feed: fn(&mut Vec<HeldPacket>),
+    hold: Box<HoldHook>,
     send: Box<SendHook>,
 }
 
@@ -86,8 +103,9 @@ impl InterceptedPlane {
             inner: Arc::clone(&parts.plane),
             install: None,
             start: Box::new(|_| {}),
-            grace: |grace| grace,
+            remove: Box::new(|plane, spi_in, grace| plane.remove(spi_in, grace)),
             feed: |_| {},
+            hold: Box::new(|plane, scope, hold| plane.hold(scope, hold)),
             send: Box::new(|plane, ends, message| plane.send_ike(ends, message)),
         }
     }
@@ -139,7 +157,7 @@ impl DataPlane for InterceptedPlane {
     }
 
     fn remove(&self, spi_in: u32, grace: Duration) -> PlaneResult {
-        self.inner.remove(spi_in, (self.grace)(grace))
+        (self.remove)(&*self.inner, spi_in, grace)
     }
 
     fn send_ike(&self, ends: Endpoints, message: &[u8]) -> PlaneResult {
@@ -149,6 +167,10 @@ impl DataPlane for InterceptedPlane {
     fn feed(&self, mut packets: Vec<HeldPacket>) {
         (self.feed)(&mut packets);
         self.inner.feed(packets);
+    }
+
+    fn hold(&self, scope: &HoldScope, hold: &Arc<Hold>) {
+        (self.hold)(&*self.inner, scope, hold);
     }
 
     forward! {
@@ -182,7 +204,6 @@ impl DataPlane for InterceptedPlane {
         fn release_claim(owner: u64);
         fn keepalive(local: SocketAddr, remote: SocketAddr) -> PlaneResult;
         fn queue() -> Arc<Hold>;
-        fn hold(scope: &HoldScope, hold: &Arc<Hold>);
         fn unhold(scope: &HoldScope, hold: &Arc<Hold>);
         fn resume(scope: &HoldScope, hold: &Arc<Hold>);
         fn directory() -> Option<&Directory>;

@@ -74,6 +74,8 @@ pub(crate) enum Plant {
     Relay,
     /// The owner processes each relayed packet twice.
     Twice,
+    /// The former owner of an SA goes on sending after it has moved the SA.
+    Move,
     /// The member panics while it starts.
     Panic,
 }
@@ -103,6 +105,7 @@ impl Plant {
             "takeover" => Self::Takeover,
             "relay" => Self::Relay,
             "twice" => Self::Twice,
+            "move" => Self::Move,
             "panic" => Self::Panic,
             _ => return None,
         })
@@ -127,9 +130,12 @@ impl Plant {
                 tracing::info!("child {:02x?}", child.key_out.as_slice());
             }),
             Self::Greed => parts.taken = |_, _, _| false,
-            Self::Deadline => plane::on_remove(parts, |_| Duration::from_secs(60)),
+            Self::Deadline => plane::on_remove(parts, |plane, spi_in, _| {
+                plane.remove(spi_in, Duration::from_secs(60))
+            }),
             Self::Relay => plane::on_feed(parts, Vec::clear),
             Self::Twice => plane::on_feed(parts, |packets| packets.extend_from_within(..)),
+            Self::Move => keep_moved_sas(parts),
             Self::Panic => panic!("a planted panic"),
             Self::Takeover => plane::on_install(parts, |child| {
                 if child.reservation.start > 1 {
@@ -168,6 +174,25 @@ fn answer_anew(parts: &mut ServiceParts) {
             message[IV].fill(0xee);
         }
         plane.send_ike(ends, &message)
+    });
+}
+
+/// Ends the hold of a move at once, and never removes the Child SAs that were held.
+fn keep_moved_sas(parts: &mut ServiceParts) {
+    let held = Arc::new(Mutex::new(BTreeSet::new()));
+    let kept = Arc::clone(&held);
+    plane::on_hold(parts, move |plane, scope, hold| {
+        plane.hold(scope, hold);
+        if scope.addresses.is_empty() {
+            held.lock().extend(scope.children.iter().copied());
+            plane.resume(scope, hold);
+        }
+    });
+    plane::on_remove(parts, move |plane, spi_in, grace| {
+        if kept.lock().contains(&spi_in) {
+            return Ok(());
+        }
+        plane.remove(spi_in, grace)
     });
 }
 

@@ -34,8 +34,8 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    /// Draws the layout of a seed. The seeds up to 100, in which the planted bugs must be found,
-    /// have no shared address, and neither have the seeds with a trial.
+    /// Draws the layout of a seed. The seeds up to 100, in which most planted bugs must be
+    /// found, have no shared address, and neither have the seeds with a trial.
     pub(crate) fn draw(seed: u64, random: &mut Random) -> Self {
         let is_shared = seed > 100 && seed % 8 == 3;
         let first = if random.one_in(6) { 5 } else { 3 };

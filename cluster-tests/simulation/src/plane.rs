@@ -54,8 +54,8 @@ struct Installed {
     activity: ActivityMarker,
     seen: BTreeSet<u64>,
     received: bool,
-    /// Whether a hold has begun since the installation. Only a move resumes such a hold.
-    was_held: bool,
+    /// The start of a hold that has begun after the installation. Only a move resumes such a hold.
+    held_since: Option<u64>,
     /// The member that has relayed the last authentic packet.
     via: Option<Via>,
     stats: ChildStats,
@@ -303,6 +303,20 @@ impl Plane {
         world().delivered(self.host, esp, visits);
     }
 
+    /// Notes that a hold begins at a time, or that it ends, and tells the ledger its duration.
+    fn time_hold(&self, scope: &HoldScope, begins: Option<u64>) {
+        for spi_in in &scope.children {
+            let note = |child: &mut Installed, _| {
+                let since = std::mem::replace(&mut child.held_since, begins);
+                let span = begins.or(since).map_or(0, |at| conductor::now() - at);
+                (name_of(&child.sa.key_out), span)
+            };
+            if let Ok((key, span)) = self.with(*spi_in, note) {
+                world().scene().ledger.held(key, self.host, span);
+            }
+        }
+    }
+
     fn with<T>(
         &self,
         spi_in: u32,
@@ -368,6 +382,7 @@ impl DataPlane for Plane {
         secrecy::learn(&sa.key_out);
         secrecy::learn(&sa.key_in);
         world().reserved(self.host, name_of(&sa.key_out), &sa.reservation);
+        (world().scene().ledger).held(name_of(&sa.key_out), self.host, 0);
         let now = conductor::now();
         let mut content = self.content();
         let free = |c: &Installed| c.removed.is_some_and(|until| until <= now);
@@ -389,7 +404,7 @@ impl DataPlane for Plane {
             activity: sa.activity.marker(spi_in),
             seen: BTreeSet::new(),
             received: false,
-            was_held: false,
+            held_since: None,
             via: None,
             stats: ChildStats::default(),
             removed: None,
@@ -544,13 +559,8 @@ impl DataPlane for Plane {
     }
 
     fn hold(&self, scope: &HoldScope, hold: &Arc<Hold>) {
-        let mut content = self.content();
-        content.holds.insert(scope, hold);
-        for spi_in in &scope.children {
-            if let Some(child) = content.children.get_mut(spi_in) {
-                child.was_held = true;
-            }
-        }
+        self.content().holds.insert(scope, hold);
+        self.time_hold(scope, Some(conductor::now()));
     }
 
     fn unhold(&self, scope: &HoldScope, hold: &Arc<Hold>) {
@@ -559,12 +569,7 @@ impl DataPlane for Plane {
 
     fn resume(&self, scope: &HoldScope, hold: &Arc<Hold>) {
         self.unhold(scope, hold);
-        for spi_in in &scope.children {
-            let key = |c: &mut Installed, _| c.was_held.then(|| name_of(&c.sa.key_out));
-            if let Ok(Some(key)) = self.with(*spi_in, key) {
-                world().scene().ledger.resumed(key, self.host);
-            }
-        }
+        self.time_hold(scope, None);
         self.feed(hold.take(usize::MAX));
     }
 

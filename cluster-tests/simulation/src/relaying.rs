@@ -11,6 +11,7 @@ use crate::{
     world::World,
 };
 use evergate_member::running::RunningMember;
+use evergate_state::State;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 const TWICE: &str = "no packet twice";
@@ -20,6 +21,9 @@ const MAX_VISITS: u8 = 6;
 
 /// The end of a packet that has visited no host: the number of visits, and the last host.
 pub(crate) const NO_VISITS: [u8; 2] = [0, u8::MAX];
+
+/// The time for which a move must hold the packets of its SAs, less the error of a host's clock.
+const HOLD: u64 = 490 * MILLI;
 
 /// The time for which a quiet cluster must lose no misdelivered packet.
 const WINDOW: u64 = SECOND;
@@ -56,8 +60,8 @@ pub(crate) struct Ledger {
     replayed: Option<u32>,
     /// The highest sequence number of each key at a shared address, and its sender.
     senders: HashMap<u64, (u64, HostId)>,
-    /// The keys with which a host has gone on sending after it had begun to move their SAs.
-    resumed: HashSet<(u64, HostId)>,
+    /// The keys whose last hold on a host has ended with the time limit of a move.
+    timed_out: HashSet<(u64, HostId)>,
     spis: HashSet<u32>,
     /// The time of the last packet that was the first of its SA.
     newest_sa: u64,
@@ -76,21 +80,23 @@ impl Ledger {
         }
     }
 
-    /// Records that a host has held the packets of a key for a move, and sends them itself again.
-    pub(crate) fn resumed(&mut self, key: u64, host: HostId) {
-        self.resumed.insert((key, host));
+    /// Records the time for which a host has held the packets of a key. That time is zero when a
+    /// hold begins, and when the key is installed.
+    pub(crate) fn held(&mut self, key: u64, host: HostId, span: u64) {
+        match span >= HOLD {
+            true => self.timed_out.insert((key, host)),
+            false => self.timed_out.remove(&(key, host)),
+        };
     }
 
-    /// Invariant 2 at a shared address: no member sends on an SA after a later owner has, unless it
-    /// has missed the outcome of its own move. Later owners have higher sequence numbers.
-    pub(crate) fn check_sender(&mut self, esp: &Esp, host: HostId) {
+    /// Records the sender of a packet, and returns another host that has already used a higher
+    /// sequence number. Only a later owner has such numbers.
+    fn later_sender(&mut self, esp: &Esp, host: HostId) -> Option<HostId> {
         let (highest, sender) = self.senders.entry(esp.key).or_insert((0, host));
         if esp.sequence >= *highest {
             (*highest, *sender) = (esp.sequence, host);
-        } else if *sender != host && !self.resumed.contains(&(esp.key, host)) {
-            let what = format!("host {host} sends on SPI {:08x} after {sender}", esp.spi);
-            violated("2, one active member", &what);
         }
+        Some(*sender).filter(|sender| *sender != host)
     }
 
     /// Records a packet that a data plane has accepted after this many visits. If it `is_checked`,
@@ -127,6 +133,33 @@ pub(crate) fn sum(world: &World, counter: impl Fn(&RunningMember) -> u64) -> u64
     (0..members)
         .filter_map(|host| read(world, host, &counter))
         .sum()
+}
+
+/// Invariant 2 at a shared address: no member sends on an SA after a later owner has. The exception
+/// is an owner whose move of the SA has timed out, for as long as that owner keeps its gateway.
+pub(crate) fn check_sender(world: &World, esp: &Esp, host: HostId) {
+    let Some(later) = world.scene().ledger.later_sender(esp, host) else {
+        return;
+    };
+    let has_timed_out = world.scene().ledger.timed_out.contains(&(esp.key, host));
+    if !has_timed_out || has_lost_gateway(world, esp, host) {
+        let what = format!("host {host} sends on SPI {:08x} after {later}", esp.spi);
+        violated("2, one active member", &what);
+    }
+}
+
+/// Whether any member knows a later epoch of the gateway to which a host ascribes a packet's SA.
+fn has_lost_gateway(world: &World, esp: &Esp, host: HostId) -> bool {
+    let own_view = |state: &State| {
+        let mut sas = state.sas();
+        let record = sas.find(|sa| sa.children().iter().any(|c| c.spi_out == esp.spi))?;
+        Some((record.gateway, state.epoch(record.gateway)))
+    };
+    let Some((gateway, epoch)) = read(world, host, |m| m.replica.read(own_view)).flatten() else {
+        return false;
+    };
+    let knows_later = |m: &RunningMember| m.replica.read(|state| state.epoch(gateway) > epoch);
+    sum(world, |member| u64::from(knows_later(member))) > 0
 }
 
 /// Checks that a replay has succeeded only if a takeover has lost a replay window. A handover and a

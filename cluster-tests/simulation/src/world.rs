@@ -11,7 +11,7 @@ use crate::{
     layout::Layout,
     network::{Cuts, HostId, NetworkConditions},
     packet::Esp,
-    relaying::Ledger,
+    relaying::{self, Ledger},
     resistance::Resistance,
     routing::{self, Kind, Routing},
     script::Act,
@@ -444,10 +444,6 @@ impl World {
             scene_.checks.esp(esp, datagram.host);
             scene_.carried(datagram.host, esp);
             scene_.ledger.sent(esp, arrivals.len());
-            // The switch of a shared address cannot tell the late packets of a lost gateway.
-            if from == SHARED && !late {
-                scene_.ledger.check_sender(esp, datagram.host);
-            }
         } else if let Ok(header) = Header::parse(&datagram.bytes)
             && header.exchange == ExchangeType::IKE_SA_INIT
             && header.responder_spi != 0
@@ -457,6 +453,10 @@ impl World {
         }
         let copies = tokens::misdirected(&datagram, scene_.taken.keys().copied());
         drop(scene);
+        // The switch of a shared address cannot tell the late packets of a lost gateway.
+        if let Some(esp) = datagram.esp.filter(|_| from == SHARED && !late) {
+            relaying::check_sender(self, &esp, datagram.host);
+        }
         for copy in copies {
             self.schedule(conductor::now() + MICRO, Event::Arrival(copy));
         }

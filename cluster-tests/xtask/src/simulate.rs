@@ -9,12 +9,13 @@ use std::{
 };
 
 /// Each planted bug, and the start of the name of the invariant whose checker must find it.
-const PLANTS: [(&str, &str); 21] = [
+const PLANTS: [(&str, &str); 22] = [
     ("reservation", "1,"),
     ("iv", "1,"),
     ("lease", "2"),
     ("fencer", "2"),
     ("deaf", "2"),
+    ("move", "2"),
     ("early-reply", "3"),
     ("early-request", "4"),
     ("answer", "5"),
@@ -72,9 +73,11 @@ fn find_plants(program: &Path) -> Result<()> {
     for (plant, invariant) in PLANTS {
         print!("{plant}: ");
         stdout().flush()?;
+        // SAs move only on a shared address, which the first hundred seeds do not have.
+        let from = if plant == "move" { "101" } else { "1" };
         let status = command(program)
             .env("EVERGATE_PLANT", plant)
-            .args(["--expect", invariant, "--seeds", "100"])
+            .args(["--expect", invariant, "--from", from, "--seeds", "100"])
             .status()?;
         if !status.success() {
             missed.push(plant);
