@@ -5,11 +5,12 @@
 # Seen: the challenge is still "pending" during its validation, not "processing". The second answer
 # starts a second validation. If that succeeds, the order is finalised and becomes "valid". When the
 # first validation fails afterwards, the order turns from "valid" to "invalid", which the state
-# diagram of RFC 8555 §7.1.6 does not have:
+# diagram of RFC 8555 §7.1.6 does not have. If it fails earlier, a "ready" order is not finalised:
 #
 #   challenge during the first validation: pending
 #   order after the second validation and finalising: valid
 #   order after the first validation has failed: invalid
+#   finalising a ready order after the first validation has failed: orderNotReady
 #
 # Evergate then orders again, and the drill of a takeover during an order allows for that.
 #
@@ -74,24 +75,45 @@ net = client.ClientNetwork(key, verify_ssl=False)
 net.session.trust_env = False
 acme = client.ClientV2(client.ClientV2.get_directory("https://127.0.0.1/dir", net), net)
 acme.new_account(messages.NewRegistration.from_data(terms_of_service_agreed=True))
-order = acme.new_order(open("csr.pem", "rb").read())
-offered = order.authorizations[0].body.challenges
-challenge = next(c for c in offered if isinstance(c.chall, challenges.HTTP01))
-response, text = challenge.response_and_validation(key)
 status = lambda url: acme._post_as_get(url).json()["status"]
+soon = lambda: datetime.datetime.now() + datetime.timedelta(seconds=10)
 
-acme.answer_challenge(challenge, response)
-until(lambda: len(held) == 3)
-print("challenge during the first validation:", status(challenge.uri))
-acme.answer_challenge(challenge, response)
-acme.poll_and_finalize(order, datetime.datetime.now() + datetime.timedelta(seconds=10))
+def validate_twice():
+    """Returns a ready order whose first validation waits, and the challenge's status meanwhile."""
+    global text
+    held.clear()
+    release.clear()
+    order = acme.new_order(open("csr.pem", "rb").read())
+    offered = order.authorizations[0].body.challenges
+    challenge = next(c for c in offered if isinstance(c.chall, challenges.HTTP01))
+    response, text = challenge.response_and_validation(key)
+    acme.answer_challenge(challenge, response)
+    until(lambda: len(held) == 3)
+    meanwhile = status(challenge.uri)
+    acme.answer_challenge(challenge, response)
+    until(lambda: status(order.uri) == "ready")
+    assert status(order.uri) == "ready"
+    return order, meanwhile
+
+order, meanwhile = validate_twice()
+print("challenge during the first validation:", meanwhile)
+acme.finalize_order(order, soon())
 print("order after the second validation and finalising:", status(order.uri))
 release.set()
 until(lambda: status(order.uri) != "valid")
 print("order after the first validation has failed:", status(order.uri))
+
+order, _ = validate_twice()
+release.set()
+until(lambda: status(order.uri) != "ready")
+try:
+    acme.finalize_order(order, soon())
+except messages.Error as error:
+    print("finalising a ready order after the first validation has failed:", error.code)
 END
 )
 echo "$seen"
 [ "$seen" = "challenge during the first validation: pending
 order after the second validation and finalising: valid
-order after the first validation has failed: invalid" ]
+order after the first validation has failed: invalid
+finalising a ready order after the first validation has failed: orderNotReady" ]

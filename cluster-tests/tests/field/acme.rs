@@ -63,7 +63,9 @@ fn failed_by_the_hold(members: &[Member]) -> Result<usize> {
         .lines()
         .filter(|line| line.contains("acme:error:connection"));
     let is_late = |line: &&str| line.contains("timeout") || line.contains("deadline exceeded");
-    Ok(refused.filter(is_late).count() + all.matches("acme:error:ordernotready").count())
+    // Only the order that was pending during the hold has two validations.
+    let was_invalidated = all.contains("acme:error:ordernotready");
+    Ok(refused.filter(is_late).count() + usize::from(was_invalidated))
 }
 
 /// Connects the client on a host with a profile, which has only the root of the gateway's chain.
