@@ -1,6 +1,9 @@
 //! A cluster grows and shrinks while a peer's tunnel is up.
 
-use crate::harness::{G, Member, Result, Setup, Traffic, millis, pass, refused, scenario};
+use crate::harness::{
+    Cluster, Cut, G, Member, Result, Setup, Traffic, heal, millis, now, pass, refused, scenario,
+    secs,
+};
 use anyhow::{Context, ensure};
 use evergate_proto::admin::{
     AddMemberRequest, ApplyConfigRequest, ApplyConfigResponse, ChangeKind, RemoveMemberRequest,
@@ -154,5 +157,66 @@ fn who_is_new_takes_the_policy_and_a_file_changes_only_what_it_speaks_of() -> Re
         traffic.runs(100)?;
         traffic.lost_nothing()?;
         cluster.rekey(cluster.peer, &tunnel).map(drop)
+    })
+}
+
+/// A leader that does not know of its successor admits a member with a wiped disk, and the next
+/// leader discards that entry. `before` and `after` get the wiped member around its admission.
+fn rejoin_through_a_former_leader(
+    cluster: &Cluster,
+    before: impl Fn(Member) -> Result<()>,
+    after: impl Fn(Member) -> Result<()>,
+) -> Result<()> {
+    cluster.start_founders()?;
+    let former = cluster.leader()?;
+    let [wiped, third] = cluster.others(former);
+    cluster.cut(former, Cut::Both);
+    pass(secs(3));
+    wiped.kill_with_fencer();
+    wiped.wipe();
+    before(wiped)?;
+    heal();
+    cluster.cut(third, Cut::Both);
+    let began = now();
+    wiped.spawn();
+    former.logs("member-rejoins", began)?;
+    // Time for the entry to reach the wiped member, and for that member to ask again.
+    pass(secs(15));
+    after(wiped)?;
+    heal();
+    wiped.await_start()?;
+    cluster.leader()?.has_voters(&cluster.members)
+}
+
+#[test]
+fn a_member_whose_admission_is_discarded_asks_again() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        rejoin_through_a_former_leader(cluster, |_| Ok(()), |_| Ok(()))
+    })
+}
+
+#[test]
+fn a_member_whose_admission_is_discarded_asks_again_after_a_restart() -> Result<()> {
+    let restart = |member: Member| {
+        member.kill_with_fencer();
+        pass(secs(1));
+        member.spawn();
+        Ok(())
+    };
+    scenario(Setup::default(), |cluster| {
+        rejoin_through_a_former_leader(cluster, |_| Ok(()), restart)
+    })
+}
+
+#[test]
+fn a_member_with_the_key_join_waits_for_the_commit_of_its_admission() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        let use_join = |member: Member| {
+            let text = member.configuration();
+            let listed = text.lines().find(|line| line.starts_with("members = "));
+            let others = cluster.others::<2>(member).map(|other| other.address());
+            member.reconfigure(listed.context(text.clone())?, &format!("join = {others:?}"))
+        };
+        rejoin_through_a_former_leader(cluster, use_join, |_| Ok(()))
     })
 }

@@ -134,6 +134,9 @@ impl JoinAdmission {
                 let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
                 let learners = former.keys().filter(|id| !voters.contains(id));
                 readmit(&raft, node, own.clone(), learners.copied().collect()).await?;
+            } else if !self.known.is_committed(node) {
+                let why = "the change of the members is not committed yet";
+                return Err(EnrolmentError::Unavailable(why.into()));
             }
             return Ok(JoinDecision::Admitted(member_list));
         }

@@ -39,8 +39,6 @@ pub(super) struct StartPlan {
     /// The generation of the cluster that this member is part of.
     pub(super) generation: Generation,
     mode: StartMode,
-    /// Whether this member must ask the configured members to add it.
-    must_join: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,7 +86,6 @@ pub(super) async fn decide(
             node,
             generation: identity.generation,
             mode: StartMode::Restart,
-            must_join: knows_no_members,
         });
     }
     if let Some(join_config) = &config.join
@@ -108,7 +105,6 @@ pub(super) async fn decide(
                 true => StartMode::Restart,
                 false => StartMode::Enter,
             },
-            must_join: false,
         });
     }
     let (mode, generation) = discover(config, peers, ring).await?;
@@ -120,7 +116,6 @@ pub(super) async fn decide(
         node,
         generation,
         mode,
-        must_join: mode == StartMode::Join,
     })
 }
 
@@ -268,18 +263,17 @@ fn join_request(
     }
 }
 
-/// Queries the configured members, and the members that they report, in turn until this member is
-/// added. The leader may be a newer member, whose calls are accepted only once it is known.
+/// Queries the configured members, and the members that they report, in turn until this member's
+/// admission is committed. The leader may be a newer member, whose calls are accepted only once it
+/// is known.
 async fn join(
     configured: Vec<RaftNode>,
     request: JoinRequest,
     peers: MemberClients,
     known: KnownMembers,
 ) {
-    let has_this = |members: Arc<Membership>| members.get_node(&request.id).is_some();
-    let taken_in = || known.membership().is_some_and(has_this);
     let mut last_logged: BTreeMap<String, String> = BTreeMap::new();
-    while !taken_in() {
+    while !known.is_committed(request.id) {
         for node in others(&configured, &known.latest(), &request.name) {
             let answer = peers.member(&node).join(request.clone()).await;
             match answer.and_then(|reply| Ok(decode::<MemberList>(&reply.members)?)) {
@@ -327,18 +321,21 @@ pub(super) fn key_check(ring: &KeyRing) -> Bytes {
     Bytes::copy_from_slice(&ring.check())
 }
 
-/// Spawns the join task, if this member needs to ask to be added.
+/// Spawns the join task, unless this member is known to be admitted. `stored` is the membership on
+/// its disk, in which the entry of a learner may not be committed.
 pub(super) fn ask_to_join(
     tasks: &mut JoinSet<()>,
     config: &RaftConfig,
-    plan: &StartPlan,
+    (plan, stored): (&StartPlan, &Membership),
     ring: &KeyRing,
     peers: Option<MemberClients>,
     known: &KnownMembers,
 ) {
-    if plan.must_join
-        && let Some(peers) = peers
-    {
+    // With `join`, Raft starts only after the admission.
+    let is_admitted = config.join.is_some()
+        || plan.mode == StartMode::Form
+        || stored.voter_ids().any(|id| id == plan.node);
+    if !is_admitted && let Some(peers) = peers {
         let request = join_request(config, plan.node, None, ring);
         let configured = config.members.clone();
         tasks.spawn(join(configured, request, peers, known.clone()));

@@ -255,7 +255,14 @@ async fn initialize(
     running.send_replace(Some(raft.clone()));
     // Kept alive as long as the tasks are.
     tasks.spawn(async move { running.closed().await });
-    ask_to_join(&mut tasks, &config, &plan, &ring, peers.clone(), &known);
+    ask_to_join(
+        &mut tasks,
+        &config,
+        (&plan, &members),
+        &ring,
+        peers.clone(),
+        &known,
+    );
 
     let leader = spawn_log_tasks(&mut tasks, &raft, full, shared);
     let forwarder = forwarder(&raft, &own, peers.as_ref(), &leader, config.timing);

@@ -3,7 +3,7 @@
 
 use super::{
     machine::Raft,
-    types::{Membership, RaftNode},
+    types::{Membership, NodeId, RaftNode},
 };
 use evergate_sync::{Mutex, MutexGuard};
 use openraft::async_runtime::WatchReceiver as _;
@@ -74,6 +74,20 @@ impl KnownMembers {
         let membership = Arc::clone(&raft.server_metrics().borrow_watched().membership_config);
         let any = membership.nodes().next().is_some();
         any.then_some(membership)
+    }
+
+    /// Whether the entry that added a node is known to be committed. Raft uses a membership before
+    /// its commit, and the next leader may discard it. A node is a learner first, so the entry of a
+    /// voter is committed.
+    pub(crate) fn is_committed(&self, node: NodeId) -> bool {
+        self.raft().is_some_and(|raft| {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let membership = &metrics.membership_config;
+            let is_applied = metrics.last_applied >= *membership.log_id();
+            membership.voter_ids().any(|id| id == node)
+                || (is_applied && membership.get_node(&node).is_some())
+        })
     }
 
     /// Raft's members, unless another member reported a newer list.
