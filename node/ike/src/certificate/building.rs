@@ -150,6 +150,13 @@ fn check(
         issuer.check_key_size()?;
         Signed::parse(&certificate.der)?.scheme()?;
     }
+    // From the anchor down, so that no key is used, and the library parses no certificate, before a
+    // trusted CA has vouched for it.
+    for (certificate, issuer) in path.iter().zip(issuers).rev() {
+        if !Signed::parse(&certificate.der)?.is_by(&issuer.spki) {
+            return Err(CertificateError::Signature);
+        }
+    }
     validation::validate(&path)?;
     check_length(issuers)?;
     path.iter().try_for_each(|c| c.check_time(now))?;
@@ -216,5 +223,32 @@ impl Certificate {
     pub(super) fn check_key_size(&self) -> Result<(), CertificateError> {
         let short = rsa_bits(&self.spki).filter(|bits| *bits < MIN_RSA_BITS);
         short.map_or(Ok(()), |bits| Err(CertificateError::KeySize(bits)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{validation::PARSED, *};
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+
+    #[test]
+    fn the_library_parses_nothing_that_no_trusted_ca_has_signed() {
+        let [ours, namesake] = [(); 2].map(|()| {
+            let mut params = CertificateParams::default();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+        });
+        for (issuer, is_trusted) in [(&namesake, false), (&ours, true)] {
+            let mut params = CertificateParams::new(["peer.test".to_owned()]).unwrap();
+            params
+                .distinguished_name
+                .push(rcgen::DnType::CommonName, "peer");
+            let leaf = params
+                .signed_by(&KeyPair::generate().unwrap(), issuer)
+                .unwrap();
+            let leaf = Certificate::parse(leaf.der()).unwrap();
+            let found = leaf.issuers(&[], &[ours.der()], UnixMillis(1 << 40));
+            assert_eq!((found.is_ok(), PARSED.get() > 0), (is_trusted, is_trusted));
+        }
     }
 }

@@ -53,7 +53,15 @@ pub(super) fn validate(path: &[&Certificate]) -> Result<(), CertificateError> {
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The certificates that this thread has given the library's parser.
+    pub(super) static PARSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 fn parse(der: &[u8]) -> Option<Owned<lc::X509>> {
+    #[cfg(test)]
+    PARSED.set(PARSED.get() + 1);
     let (mut bytes, len) = (der.as_ptr(), der.len().try_into().ok()?);
     // SAFETY: the input is valid for its length, and the result is ours.
     unsafe {
