@@ -140,6 +140,30 @@ pub fn deny_programs() -> io::Result<()> {
     deny(always(&[libc::SYS_execve, libc::SYS_execveat]), libc::EPERM)
 }
 
+/// Denies every new socket but those of Unix, and TCP Fast Open, by which a socket that exists
+/// could connect without `connect(2)`.
+///
+/// # Errors
+/// As for [`deny_unneeded`].
+pub fn deny_network() -> io::Result<()> {
+    let not_unix = || rule([(0, SeccompCmpOp::Ne, libc::AF_UNIX)]);
+    let fast_open = |flags: u8| {
+        let bit = SeccompCmpOp::MaskedEq(libc::MSG_FASTOPEN.unsigned_abs().into());
+        rule([(flags, bit, libc::MSG_FASTOPEN)])
+    };
+    let denied = [
+        (libc::SYS_socket, not_unix()?),
+        (libc::SYS_socketpair, not_unix()?),
+        (libc::SYS_sendto, fast_open(3)?),
+        (libc::SYS_sendmsg, fast_open(2)?),
+        (libc::SYS_sendmmsg, fast_open(3)?),
+    ];
+    deny(
+        denied.map(|(call, rule)| (call, vec![rule])).into(),
+        libc::EPERM,
+    )
+}
+
 /// Denies the ways around a hook's Landlock rules: changing the permissions of a secret, and
 /// connecting to a Unix socket, be it the member's or that of a service manager.
 pub(crate) fn deny_detours() -> io::Result<()> {
@@ -225,5 +249,19 @@ mod tests {
             thread::spawn(|| ()).join().unwrap();
         });
         filtered.join().unwrap();
+    }
+
+    #[test]
+    fn a_server_gets_no_socket_but_those_of_unix() {
+        use std::{net, os::unix::net::UnixStream};
+        let confined = thread::spawn(|| {
+            let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let _client = net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            deny_network().unwrap();
+            assert!(net::TcpStream::connect(listener.local_addr().unwrap()).is_err());
+            assert!(net::UdpSocket::bind("[::1]:0").is_err());
+            assert!(listener.accept().is_ok() && UnixStream::pair().is_ok());
+        });
+        confined.join().unwrap();
     }
 }

@@ -1,7 +1,7 @@
-//! Limits on the access to files (Landlock).
+//! Limits on the access to files, and to TCP (Landlock).
 
 use landlock::{
-    ABI, Access, AccessFs, BitFlags, PathBeneath, Ruleset, RulesetAttr, RulesetCreated,
+    ABI, Access, AccessFs, AccessNet, BitFlags, PathBeneath, Ruleset, RulesetAttr, RulesetCreated,
     RulesetCreatedAttr, RulesetStatus,
 };
 use std::{
@@ -63,6 +63,17 @@ impl Rules {
             _ => Ok(()),
         }
     }
+}
+
+/// Denies connecting and binding TCP sockets. A socket that was accepted could otherwise be
+/// disconnected, and connected to any host.
+///
+/// # Errors
+/// Before Linux 6.7, and without Landlock.
+pub fn deny_tcp() -> io::Result<()> {
+    let handled = Ruleset::default().handle_access(AccessNet::from_all(ABI::V4));
+    let created = handled.and_then(Ruleset::create);
+    created.map(Rules).map_err(io::Error::other)?.enforce()
 }
 
 /// Opens a path only to name it in a rule, with these further flags.

@@ -13,4 +13,7 @@ evergate_catalog::events! {
     /// The configuration file has a [warning](configuration.md#warnings), at the location given.
     /// Remedy: Correct the file, and run `evergate check` on it.
     WARN ConfigWarning = "config-warning",
+    /// The kernel cannot confine the console or the portal.
+    /// Remedy: Use a kernel with Landlock and seccomp, and let the container use them.
+    WARN ServerUnconfined = "server-unconfined",
 }

@@ -7,6 +7,7 @@ use crate::{
     service_manager,
 };
 use anyhow::Context;
+use evergate_catalog::log;
 use evergate_confinement::{calls, capabilities::keep_only, files};
 use evergate_web::server::{CertificateSource, ServerError, listen};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -117,8 +118,9 @@ fn certificate_source(arguments: &Settings<'_>) -> anyhow::Result<CertificateSou
     }
 }
 
-/// Leaves the process no capability, no program to run, and no files but its certificate's. Called
-/// before any thread is spawned. Landlock does not govern connections to the member's socket.
+/// Leaves the process no capability, no program to run, no network but its listener, and no files
+/// but its certificate's. Called before any thread is spawned. Landlock does not govern connections
+/// to the member's socket.
 fn confine(source: &CertificateSource) -> anyhow::Result<()> {
     keep_only(&[]).context("cannot give up privileges")?;
     let (mut readable, mut writable) = (vec![PathBuf::from("/dev/urandom")], Vec::new());
@@ -133,10 +135,25 @@ fn confine(source: &CertificateSource) -> anyhow::Result<()> {
         }
     }
     if let Err(error) = files::use_only(&readable, &writable) {
-        debug!(%error, "the server is not confined by Landlock");
+        log!(
+            ServerUnconfined,
+            "the server's access to files is not limited: {error}"
+        );
     }
-    if let Err(error) = calls::deny_unneeded().and_then(|()| calls::deny_programs()) {
-        debug!(%error, "the server is not confined by seccomp");
+    // Common kernels still lack this, and the filter of system calls leaves only a detour.
+    if let Err(error) = files::deny_tcp() {
+        debug!(%error, "the server could reuse a client's socket for another connection");
+    }
+    let filters = [
+        calls::deny_unneeded,
+        calls::deny_programs,
+        calls::deny_network,
+    ];
+    if let Err(error) = filters.into_iter().try_for_each(|deny| deny()) {
+        log!(
+            ServerUnconfined,
+            "the server can open connections and run programs: {error}"
+        );
     }
     Ok(())
 }
