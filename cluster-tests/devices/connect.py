@@ -29,10 +29,10 @@ HOSTS = "10.10.2.10", "fd00:10:2::10"
 
 
 def by_certificate(device, has_subject_as_id=False):
-    file = (DIRECTORY / "pki/users/dave.p12").read_bytes()
+    file = (DIRECTORY / "pki/users/dave@example.org.p12").read_bytes()
     key, certificate, _ = pkcs12.load_key_and_certificates(file, PASSWORD.encode())
     subject = b"\x09\0\0\0" + certificate.subject.public_bytes()
-    identity = subject if has_subject_as_id else wire.identity("dave")
+    identity = subject if has_subject_as_id else wire.identity("dave@example.org")
     return replace(device, key=key, certificate=certificate, identity=identity)
 
 
@@ -48,7 +48,7 @@ def profile(name):
 DEVICES = {
     "windows": lambda: catalogue.WINDOWS,
     "windows-registry": lambda: replace(catalogue.WINDOWS_REGISTRY, user="OFFICE\\carol"),
-    "windows-cmdlet": lambda: replace(catalogue.WINDOWS_CMDLET, server="192.0.2.2"),
+    "windows-cmdlet": lambda: catalogue.WINDOWS_CMDLET,
     "windows-machine": lambda: by_certificate(catalogue.WINDOWS_REGISTRY, has_subject_as_id=True),
     "windows-distrusts": lambda: replace(catalogue.WINDOWS_REGISTRY, objection=13801),
     "windows-rekeys": lambda: replace(catalogue.WINDOWS_REGISTRY, user="erin"),
@@ -64,7 +64,7 @@ DEVICES = {
     "strongswan-app": lambda: catalogue.STRONGSWAN_APP,
     "charon-nm": lambda: catalogue.CHARON_NM,
     "profile-apple": lambda: profiles.apple(profile("carol.mobileconfig")),
-    "profile-apple-certificate": lambda: profiles.apple(profile("dave.mobileconfig")),
+    "profile-apple-certificate": lambda: profiles.apple(profile("dave@example.org.mobileconfig")),
     "profile-android": lambda: profiles.android(profile("carol.sswan")),
     "profile-windows": lambda: profiles.windows(profile("carol.ps1")),
     "profile-networkmanager": lambda: profiles.network_manager(

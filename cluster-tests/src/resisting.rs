@@ -152,7 +152,7 @@ impl WithdrawalScenario {
             served_since: 0.0,
         };
         fs::write(scenario.path("password"), PASSWORD)?;
-        scenario.pki("init", &["--name", "Drill"])?;
+        scenario.pki("init", &["--name", "Drill", "--unlimited"])?;
         scenario.pki("gateway", &["--name", "vpn.example"])?;
         let file = scenario.path("policy.toml");
         fs::write(&file, policy(&scenario.directory, keyed))?;

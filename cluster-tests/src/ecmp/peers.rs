@@ -90,7 +90,16 @@ impl WindowsClients {
     /// Creates the gateway's certificate, and returns the tables that members need for the clients.
     pub fn tables(lab: &Lab) -> Result<String> {
         let (program, pki) = (binary()?, authority(lab));
-        run(&[&program, "pki", "user", "init", &pki, "--name", "Drill"])?;
+        run(&[
+            &program,
+            "pki",
+            "user",
+            "init",
+            &pki,
+            "--unlimited",
+            "--name",
+            "Drill",
+        ])?;
         run(&[
             &program,
             "pki",

@@ -96,7 +96,7 @@ impl LeaderView {
         office.run(
             "evergate ctl config apply people.toml
              evergate ctl user add erin --group hasty
-             evergate pki user issue pki --name dave --renew --password-file password",
+             evergate pki user issue pki --name dave@example.org --renew --password-file password",
         )?;
         Ok(office)
     }
@@ -204,8 +204,8 @@ fn built_in_clients_connect_although_a_member_dies_in_the_middle_of_eap() -> Res
         for format in apple android windows networkmanager; do
             profile --user carol --format $format --password-file password
         done
-        profile --user dave --format apple --password-file password \
-            --certificate pki/users/dave.pem --connection machines"#,
+        profile --user dave@example.org --format apple --password-file password \
+            --certificate pki/users/dave@example.org.pem --connection machines"#,
     )?;
     let hold = office.directory.join("hold");
     fs::write(&hold, "")?;
@@ -274,7 +274,7 @@ fn strongswan_connects_with_its_profiles_until_the_certificate_is_revoked() -> R
         ))?;
         peer.load_files()
     };
-    let by_eap = "--user dave --certificate pki/users/dave.pem";
+    let by_eap = "--user dave@example.org --certificate pki/users/dave@example.org.pem";
     let by_signature = format!("{by_eap} --connection machines");
     for options in ["--user carol", by_eap, &by_signature] {
         load(options)?;
@@ -286,17 +286,17 @@ fn strongswan_connects_with_its_profiles_until_the_certificate_is_revoked() -> R
         })?;
         peer.terminate("office")?;
     }
-    office.run("evergate ctl user remove dave")?;
+    office.run("evergate ctl user remove dave@example.org")?;
     for options in [by_eap, &by_signature] {
         load(options)?;
         ensure!(peer.initiate("office", "office").is_err(), "{options}");
     }
-    office.run("evergate ctl user add dave --no-password")?;
+    office.run("evergate ctl user add dave@example.org --no-password")?;
     let verify = "openssl verify -x509_strict -CAfile pki/ca.pem -crl_check -CRLfile pki/crl.pem";
     let said = office.run(&format!(
         "{verify} -purpose sslserver -verify_ip 192.0.2.2 pki/gateways/vpn.example.pem
-         {verify} -purpose sslclient pki/users/dave.pem
-         openssl pkcs12 -in pki/users/dave.p12 -passin file:password -info -noout"
+         {verify} -purpose sslclient pki/users/dave@example.org.pem
+         openssl pkcs12 -in pki/users/dave@example.org.p12 -passin file:password -info -noout"
     ))?;
     ensure!(
         said.contains("MAC: sha1") && said.matches("3-KeyTripleDES").count() == 2,
@@ -305,10 +305,10 @@ fn strongswan_connects_with_its_profiles_until_the_certificate_is_revoked() -> R
 
     // The member that serves the gateway is not the one that reads the new list.
     office.run(&office.revocation)?;
-    let said = office.run(&format!("! {verify} pki/users/dave.pem"))?;
+    let said = office.run(&format!("! {verify} pki/users/dave@example.org.pem"))?;
     ensure!(said.contains("certificate revoked"), "{said}");
     let said = office.run(
-        "evergate pki user init other && cp other/crl.pem pki
+        "evergate pki user init other --unlimited && cp other/crl.pem pki
          ! evergate ctl config apply people.toml",
     )?;
     ensure!(

@@ -26,10 +26,13 @@ pub(crate) enum UserPkiCommand {
         /// rsa
         #[arg(long, default_value = "rsa", value_parser = key_type())]
         key_type: KeyType,
-        /// Limit the CA to the names in this domain, or to this address; may be repeated. Users are
-        /// then named like carol@DOMAIN
-        #[arg(long, value_name = "DOMAIN")]
-        permit: Vec<String>,
+        /// The gateway's name or address, or a domain that has all its names. Devices
+        /// trust the CA as a root, and it can certify no other host name
+        #[arg(long, value_name = "DOMAIN", required_unless_present = "unlimited")]
+        permit: Option<String>,
+        /// Let the CA certify any host name, and users whose names are no e-mail addresses
+        #[arg(long, conflicts_with = "permit")]
+        unlimited: bool,
         /// The directory to create the CA in
         directory: PathBuf,
     },
@@ -96,9 +99,10 @@ pub(crate) fn run(command: &UserPkiCommand) -> anyhow::Result<()> {
             name,
             key_type,
             permit,
+            unlimited: _,
             directory,
         } => {
-            Authority::create(directory, name, *key_type, permit)?;
+            Authority::create(directory, name, *key_type, permit.as_deref())?;
             print_paths(&["ca.pem", "crl.pem"].map(|file| directory.join(file)))?;
         }
         UserPkiCommand::Gateway {

@@ -59,11 +59,11 @@ pub(super) struct EnableArgs {
         default_value = "/etc/evergate/users-ca"
     )]
     ca_directory: PathBuf,
-    /// Limit the new CA, which devices trust as a root, to the gateway's name and to the names in
-    /// these domains. Users of certificates are then named like dave@example.org
-    #[arg(long, value_name = "DOMAIN", value_delimiter = ',')]
+    /// The domain to which the new CA is limited, since devices trust it as a root; by default the
+    /// gateway's name
+    #[arg(long, value_name = "DOMAIN")]
     #[arg(conflicts_with_all = ["acme", "gateway_cert"])]
-    permit: Vec<String>,
+    permit: Option<String>,
     /// The gateway's certificate with its intermediate ones, in PEM
     #[arg(
         long,
@@ -195,19 +195,15 @@ impl EnableArgs {
 
     /// Issues the gateway's certificate from the users' CA, and returns its file and its key's.
     fn issue(&self, name: &str) -> Result<[PathBuf; 2], AuthorityError> {
-        let mut permitted = self.permit.clone();
-        if !permitted.is_empty() && !permitted.iter().any(|other| other == name) {
-            permitted.push(name.to_owned());
-        }
         let authority = match Authority::open(&self.ca_directory) {
             Err(AuthorityError::Missing(_)) => Authority::create(
                 &self.ca_directory,
                 "Evergate users",
                 KeyType::Rsa,
-                &permitted,
+                Some(self.permit.as_deref().unwrap_or(name)),
             ),
             // The constraints of a CA cannot change.
-            Ok(_) if !permitted.is_empty() => {
+            Ok(_) if self.permit.is_some() => {
                 Err(AuthorityError::Exists(self.ca_directory.clone()))
             }
             opened => opened,

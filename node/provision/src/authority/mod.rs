@@ -3,7 +3,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | `ca.pem`, `ca.key` | the authority |
-//! | `permitted` | the domains and addresses that it is limited to, if it is |
+//! | `permitted` | the domain that it is limited to, if it is |
 //! | `crl.pem` | its revocation list |
 //! | `gateways/NAME.pem`, `.key` | the newest certificate of a gateway, and its key |
 //! | `users/NAME.pem`, `.p12` | the newest certificate of a user, and its encrypted key |
@@ -85,8 +85,9 @@ pub struct Authority {
 
 impl Authority {
     /// Creates an authority with an empty revocation list. Devices show its `name`. Its own key
-    /// and all that it certifies are of the given type. Unless `permitted` is empty, it can certify
-    /// only these addresses, and names in these domains (RFC 5280 §4.2.1.10).
+    /// and all that it certifies are of the given type. With `permitted`, a domain or a gateway's
+    /// address, it can certify no host name outside (RFC 5280 §4.2.1.10), and so only users with
+    /// e-mail addresses.
     ///
     /// # Errors
     /// If the directory has one already, the name is invalid, or writing fails.
@@ -94,9 +95,9 @@ impl Authority {
         directory: &Path,
         name: &str,
         keys: KeyType,
-        permitted: &[String],
+        permitted: Option<&str>,
     ) -> Result<Self, AuthorityError> {
-        let permitted: Vec<String> = permitted.iter().map(|name| canonical(name)).collect();
+        let permitted = permitted.map(canonical);
         if let Some(name) = permitted.iter().find(|name| !crate::is_host(name)) {
             return Err(invalid_name(name, "a domain or an IP address"));
         }
@@ -107,11 +108,11 @@ impl Authority {
             return Err(AuthorityError::Exists(directory.to_owned()));
         }
         let key = keys.generate(rcgen::RsaKeySize::_3072)?;
-        let certificate = templates::authority(name, &permitted)?.self_signed(&key)?;
+        let certificate = templates::authority(name, permitted.as_deref())?.self_signed(&key)?;
         let secret = Zeroizing::new(key.serialize_pem());
         write_private(
             &directory.join("permitted"),
-            permitted.join("\n").as_bytes(),
+            permitted.unwrap_or_default().as_bytes(),
         )?;
         // The certificate comes last: it marks the directory as taken.
         write_private(&directory.join("ca.key"), secret.as_bytes())?;
@@ -161,8 +162,16 @@ impl Authority {
         if let Some(name) = all.find(|name| !crate::is_host(name)) {
             return Err(invalid_name(name, "a host name or an IP address"));
         }
+        let permits = self.permits()?;
+        let is_outside = |name: &&String| !permits(name) && name.parse::<IpAddr>().is_err();
+        if let Some(name) = names.iter().find(is_outside) {
+            return Err(invalid_name(
+                name,
+                "one in the domain of the authority's file `permitted`; another domain needs a new CA",
+            ));
+        }
         self.check_holder(&names, true, terms)?;
-        let params = templates::gateway(first, &names, terms.days.min(MAX_GATEWAY_DAYS))?;
+        let params = templates::gateway(first, &names, permits, terms.days.min(MAX_GATEWAY_DAYS))?;
         let (certificate, key) = self.sign(params)?;
         let paths =
             ["pem", "key"].map(|kind| self.directory.join(format!("gateways/{first}.{kind}")));
@@ -192,6 +201,11 @@ impl Authority {
         }
         self.check_holder(std::slice::from_ref(&name), false, terms)?;
         let is_email = matches!(user_identity(&name), Identity::Email(_));
+        if !is_email && !self.permits()?(&name) {
+            let expected =
+                "an e-mail address such as dave@example.org, since the authority is limited";
+            return Err(invalid_name(&name, expected));
+        }
         let (certificate, key) = self.sign(templates::user(&name, is_email, terms.days)?)?;
         let paths = ["pem", "p12"].map(|kind| self.directory.join(format!("users/{name}.{kind}")));
         write_private(
@@ -274,26 +288,14 @@ impl Authority {
         self.directory.join("revoked").join(serial)
     }
 
-    /// Refuses names outside the name constraints of this authority.
-    fn check_permitted(&self, names: &[String]) -> Result<(), AuthorityError> {
+    /// Returns the test whether the name constraints of this authority permit a DNS name.
+    fn permits(&self) -> Result<impl Fn(&str) -> bool + use<>, AuthorityError> {
         let path = self.directory.join("permitted");
         let permitted = match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             read => read.map_err(at(&path))?,
         };
-        let is_within = |name: &str, domain: &str| {
-            let rest = name.strip_suffix(domain);
-            rest.is_some_and(|rest| rest.is_empty() || rest.ends_with(['.', '@']))
-        };
-        let is_outside = |name: &&String| !permitted.lines().any(|d| is_within(name, d));
-        match names
-            .iter()
-            .find(is_outside)
-            .filter(|_| !permitted.is_empty())
-        {
-            Some(name) => Err(invalid_name(name, "one within the authority's --permit")),
-            None => Ok(()),
-        }
+        Ok(move |name: &str| permitted.is_empty() || permitted.lines().any(|d| is_within(name, d)))
     }
 
     fn check_holder(
@@ -302,7 +304,6 @@ impl Authority {
         is_gateway: bool,
         terms: Terms,
     ) -> Result<(), AuthorityError> {
-        self.check_permitted(names)?;
         // Revoked ones count for the other kind too, since clients see no revocation list.
         for issued in self.list()? {
             let Some(name) = names.iter().find(|name| issued.names.contains(name)) else {
@@ -356,6 +357,12 @@ pub fn random_password() -> Result<Zeroizing<String>, AuthorityError> {
     let random = Zeroizing::new(x509::random::<20>()?);
     let letters = random.iter().map(|byte| LETTERS[usize::from(byte % 32)]);
     Ok(Zeroizing::new(letters.map(char::from).collect()))
+}
+
+/// Whether a host name is this domain, or below it.
+fn is_within(name: &str, domain: &str) -> bool {
+    let rest = name.strip_suffix(domain);
+    rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 /// The one way in which a name or an address is written.

@@ -5,10 +5,9 @@ use p12_keystore::{
     EncryptionAlgorithm, KeyStore, KeyStoreEntry, MacAlgorithm, PrivateKey, PrivateKeyChain,
 };
 use rcgen::{
-    CertificateParams, CidrSubnet, Error, ExtendedKeyUsagePurpose as Purpose, GeneralSubtree,
-    KeyPair, NameConstraints, SanType,
+    CertificateParams, Error, ExtendedKeyUsagePurpose as Purpose, GeneralSubtree, KeyPair,
+    NameConstraints, SanType,
 };
-use std::net::IpAddr;
 
 /// The purpose that RFC 4945 §5.1.3.12 asks for.
 const IPSEC_IKE: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 3, 17];
@@ -17,7 +16,7 @@ const IPSEC_IKE: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 3, 17];
 const IKE_INTERMEDIATE: [u64; 9] = [1, 3, 6, 1, 5, 5, 8, 2, 2];
 
 /// Devices trust the CA as a root, so it has no purposes but those of gateways and users.
-pub(super) fn authority(name: &str, permitted: &[String]) -> Result<CertificateParams, Error> {
+pub(super) fn authority(name: &str, permitted: Option<&str>) -> Result<CertificateParams, Error> {
     let mut params = x509::authority(name)?;
     params.extended_key_usages = vec![
         Purpose::ServerAuth,
@@ -25,31 +24,17 @@ pub(super) fn authority(name: &str, permitted: &[String]) -> Result<CertificateP
         Purpose::Other(IPSEC_IKE.to_vec()),
         Purpose::Other(IKE_INTERMEDIATE.to_vec()),
     ];
-    params.name_constraints = (!permitted.is_empty()).then(|| constraints(permitted));
+    params.name_constraints = permitted.map(constraints);
     Ok(params)
 }
 
-/// A form of name that no subtree has would be unlimited, so each form gets one.
-fn constraints(permitted: &[String]) -> NameConstraints {
-    let network = |address: IpAddr, prefix| {
-        GeneralSubtree::IpAddress(CidrSubnet::from_addr_prefix(address, prefix))
-    };
-    let host = |address: IpAddr| network(address, if address.is_ipv4() { 32 } else { 128 });
-    let mut permitted_subtrees = Vec::new();
-    for name in permitted {
-        permitted_subtrees.extend([
-            GeneralSubtree::DnsName(name.clone()),
-            GeneralSubtree::Rfc822Name(name.clone()),
-            GeneralSubtree::Rfc822Name(format!(".{name}")),
-        ]);
-        permitted_subtrees.extend(name.parse().map(host));
-    }
-    let has_address = permitted.iter().any(|name| name.parse::<IpAddr>().is_ok());
-    let everywhere = [IpAddr::from([0u8; 4]), IpAddr::from([0u8; 16])];
-    let excluded = everywhere.into_iter().filter(|_| !has_address);
+/// Limits the host names, so that the CA cannot certify other web sites. Users are e-mail
+/// addresses, which stay unlimited. There is one subtree, because strongSwan 5.9.8 demands that a
+/// name is in all of them, and cannot read a CA that limits IP addresses.
+fn constraints(permitted: &str) -> NameConstraints {
     NameConstraints {
-        permitted_subtrees,
-        excluded_subtrees: excluded.map(|address| network(address, 0)).collect(),
+        permitted_subtrees: vec![GeneralSubtree::DnsName(permitted.to_owned())],
+        excluded_subtrees: Vec::new(),
     }
 }
 
@@ -59,10 +44,12 @@ fn end_entity(name: &str, days: u16, purpose: Purpose) -> Result<CertificatePara
     Ok(params)
 }
 
-/// An address is named twice: Windows looks for it among the DNS names, the others do not.
+/// An address is named twice if the CA `permits` it as a DNS name: Windows looks for it among
+/// those, the others do not.
 pub(super) fn gateway(
     first: &str,
     names: &[String],
+    permits: impl Fn(&str) -> bool,
     days: u16,
 ) -> Result<CertificateParams, Error> {
     let mut params = end_entity(first, days, Purpose::ServerAuth)?;
@@ -70,7 +57,9 @@ pub(super) fn gateway(
     params.extended_key_usages.push(purpose);
     for name in names {
         let alternatives = &mut params.subject_alt_names;
-        alternatives.push(SanType::DnsName(name.as_str().try_into()?));
+        if permits(name) {
+            alternatives.push(SanType::DnsName(name.as_str().try_into()?));
+        }
         alternatives.extend(name.parse().map(SanType::IpAddress));
     }
     Ok(params)

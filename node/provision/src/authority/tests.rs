@@ -25,9 +25,9 @@ fn certificates_are_issued_once_renewed_on_request_and_revoked_together() {
         Authority::open(&path),
         Err(AuthorityError::Missing(_))
     ));
-    let authority = Authority::create(&path, "Example", KeyType::Rsa, &[]).unwrap();
+    let authority = Authority::create(&path, "Example", KeyType::Rsa, None).unwrap();
     assert!(matches!(
-        Authority::create(&path, "Other", KeyType::Rsa, &[]),
+        Authority::create(&path, "Other", KeyType::Rsa, None),
         Err(AuthorityError::Exists(_))
     ));
 
@@ -90,8 +90,8 @@ fn certificates_are_issued_once_renewed_on_request_and_revoked_together() {
 #[test]
 fn an_authority_is_limited_to_its_purposes_and_names() {
     let directory = tempfile::tempdir().unwrap();
-    let permitted = ["Example.org".to_owned()];
-    let authority = Authority::create(directory.path(), "E", KeyType::Rsa, &permitted).unwrap();
+    let authority =
+        Authority::create(directory.path(), "E", KeyType::Rsa, Some("Example.org")).unwrap();
     let own = files::read_certificate(&directory.path().join("ca.pem")).unwrap();
     let has = |bytes: &[u8]| own.der.windows(bytes.len()).any(|part| part == bytes);
     // The OIDs of extKeyUsage and nameConstraints.
@@ -99,8 +99,23 @@ fn an_authority_is_limited_to_its_purposes_and_names() {
     authority
         .issue_user("carol@example.org", "p", ONCE)
         .unwrap();
+    let gateway = |name: &str| authority.issue_gateway(&[name.to_owned()], ONCE);
+    assert!(gateway("vpn.example.org").is_ok() && gateway("badexample.org").is_err());
     for name in ["carol", "badexample.org"] {
         let refused = authority.issue_user(name, "p", ONCE);
         assert!(matches!(refused, Err(AuthorityError::Name { .. })));
+    }
+}
+
+#[test]
+fn an_address_is_a_dns_name_too_only_if_the_authority_permits_that() {
+    let (directory, address) = (tempfile::tempdir().unwrap(), "192.0.2.2");
+    for permitted in [address, "example.org"] {
+        let path = directory.path().join(permitted);
+        let authority = Authority::create(&path, "E", KeyType::Rsa, Some(permitted)).unwrap();
+        let [issued, _] = authority.issue_gateway(&[address.into()], ONCE).unwrap();
+        let der = files::read_certificate(&issued).unwrap().der;
+        let is_dns_name = der.windows(11).any(|part| part == b"\x82\x09192.0.2.2");
+        assert_eq!(is_dns_name, permitted == address);
     }
 }
