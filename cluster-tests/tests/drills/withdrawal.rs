@@ -106,7 +106,7 @@ fn a_peer_that_resists_is_gone_after_terminate_disable_and_revocation() -> Resul
     are_gone(&mut scenario, peers.iter_mut().zip(limits), |r| r.answered)?;
     for order in &mut orders {
         let (has_succeeded, said) = order.outcome()?;
-        ensure!(has_succeeded, "{said}");
+        ensure!(has_succeeded && !said.contains("0 terminated"), "{said}");
     }
 
     scenario.crowd.members[owner]

@@ -125,7 +125,8 @@ async fn end_all(node: &RunningMember, selector: &Selector, what: &str) -> Resul
         if found.is_empty() {
             break;
         }
-        count.get_or_insert(sessions);
+        // An SA that was just replaced stands for its successor, which may be found only next.
+        count.get_or_insert(sessions.max(1));
         decide(node, &found).await?;
     }
     let count = count.ok_or_else(|| AdminError::NotFound(format!("{what} has no IKE SA")))?;
