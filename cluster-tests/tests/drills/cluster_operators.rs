@@ -236,8 +236,9 @@ fn a_stopped_member_leaves_nothing_behind() -> Result<()> {
     trio.members[first].stop()?;
     let stopped = Left::on(&trio, first)?;
     ensure!(!stopped.has_address(), "{}", stopped.addresses);
-    ensure!(!stopped.tables.contains("evergate"), "{}", stopped.tables);
     // Protected prefixes stay closed, on purpose.
+    let leak_filter = "table inet evergate-clear-evergate0";
+    ensure!(stopped.tables.trim() == leak_filter, "{}", stopped.tables);
     ensure!(stopped.is_closed(), "{}", stopped.routes);
     ensure!(!stopped.routes.contains("dev evergate"));
     for (left, is_receiving) in [(&running, true), (&stopped, false)] {

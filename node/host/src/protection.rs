@@ -213,7 +213,7 @@ impl RouteProtection {
     }
 
     /// Removes the leak filter and keeps the routes.
-    pub fn remove_leak_filter(&mut self) {
+    fn remove_leak_filter(&mut self) {
         if let Some(mut leak_filter) = self.kernel.leak_filter.take()
             && let Err(error) = leak_filter.remove()
         {
@@ -238,6 +238,7 @@ impl RouteProtection {
     pub fn unprotect_all(&mut self) -> Result<(), HostError> {
         self.open = true;
         self.protect(&[])?;
+        self.remove_leak_filter();
         self.kernel.netlink.remove_rules()
     }
 }

@@ -587,7 +587,6 @@ impl DataPlane for Userspace {
     }
 
     fn shutdown(&self) {
-        self.protection.lock().remove_leak_filter();
         self.stop_threads();
         self.guard.lock().remove();
     }

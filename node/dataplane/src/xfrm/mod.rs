@@ -499,7 +499,6 @@ impl DataPlane for Xfrm {
             return;
         }
         let mut protection = self.protection.lock();
-        protection.remove_leak_filter();
         let TunnelDevice { netlink, index, .. } = protection.device();
         if let Err(error) = netlink.remove_device(*index) {
             log!(PlaneStopFailed, %error, "cannot remove the XFRM device");
