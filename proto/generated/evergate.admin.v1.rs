@@ -296,6 +296,13 @@ pub struct ExplainAccessRequest {
     /// The destination's port.
     #[prost(uint32, optional, tag = "4")]
     pub port: ::core::option::Option<u32>,
+    /// The source that vouches for the name, as in a rule. By default that of the user's entry, or
+    /// else of the name's open tunnel, or else of the first connection with access rules.
+    #[prost(string, tag = "5")]
+    pub source: ::prost::alloc::string::String,
+    /// Whether `address` opens the connection, to `port` of the user's device.
+    #[prost(bool, tag = "6")]
+    pub inbound: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainAccessResponse {
@@ -1853,7 +1860,7 @@ pub struct ListAlertsResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alert {
     /// "member-unreachable", "gateway-unowned", "pool-scarce", "certificate-expiring",
-    /// "radius-silent" or "accounting-stuck".
+    /// "radius-silent", "accounting-stuck" or "provider-check-failing".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     /// The member, gateway, pool or certificate.

@@ -179,6 +179,8 @@ impl DataPlane for InterceptedPlane {
         fn announce_spi(spi_in: u32);
         fn set_outbound(spi_in: u32, active: bool) -> PlaneResult;
         fn move_child(spi_in: u32, outer: OuterEndpoints) -> PlaneResult;
+        fn set_rights(changes: &[(u32, Option<Arc<evergate_model::rights::Rights>>)]);
+        fn check_rights(is_needed: bool) -> Result<bool, PlaneError>;
         fn extend(spi_in: u32, range: Range<u64>) -> PlaneResult;
         fn skip(spi_in: u32, count: u64) -> PlaneResult;
         fn raise_replay_edge(spi_in: u32, edge: u64) -> PlaneResult;

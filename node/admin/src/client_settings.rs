@@ -6,8 +6,8 @@ use evergate_ike::{
     identity::IdPattern,
     policy::{
         ChildConfig, Connection, DowngradePrevention, EapMethod, EapServer, LocalAuth, Policy,
-        PublicCredential, RemoteAuth, RemoteEap, SendCert, Unique, User, common_networks,
-        local_user, user_identity, user_name,
+        Principal, PublicCredential, RemoteAuth, RemoteEap, SendCert, Unique, User,
+        common_networks, user_identity, user_name,
     },
     signature::KeyKind,
 };
@@ -170,9 +170,11 @@ fn describe(
         Some(_) => lacks("certificate yet; `ctl certificates` shows the state of its order"),
         None => lacks("local.certs, which clients need"),
     })?;
-    let groups = user.map_or(&[][..], |user| &user.groups);
+    let principal = Principal::new(connection.source(), name);
+    let own = user.filter(|_| principal.source.has_entries());
+    let groups = own.map_or(&[][..], |user| &user.groups);
     let are_groups_known = connection.remote_eap().is_none() || local_eap(connection).is_some();
-    let routes = policy.routes(connection, &local_user(name), groups);
+    let routes = policy.routes(connection, &principal, groups);
     let routes = routes.filter(|_| are_groups_known);
     let networks = |child: &ChildConfig| {
         let all = Vec::from_iter(

@@ -2,25 +2,27 @@
 
 use crate::{AdminError, walk};
 use evergate_ike::{
-    policy::{AccessRule, Connection, local_user},
+    policy::{AccessRule, Connection, Principal, Source},
     record::Record,
 };
 use evergate_member::running::RunningMember;
 use evergate_model::{
     UnixMillis,
+    rights::{Payload, Rights, TCP_HEADER_LEN, Way},
     selector::{ICMP, ICMPV6, SelectorTemplate, TrafficSelector, has_port_numbers},
 };
 use evergate_proto::admin::{self, ExplainAccessRequest, ExplainAccessResponse};
-use evergate_state::{Applicant, Restriction, State};
+use evergate_state::{Applicant, Restriction, RuleCompiler, State};
 use std::{net::IpAddr, sync::Arc};
 
-/// The far end of a packet from a user.
+/// The far end of the packet that opens a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Destination {
     address: IpAddr,
     protocol: u8,
     /// For ICMP, the type and the code.
     port: Option<u16>,
+    way: Way,
 }
 
 impl Destination {
@@ -55,10 +57,36 @@ impl Destination {
             address,
             protocol,
             port,
+            way: if request.inbound {
+                Way::ToClient
+            } else {
+                Way::FromClient
+            },
         })
     }
 
+    /// Asks the code that decides about packets.
+    fn passes(self, rights: &Rights) -> bool {
+        const SYN: u8 = 0x02;
+        let port = self.port.unwrap_or(0).to_be_bytes();
+        let mut header = [0; TCP_HEADER_LEN];
+        match has_port_numbers(self.protocol) {
+            true => header[2..4].copy_from_slice(&port),
+            false => header[..2].copy_from_slice(&port),
+        }
+        header[13] = SYN;
+        rights.allow(
+            self.way,
+            self.address,
+            self.protocol,
+            Payload::Start(&header),
+        )
+    }
+
     fn is_in(self, selectors: &[TrafficSelector]) -> bool {
+        if self.way == Way::ToClient {
+            return selectors.iter().any(|s| s.range().contains(&self.address));
+        }
         let port = |s: &TrafficSelector| {
             // A selector for any protocol names ports, and no types.
             (self.port).filter(|_| s.protocol != 0 || has_port_numbers(self.protocol))
@@ -72,59 +100,115 @@ pub(crate) async fn access(
     node: &RunningMember,
     request: ExplainAccessRequest,
 ) -> Result<ExplainAccessResponse, AdminError> {
-    let (to, user) = (Destination::of(&request)?, local_user(&request.user));
-    if user.is_empty() {
+    let to = Destination::of(&request)?;
+    if request.user.is_empty() {
         return Err(AdminError::field("user", "a name is needed"));
     }
+    let source = (!request.source.is_empty()).then(|| request.source.parse::<Source>());
+    let source = source
+        .transpose()
+        .map_err(|e| AdminError::field("source", e))?;
     let now = node.gateways.parts.local.clock.now();
-    Ok(walk::piece(&node.replica, move |state| explain(state, &user, to, now)).await)
+    let explain = move |state: &State| explain(state, (&request.user, source), to, now);
+    Ok(walk::piece(&node.replica, explain).await)
 }
 
-fn explain(state: &State, user: &str, to: Destination, now: UnixMillis) -> ExplainAccessResponse {
-    let policy = state.policy();
-    let ruled = policy.connections.iter().filter(|c| c.access_rules);
-    let ruled: Vec<&Connection> = ruled.collect();
-    let (mut tunnels, mut groups) = (Vec::new(), None);
-    for record in ruled.iter().flat_map(|c| state.sas_for(&c.name)) {
-        if let Some(access) = state.access_of(record, now).filter(|a| a.user == user) {
-            groups = Some(access.groups);
-            tunnels.push(record);
-        }
+/// The open tunnels of all principals with this name.
+fn namesakes<'a>(
+    state: &'a State,
+    ruled: &[&Connection],
+    name: &str,
+    now: UnixMillis,
+) -> Vec<(&'a Arc<Record>, Applicant)> {
+    let records = ruled.iter().flat_map(|c| state.sas_for(&c.name));
+    let all = records.filter_map(|record| Some((record, state.access_of(record, now)?.applicant)));
+    all.filter(|(_, a)| a.principal == Principal::new(a.principal.source.clone(), name))
+        .collect()
+}
+
+/// The principal that a request means. Whether a user signs in at a provider is a fact of the state.
+fn principal(
+    state: &State,
+    (name, source): (&str, Option<Source>),
+    otherwise: Option<Source>,
+) -> Principal {
+    let user = state.principal_of_user(&Principal::new(Source::Local, name).name);
+    let has_entry = state.user(&user.name).is_some();
+    match source.or(otherwise.filter(|_| !has_entry)) {
+        None | Some(Source::Local) => user,
+        Some(source) => Principal::new(source, name),
     }
+}
+
+fn explain(
+    state: &State,
+    who: (&str, Option<Source>),
+    to: Destination,
+    now: UnixMillis,
+) -> ExplainAccessResponse {
+    let policy = state.policy();
+    let ruled = Vec::from_iter(policy.connections.iter().filter(|c| c.access_rules));
+    let namesakes = namesakes(state, &ruled, who.0, now);
+    let connected = namesakes.first().map(|(_, a)| a.principal.source.clone());
+    let user = principal(state, who, connected.or(ruled.first().map(|c| c.source())));
+    let (own, others): (Vec<_>, Vec<_>) = namesakes.iter().partition(|(_, a)| a.principal == user);
+    let tunnels = Vec::from_iter(own.iter().map(|(record, _)| *record));
     let mut remarks = routing_remarks(&ruled, &tunnels, to);
-    let groups = groups.or_else(|| state.user_entry(user).map(|entry| &entry.groups[..]));
-    if groups.is_none() {
+    if let Some((_, Applicant { principal, .. })) = others.first() {
+        let source = &principal.source;
         remarks.push(format!(
-            "{user} has neither a user entry nor a tunnel, so groups from RADIUS are not known"
+            "a namesake of the source {source} is connected, and has other rights"
         ));
     }
-    let groups = groups.unwrap_or_default();
-    let leased = |record: &&Arc<Record>| state.dns_from_dhcp(record.peer_vips());
-    let applicant = Applicant {
-        user: user.to_owned(),
-        groups: groups.to_vec(),
-        restriction: state.standing(user, groups, now).restriction,
-        leased_dns: tunnels.iter().filter_map(leased).flatten().collect(),
-    };
-    let covers = |rule: &&AccessRule| to.is_in(&rule.to);
-    let rules = policy.access.rules_for(user, groups).filter(covers);
-    let rules: Vec<String> = rules.map(|rule| rule.name.clone()).collect();
-    let (mut holding, mut is_essential) = (None, false);
-    for connection in &ruled {
-        let open = applicant.openings(policy, connection, state.sign_in_endpoints());
-        is_essential |= to.is_in(&open.essentials);
-        holding = holding.or(open.rules.into_iter().find(covers));
+    if own.is_empty() && matches!(user.source, Source::Radius(_)) {
+        remarks.push(format!("{user} has no tunnel, so the groups are not known"));
     }
-    let is_outside = !ruled.is_empty() && !is_carried(&ruled, to);
+    let is_its = |c: &&&Connection| match c.source() {
+        Source::Local => user.source.has_entries(),
+        source => source == user.source,
+    };
+    let applicant = own.last().map_or_else(
+        || Applicant {
+            principal: user.clone(),
+            groups: state.groups_of(&user).to_vec(),
+            restriction: state
+                .standing(&user, state.groups_of(&user), now)
+                .restriction,
+            connection: (ruled.iter().find(is_its).map(|c| c.name.clone())).unwrap_or_default(),
+            leased_dns: Vec::new(),
+        },
+        |(_, applicant)| applicant.clone(),
+    );
+    let mut compiler = RuleCompiler::default();
+    compiler.follow(state, now);
+    let covers = |rule: &&AccessRule| {
+        let lists = [Arc::new(RuleCompiler::compile([*rule]))]
+            .into_iter()
+            .collect();
+        to.passes(&Rights {
+            lists,
+            ..Rights::default()
+        })
+    };
+    let covering = policy.access.rules_for(&user, &applicant.groups);
+    let covering = Vec::from_iter(covering.filter(covers));
+    let mut current = covering.iter().filter(|rule| !compiler.has_expired(rule));
+    let has_current = current.clone().next().is_some();
+    let holding = current.find(|rule| rule.before_sign_in || applicant.restriction.is_none());
+    let (passes, is_carried) = (
+        to.passes(&compiler.rights(&applicant)),
+        is_carried(&ruled, to),
+    );
     let reason = match (holding, applicant.restriction) {
-        _ if is_outside => {
+        _ if ruled.is_empty() => "no connection applies the rules".to_owned(),
+        _ if !is_carried => {
             "it is outside local_ts of every connection with access_rules".to_owned()
         }
-        (Some(rule), _) => format!("the rule {:?} allows it", rule.name),
-        _ if is_essential => "DNS and what signing in needs are always open".to_owned(),
-        _ if ruled.is_empty() => "no connection applies the rules".to_owned(),
+        (Some(rule), _) if passes => format!("the rule {:?} allows it", rule.name),
+        _ if passes => "DNS and what signing in needs are always open".to_owned(),
         (_, Some(Restriction::Barred)) => format!("{user} is disabled, expired or removed"),
-        _ if rules.is_empty() => format!("no rule of {user} covers it"),
+        _ if covering.is_empty() => format!("no rule of {user} covers it"),
+        _ if !has_current => format!("the rules of {user} that cover it have expired"),
         (_, Some(Restriction::VolumeUsedUp)) => format!("the monthly volume of {user} is used up"),
         _ => format!("the sign-in of {user} has lapsed"),
     };
@@ -135,8 +219,8 @@ fn explain(state: &State, user: &str, to: Destination, now: UnixMillis) -> Expla
         Some(Restriction::VolumeUsedUp) => admin::Restriction::VolumeUsedUp,
     };
     ExplainAccessResponse {
-        allowed: !is_outside && (holding.is_some() || is_essential),
-        rules,
+        allowed: is_carried && passes,
+        rules: covering.iter().map(|rule| rule.name.clone()).collect(),
         reason,
         restriction: restriction.into(),
         remarks,
@@ -184,6 +268,7 @@ mod tests {
             address: address.into(),
             protocol: protocol.into(),
             port,
+            ..ExplainAccessRequest::default()
         };
         let to = Destination::of(&request).ok()?;
         Some((to.protocol, to.port))

@@ -121,7 +121,8 @@ pub(crate) fn get(node: &RunningMember, name: &str) -> Result<Person, AdminError
 fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
     let (groups, now, none) = (&state.user(name)?.groups, clock.now(), Account::default());
     let account = state.account(name).unwrap_or(&none);
-    let standing = state.standing(name, groups, now);
+    let principal = &state.principal_of_user(name);
+    let standing = state.standing(principal, groups, now);
     let restriction = match standing.restriction {
         None => admin::Restriction::Unspecified,
         Some(Restriction::Barred) => admin::Restriction::Barred,
@@ -140,7 +141,8 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
     });
     let records = state.tunnels_of_person(name).into_iter();
     let tunnels = records.filter_map(|record| tunnel(record, clock));
-    let rules = state.policy().access.rules_for(name, groups);
+    let rules = state.policy().access.rules_for(principal, groups);
+    let rules = rules.filter(|rule| rule.expires.is_none_or(|at| state.calendar_time(now) < at));
     let destinations = rules.flat_map(|rule| &rule.to).take(MAX_SHOWN_OF_PERSON);
     let destinations: BTreeSet<String> = destinations.map(ToString::to_string).collect();
     let invitation = account.invitation.as_ref().filter(|open| open.until > now);
@@ -156,7 +158,7 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         restriction: restriction.into(),
         devices: devices.collect(),
         tunnels: tunnels.take(MAX_SHOWN_OF_PERSON).collect(),
-        volume_used: state.volume_used(standing.quota, name, now),
+        volume_used: state.volume_used(standing.quota, principal, now),
         monthly_volume: standing.quota.and_then(|quota| quota.monthly_volume),
         rate: standing.quota.and_then(|quota| quota.rate),
         destinations: destinations.into_iter().collect(),

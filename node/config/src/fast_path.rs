@@ -23,12 +23,6 @@ pub fn inner_obstacle(policy: &Policy) -> Option<String> {
             "the tunnel interface {name:?} needs the kernel's routing"
         ));
     }
-    if let Some(connection) = policy.connections.iter().find(|c| c.access_rules) {
-        let name = &connection.name;
-        return Some(format!(
-            "connection {name:?} has access_rules, which need the firewall"
-        ));
-    }
     if let Some(pool) = policy.pools.iter().find(|p| p.masquerade || p.isolated) {
         let name = &pool.name;
         return Some(format!(

@@ -27,6 +27,7 @@
 
 mod advice;
 pub mod changes;
+pub mod dates;
 mod document;
 pub mod edit;
 mod empty_lists;

@@ -13,6 +13,7 @@ pub mod service;
 pub mod admission;
 pub mod redirect;
 pub mod responder;
+pub mod rights;
 pub mod routing;
 mod worker;
 

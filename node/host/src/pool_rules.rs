@@ -8,6 +8,7 @@ use crate::{
     refused,
 };
 use evergate_model::prefix::PrefixMap;
+use evergate_model::rights::DHCP_SERVER_PORT;
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -21,9 +22,6 @@ const ISOLATED: [&str; 2] = ["isolated4", "isolated6"];
 const KEYS: [NftKeyType; 2] = [NftKeyType::V4, NftKeyType::V6];
 
 const UDP: u8 = 17;
-
-/// The port of DHCP servers (RFC 2131 §4.1).
-pub const DHCP_SERVER_PORT: u16 = 67;
 
 /// The packet treatment that the pools require.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

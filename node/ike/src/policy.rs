@@ -12,6 +12,7 @@ mod interfaces;
 mod nat;
 mod pools;
 mod portal;
+mod principal;
 mod radius;
 mod redirect;
 mod revocations;
@@ -30,6 +31,7 @@ pub use interfaces::*;
 pub use nat::*;
 pub use pools::*;
 pub use portal::*;
+pub use principal::*;
 pub use radius::*;
 pub use redirect::*;
 pub use rounds::*;
@@ -132,6 +134,12 @@ pub struct ForwardedPorts {
 }
 
 impl Policy {
+    /// Whether the policy names an `updown` program or a route hook.
+    pub fn has_hooks(&self) -> bool {
+        let mut children = self.connections.iter().flat_map(|c| &c.children);
+        self.gateways.iter().any(|g| g.hook.is_some()) || children.any(|c| c.updown.is_some())
+    }
+
     /// The IDs of all virtual gateways.
     pub fn gateway_ids(&self) -> Vec<GatewayId> {
         if self.gateways.is_empty() {
@@ -303,6 +311,10 @@ pub struct Connection {
     /// Whether peers get routes to all local selectors, and not only to what their rules name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub route_all: bool,
+    /// Whether the names in the peers' certificates or keys are those of the cluster's own users,
+    /// for access rules and quotas; see [`Connection::source`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub local_users: bool,
     /// The redirect policy for new peers (RFC 5685).
     pub redirect: RedirectPolicy,
     /// Whether a peer that is redirected based on its identity is redirected in IKE_AUTH, or served

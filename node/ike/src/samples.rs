@@ -57,6 +57,7 @@ pub fn connection() -> Connection {
         max_devices: 0,
         access_rules: false,
         route_all: false,
+        local_users: false,
         fragmentation: Fragmentation::Yes,
         fragment_size: FRAGMENT_SIZE,
         session_resumption: false,

@@ -20,8 +20,7 @@ use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FenceOrder, FencerError};
 use evergate_gateway::{clock::calendar, log::ReplicatedLog, service::ServiceParts};
 use evergate_host::{
-    Addresses, AddressesConfig, DeadMan, ProtectionConfig, Switch, access::AccessTable,
-    host_addresses,
+    Addresses, AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses,
 };
 use evergate_ike::policy::Policy;
 use evergate_interconnect::{FenceProof, TlsCredentials};
@@ -174,9 +173,8 @@ impl Machine for LinuxMachine<'_> {
         })
     }
 
-    fn access_table(&self) -> Option<AccessTable> {
-        let plane = &self.config.dataplane;
-        Some(AccessTable::new(&plane.tun, plane.kind == PlaneKind::Xfrm))
+    fn carries_packets(&self) -> bool {
+        true
     }
 
     fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {

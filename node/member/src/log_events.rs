@@ -22,8 +22,8 @@ evergate_catalog::events! {
     /// At shutdown, some tasks did not end in time. No state that a peer relies on is lost.
     /// Remedy: If this happens at every shutdown, report a bug.
     WARN StopIncomplete = "stop-incomplete",
-    /// The kernel refuses the firewall for access rules. The member has removed the Child SAs of
-    /// connections with `access_rules` from its data plane, and installs no others.
+    /// The kernel's data plane cannot have its firewall for access rules. The member has removed
+    /// the Child SAs of connections with `access_rules` from the kernel, and installs no others.
     /// Remedy: Use a kernel with nf_tables and its `limit` module. Once the kernel takes the
     /// firewall, the member ends those SAs, so that their clients connect again.
     ERROR AccessUnenforced = "access-unenforced",

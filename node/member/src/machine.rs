@@ -8,7 +8,7 @@ use crate::{
 use evergate_cluster::{Replica, raft::InterconnectSource};
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
 use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
-use evergate_host::{HostError, Switch, access::AccessTable};
+use evergate_host::{HostError, Switch};
 use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_interconnect::{FenceProof, TlsCredentials};
 use evergate_model::GatewayId;
@@ -79,9 +79,9 @@ pub trait Machine: Send + Sync {
         Ok(None)
     }
 
-    /// Returns the firewall for access rules, on a machine that carries packets.
-    fn access_table(&self) -> Option<AccessTable> {
-        None
+    /// Whether the data plane carries real packets, to which access rules and filters apply.
+    fn carries_packets(&self) -> bool {
+        false
     }
 
     /// Starts to replicate the state of gateways outside the log, on a machine that has threads.

@@ -1,9 +1,6 @@
 //! This process's implementations of the traits that gateway services use.
 
-use crate::{
-    access::Coverage, health::Health, marked, pools::DhcpRelay, relay::Relays,
-    streamed::RecentEdges,
-};
+use crate::{health::Health, marked, pools::DhcpRelay, relay::Relays, streamed::RecentEdges};
 use evergate_cluster::{ProposeError, Replica, raft::Cluster};
 use evergate_gateway::{
     dhcp::query::{DhcpError, DhcpGrant, DhcpQuery},
@@ -56,8 +53,6 @@ pub(crate) struct MemberProcess {
     pub(crate) relays: Arc<Relays>,
     /// The number of IKE SA changes that the firewall rules for pools reflect.
     pub(crate) ruled: watch::Receiver<u64>,
-    /// How far the firewall for access rules has followed the state.
-    pub(crate) coverage: watch::Sender<Coverage>,
     /// The index of the last applied entry.
     pub(crate) applied: watch::Receiver<u64>,
     /// False while nothing can be committed.
@@ -76,15 +71,6 @@ impl Process for MemberProcess {
     fn rules_cover(&self, changes: u64) -> BoxFuture<'static, ()> {
         let mut ruled = self.ruled.clone();
         async move { drop(ruled.wait_for(|ruled| *ruled >= changes).await) }.boxed()
-    }
-
-    fn access_covers(&self, changes: u64) -> BoxFuture<'static, ()> {
-        let mut coverage = self.coverage.subscribe();
-        async move { drop(coverage.wait_for(|so_far| so_far.changes >= changes).await) }.boxed()
-    }
-
-    fn enforces_access(&self) -> bool {
-        !self.coverage.borrow().has_failed
     }
 
     fn applied(&self) -> watch::Receiver<u64> {

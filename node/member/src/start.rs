@@ -4,7 +4,7 @@
 //! nothing is received before the SAs that peers may address are installed.
 
 use crate::{
-    access::{Coverage, Enforcer},
+    access::Enforcement,
     balance::{self, ClusterDestinations},
     capabilities,
     cluster::{self, Coordinator, Realtime},
@@ -180,9 +180,7 @@ pub async fn start_on(
     let parts = &context.gateways.parts;
     (parts.plane).restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
     (parts.plane).guard(&GuardSettings::of(config).rules(parts, &[]));
-    let coverage = own.process.coverage.clone();
-    let enforce = |table| Enforcer::start(table, member.name.clone(), &context, coverage);
-    let enforcement = machine.access_table().map(enforce);
+    let enforcement = (machine.carries_packets()).then(|| Enforcement::start(&context));
     let settings = config.cluster.as_ref();
     let streams = machine.streams(&context.replica, parts, own.process.edges.clone());
     let over = cluster::serve(
@@ -254,7 +252,6 @@ impl MemberParts {
                 cluster: coordinator.cluster.clone(),
                 relays: Arc::clone(&relays),
                 ruled: coordinator.ruled.subscribe(),
-                coverage: watch::Sender::new(Coverage::UNNEEDED),
                 applied: replica.applied(),
                 can_commit: coordinator.can_commit(),
                 edges,
@@ -283,6 +280,7 @@ impl MemberParts {
             destinations: Arc::clone(&self.destinations) as _,
             plane,
             protection: Arc::new(PrefixTracker::default()),
+            rights: Arc::default(),
             policy: Arc::new(ArcSwap::new(policy)),
             local,
             events: Arc::new(EventBus::new(&admission)),

@@ -9,6 +9,7 @@ mod lane;
 mod names;
 mod packets;
 pub mod prefix;
+pub mod rights;
 mod secret;
 pub mod selector;
 mod short_list;

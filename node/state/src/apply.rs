@@ -54,13 +54,17 @@ impl State {
         self.body.logins.expire(self.body.clock, entry.at);
         self.body.clock = self.body.clock.max(entry.at);
         self.body.leases.expire(self.body.clock);
-        self.expire_users();
+        self.watching_access(None, Self::expire_users);
         entry
             .commands
             .iter()
             .map(|command| {
                 let before = cfg!(debug_assertions).then(|| self.table_sizes());
-                let result = self.execute_in_term(command, term);
+                let user = match command {
+                    Command::SetUser { name, .. } | Command::OrderPeople(name, _) => Some(name),
+                    _ => None,
+                };
+                let result = self.watching_access(user, |s| s.execute_in_term(command, term));
                 debug_assert!(
                     result.is_ok() || before == Some(self.table_sizes()),
                     "a refused command has changed the state"

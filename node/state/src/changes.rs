@@ -1,42 +1,63 @@
-//! Journal of recently changed IKE SAs, so that observers need not scan them all.
+//! Journals of recently changed IKE SAs and users, so that observers need not scan them all.
 
 use crate::state::State;
 use evergate_model::SaId;
 use std::collections::VecDeque;
 
 evergate_catalog::limits! {
-    /// IKE SA changes tracked individually. One second's worth of a connection storm; a reader that
-    /// missed more rescans all IKE SAs.
+    /// IKE SA changes tracked individually, and changes of users likewise. One second's worth of a
+    /// connection storm; a reader that missed more rescans all IKE SAs.
     const KEPT: usize = 4096;
 }
 
 /// The latest changes. Not replicated: a member that started from a snapshot knows fewer.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct ChangeJournal {
+#[derive(Clone, Debug)]
+pub(crate) struct ChangeJournal<T> {
     /// Number of changes dropped from the journal.
     forgotten: u64,
-    latest: VecDeque<SaId>,
+    latest: VecDeque<T>,
 }
 
-impl PartialEq for ChangeJournal {
+impl<T> Default for ChangeJournal<T> {
+    fn default() -> Self {
+        Self::after(0)
+    }
+}
+
+impl<T> PartialEq for ChangeJournal<T> {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for ChangeJournal {}
+impl<T> Eq for ChangeJournal<T> {}
 
-impl ChangeJournal {
-    pub(crate) fn note(&mut self, sa: SaId) {
+impl<T> ChangeJournal<T> {
+    fn after(forgotten: u64) -> Self {
+        let latest = VecDeque::new();
+        Self { forgotten, latest }
+    }
+
+    pub(crate) fn note(&mut self, change: T) {
         if self.latest.len() >= KEPT {
             self.latest.pop_front();
             self.forgotten += 1;
         }
-        self.latest.push_back(sa);
+        self.latest.push_back(change);
+    }
+
+    /// Makes every observer rescan.
+    pub(crate) fn note_all(&mut self) {
+        *self = Self::after(self.end() + 1);
     }
 
     fn end(&self) -> u64 {
         self.forgotten + self.latest.len() as u64
+    }
+
+    fn since(&self, cursor: u64) -> Option<impl Iterator<Item = &T>> {
+        let known = usize::try_from(cursor.checked_sub(self.forgotten)?).ok()?;
+        (known <= self.latest.len()).then(|| self.latest.range(known..))
     }
 }
 
@@ -49,17 +70,42 @@ impl State {
     /// The IKE SAs changed, created or removed since this cursor, possibly with duplicates. `None`
     /// if unknown, in which case any may have changed.
     pub fn changed_since(&self, changes: u64) -> Option<impl Iterator<Item = SaId> + '_> {
-        let known = changes.checked_sub(self.changes.forgotten)?;
-        let known = usize::try_from(known).ok()?;
-        (known <= self.changes.latest.len()).then(|| self.changes.latest.range(known..).copied())
+        Some(self.changes.since(changes)?.copied())
+    }
+
+    /// A cursor that moves whenever [`Self::access_of`] may have changed for an unchanged record at
+    /// an unchanged time.
+    pub fn access_changes(&self) -> u64 {
+        self.access_changes.end()
+    }
+
+    /// The users whose access may have changed since this cursor; `None` if that of any may have.
+    pub fn access_changed_since(&self, changes: u64) -> Option<impl Iterator<Item = &String>> {
+        self.access_changes.since(changes)
+    }
+
+    /// Makes a change, and notes if it has altered anybody's access. It can alter only that of
+    /// `user`, if there is one.
+    pub(crate) fn watching_access<T>(
+        &mut self,
+        user: Option<&String>,
+        change: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let version = |state: &Self| (state.users_version(), state.body.people.changes);
+        let before = version(self);
+        let outcome = change(self);
+        match user {
+            _ if version(self) == before => {}
+            Some(user) => self.access_changes.note(user.clone()),
+            None => self.access_changes.note_all(),
+        }
+        outcome
     }
 
     /// Marks this state as replacing another, forcing that state's observers to rescan.
     pub fn replace(&mut self, before: &Self) {
-        self.changes = ChangeJournal {
-            forgotten: before.changes() + 1,
-            latest: VecDeque::new(),
-        };
+        self.changes = ChangeJournal::after(before.changes() + 1);
+        self.access_changes = ChangeJournal::after(before.access_changes() + 1);
     }
 }
 

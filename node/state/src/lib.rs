@@ -89,11 +89,10 @@ pub use logins::{LoginAttempt, LoginScope};
 pub use member_addresses::MemberPorts;
 pub use moves::{LastMove, MovedSa, SaMove};
 pub use people::{
-    Account, Credential, DeviceLink, EnrolledDevice, Invitation, PeerAccess, PeopleOrder,
-    PortalSession, ProviderGrant, Proving, Restriction, SignIn, SignInRefusal, Standing, Subject,
-    TokenDigest,
+    Account, Applicant, Credential, DeviceLink, EnrolledDevice, Invitation, PeerAccess,
+    PeopleOrder, PortalSession, ProviderGrant, Proving, Restriction, RuleCompiler, SignIn,
+    SignInRefusal, Standing, Subject, TokenDigest,
 };
-pub use people::{Applicant, Openings};
 pub use reservation::Reservation;
 pub use revisions::{PolicyTrial, Revision};
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};

@@ -102,7 +102,9 @@ pub struct State {
     /// SA indexes. Derived from the records.
     pub(crate) index: SaIndex,
     /// Recently changed records.
-    pub(crate) changes: ChangeJournal,
+    pub(crate) changes: ChangeJournal<SaId>,
+    /// The users whose access has changed recently.
+    pub(crate) access_changes: ChangeJournal<String>,
 }
 
 /// The part of the state stored in snapshots.

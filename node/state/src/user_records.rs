@@ -11,7 +11,7 @@ use crate::{
     state::State,
 };
 use evergate_ike::{
-    policy::{Bucket, Quota, User, local_user, names_in},
+    policy::{Bucket, Principal, Quota, User, local_user, names_in},
     record::{AnyPhase, Record},
 };
 use evergate_model::{GatewayId, UnixMillis};
@@ -131,13 +131,18 @@ impl State {
 
     /// The bytes that count against this quota for a user in the month of `now`; without a quota,
     /// the user's own.
-    pub fn volume_used(&self, quota: Option<&Quota>, user: &str, now: UnixMillis) -> u64 {
-        let own = || Bucket::User(user.to_owned());
+    pub fn volume_used(&self, quota: Option<&Quota>, user: &Principal, now: UnixMillis) -> u64 {
+        let own = || Bucket::User(user.counted_as());
         self.volume_of(&quota.map_or_else(own, |quota| quota.bucket(user)), now)
     }
 
     /// The start of the next month, if this quota's volume is used up for a user.
-    pub fn volume_renews(&self, quota: &Quota, user: &str, now: UnixMillis) -> Option<UnixMillis> {
+    pub fn volume_renews(
+        &self,
+        quota: &Quota,
+        user: &Principal,
+        now: UnixMillis,
+    ) -> Option<UnixMillis> {
         let is_used_up = quota.monthly_volume? <= self.volume_used(Some(quota), user, now);
         let end = is_used_up.then(|| end_of_month(self.calendar_time(now)))?;
         Some(self.records().on_cluster_clock(end))

@@ -3,14 +3,13 @@
 use super::ctl;
 use super::reach::{AT_ONCE, DATABASE, Reach, TO_WIKI, WIKI};
 use crate::kernel_plane::in_kernel;
-use anyhow::ensure;
+use evergate_cluster_tests::Result;
 use evergate_cluster_tests::duo::{C1, Duo};
 use evergate_cluster_tests::eap::{Eap, USER};
 use evergate_cluster_tests::inner::Download;
 use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
-use evergate_cluster_tests::{Result, secs, until};
 
 #[drill(guest)]
 fn rules_and_rates_hold_in_the_kernel() -> Result<()> {
@@ -33,24 +32,4 @@ fn rules_and_rates_hold_in_the_kernel() -> Result<()> {
     reach.opens(DATABASE, AT_ONCE)?;
     reach.only(&[DATABASE], &[WIKI])?;
     duo.finish().map(drop)
-}
-
-#[drill(guest)]
-fn a_firewall_reload_leaves_the_rules_of_the_user_space_plane() -> Result<()> {
-    let pki = Pki::new("root", Key::P256)?;
-    let mut duo = Duo::start(&Eap::password().setup(&pki)?)?;
-    ctl(
-        &duo.member,
-        &format!("set connection {C1} access_rules=true"),
-    )?;
-    let shown = "nft -a list ruleset | grep '^table inet evergate-access'";
-    let table = || duo.lab.exec("gw", &["sh", "-c", shown]);
-    until(secs(30), "there is a table", || table().map(|_| true))?;
-    // A table that was restored would have another handle.
-    let before = table()?;
-    duo.lab.exec("gw", &["nft", "flush", "ruleset"])?;
-    ensure!(table()? == before, "the table was removed");
-    // No packet was sent, so there is no capture to check.
-    duo.lab.passed();
-    Ok(())
 }

@@ -59,7 +59,9 @@ fn printed(beginning: &str) -> Result<&'static str> {
 fn a_group_of_the_directory_gives_access(duo: &mut Duo) -> Result<()> {
     let header = format!("[connections.{C1}]\n");
     let host = PROTECTED[0];
-    let rule = format!("[access.office]\ngroups = ['staff']\nto = ['{host}']\n");
+    let rule = format!(
+        "[access.office]\ngroups = ['staff']\nsources = ['radius:corp']\nto = ['{host}']\n"
+    );
     duo.member
         .reconfigure(&header, &format!("{rule}{header}access_rules = true\n"))?;
     let file = duo.member.dir().join("evergate.toml");

@@ -2,8 +2,13 @@
 
 use super::{Concern, connections::contains_id};
 use crate::{Severity, https_origin, tables::portal::unusable_connection};
-use evergate_ike::policy::{AccessRule, ConnectMode, Connection, OidcProvider, Policy, Portal};
-use evergate_model::selector::{SelectorTemplate, TrafficSelector};
+use evergate_ike::policy::{
+    AccessRule, ConnectMode, Connection, OidcProvider, Policy, Portal, Source,
+};
+use evergate_model::{
+    UnixMillis,
+    selector::{SelectorTemplate, TrafficSelector},
+};
 
 /// The hosts of issuers at which anybody can get an account.
 const PUBLIC_ISSUERS: [&str; 7] = [
@@ -24,7 +29,7 @@ const PUBLIC_TENANTS: [&str; 4] = [
     "9188040d-6c67-4c5b-b112-36a304b66dad",
 ];
 
-pub(super) fn review(policy: &Policy) -> Vec<Concern> {
+pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     let access = &policy.access;
     let ruled = Vec::from_iter(policy.connections.iter().filter(|c| c.access_rules));
     let mut all = Vec::new();
@@ -97,7 +102,71 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
                     domains that could start a tunnel";
         all.push(Concern::new(Severity::Warning, "portal", "", text.into()));
     }
+    all.extend(sources(policy, &ruled));
+    all.extend(expired(policy, now));
     all.extend(fault.map(|text| Concern::new(Severity::Error, "portal", "", text)));
+    all
+}
+
+/// Rules that have expired.
+fn expired(policy: &Policy, now: UnixMillis) -> impl Iterator<Item = Concern> {
+    let rules = policy.access.rules.iter();
+    let expired = rules.filter(move |rule| rule.expires.is_some_and(|at| at <= now));
+    expired.map(|AccessRule { name, .. }| {
+        let text = format!("rule {name:?} has expired, and allows nothing");
+        Concern::new(Severity::Warning, "rule", name, text)
+    })
+}
+
+/// Sources that do not exist, that no rule names, or that consist of several CAs.
+fn sources(policy: &Policy, ruled: &[&Connection]) -> Vec<Concern> {
+    let (access, mut all) = (&policy.access, Vec::new());
+    let mut warn = |kind, name: &str, text| {
+        all.push(Concern::new(Severity::Warning, kind, name, text));
+    };
+    let in_use = Vec::from_iter(ruled.iter().map(|connection| connection.source()));
+    let exists = |source: &Source| match source {
+        Source::Provider(name) => access.provider(name).is_some(),
+        source => in_use.contains(source),
+    };
+    for (kind, name, audience) in access.audiences().filter(|_| !ruled.is_empty()) {
+        if let Some(source) = audience.sources.iter().find(|source| !exists(source)) {
+            let text = format!(
+                "{kind} {name:?} names the source {source}, which no connection with access_rules \
+                 has"
+            );
+            warn(kind, name, text);
+        }
+    }
+    let specific = || {
+        access
+            .audiences()
+            .filter(|(.., a)| !a.everybody || !a.sources.is_empty())
+    };
+    for (connection, source) in ruled.iter().zip(&in_use) {
+        let name = &connection.name;
+        let is_named = specific().any(|(.., audience)| audience.trusts(source));
+        if !source.has_entries() && !is_named && specific().next().is_some() {
+            let or = match source {
+                Source::Connection(_) => ", or set local_users if they are the cluster's own users",
+                _ => "",
+            };
+            let text = format!(
+                "the peers of connection {name:?} get only the rules and quotas for everybody: add \
+                 \"{source}\" to the sources of others{or}"
+            );
+            warn("connection", name, text);
+        }
+        let last = connection.remote_auths().last();
+        let count = last.map_or(0, |auth| auth.anchors(policy).len());
+        if count > 1 && is_named {
+            let text = format!(
+                "connection {name:?} trusts {count} CAs, and each can issue a certificate for any \
+                 name that a rule has: give each organisation a connection with its own cacerts"
+            );
+            warn("connection", name, text);
+        }
+    }
     all
 }
 
@@ -134,7 +203,7 @@ pub fn confinements(before: &Policy, after: &Policy) -> Vec<String> {
 
 /// The first destination of a rule that none of these connections carries.
 fn uncarried<'a>(rule: &'a AccessRule, ruled: &[&Connection]) -> Option<&'a TrafficSelector> {
-    rule.to.iter().find(|to| {
+    rule.to.iter().chain(&rule.from).find(|to| {
         let children = ruled.iter().flat_map(|connection| &connection.children);
         // A child without remote selectors bypasses the tunnels.
         let tunnels = children.filter(|child| !child.remote_ts.is_empty());

@@ -49,7 +49,7 @@ pub fn policy(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     all.extend(identities::review(policy));
     all.extend(masquerading::review(policy));
     all.extend(radius::review(policy));
-    all.extend(access::review(policy));
+    all.extend(access::review(policy, now));
     all.extend(certificates::review(policy, now));
     all
 }

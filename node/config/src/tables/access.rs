@@ -3,23 +3,33 @@
 
 use super::child::iptfs::Bandwidth;
 use crate::{
+    dates::{moment, parse_moment},
     exporter::Exporter,
-    schema::{Named, Shape, Textual, items, table, unplaced},
+    schema::{Named, Shape, Textual, items, table},
     validator::Validator,
-    values::texts::{Label, UserName, strings, typed},
+    values::{
+        OuterNets,
+        texts::{Label, UserName, strings, typed},
+    },
 };
 use evergate_ike::policy::{
-    AccessRule, Audience, ChildConfig, ChildMode, Connection, Quota, StartAction,
+    AccessRule, Audience, ChildConfig, ChildMode, Connection, Quota, Source, StartAction,
 };
-use evergate_model::selector::{ICMP, SelectorTemplate, TrafficSelector};
+use evergate_model::{
+    UnixMillis,
+    selector::{ICMP, SelectorTemplate, TrafficSelector},
+};
 use toml::Spanned;
 
 evergate_catalog::limits! {
-    /// Access rules in a policy, and quotas likewise. Each login searches them.
+    /// Access rules in a policy, and quotas likewise. Each change of the policy compiles them.
     const MAX_ACCESS_RULES: usize = 10_000;
 
-    /// Destinations of one access rule. Each becomes an entry in the firewall of every member.
+    /// Entries in `to` of one access rule, and in `from` likewise. Every member compiles them.
     const MAX_RULE_DESTINATIONS: usize = 1024;
+
+    /// Networks that one access rule excepts. Each can split every destination in two.
+    const MAX_RULE_EXCEPTIONS: usize = 64;
 
     /// Users that one access rule or quota names, and groups likewise. More users belong into a
     /// group.
@@ -37,10 +47,26 @@ table! {
         groups: Vec<Label>,
         /// The rule applies to every user.
         everybody: bool,
-        /// The addresses, protocols and ports that the users may reach, written as [traffic
-        /// selectors](#traffic-selectors): `"10.1.0.0/16"`, `"10.2.0.5[tcp/443]"`.
-        #[range(items(1..=MAX_RULE_DESTINATIONS))]
-        to: Spanned<Vec<TrafficSelector>>,
+        /// The [sources](../how-to/access-rules.md#whom-a-rule-means) that vouch for these users:
+        /// `"local"`, `"oidc:NAME"`, `"radius:NAME"` or `"connection:NAME"`. Without any, `users`
+        /// and `groups` are the cluster's own, and `everybody` is of every source.
+        #[range(items(0..=MAX_AUDIENCE))]
+        sources: Vec<Source>,
+        /// The addresses, protocols and ports to which the users may open connections, written as
+        /// [traffic selectors](#traffic-selectors): `"10.1.0.0/16"`, `"10.2.0.5[tcp/443]"`.
+        #[range(items(0..=MAX_RULE_DESTINATIONS))]
+        to: Vec<TrafficSelector>,
+        /// The addresses that may open connections to the users' devices, with the protocols and
+        /// the ports of the devices: `"10.5.0.0/24[tcp/3389]"`.
+        #[range(items(0..=MAX_RULE_DESTINATIONS))]
+        from: Vec<TrafficSelector>,
+        /// Networks that `to` and `from` do not include. Another rule may still allow them.
+        #[range(items(0..=MAX_RULE_EXCEPTIONS))]
+        except: Vec<OuterNets>,
+        /// The time from which the rule no longer holds: `"2031-03-31"` or
+        /// `"2031-03-31T18:00:00+01:00"`. Without a zone it is UTC.
+        #[absent("never")]
+        expires: Option<Moment>,
         /// The rule also holds while a user's sign-in has lapsed or the monthly volume is used up.
         before_sign_in: bool,
     }
@@ -57,6 +83,9 @@ table! {
         groups: Vec<Label>,
         /// The quota applies to every user.
         everybody: bool,
+        /// The sources that vouch for these users, as in [a rule](#accessname).
+        #[range(items(0..=MAX_AUDIENCE))]
+        sources: Vec<Source>,
         /// The rate of inner packets in each direction, such as `"20Mbit"`.
         #[absent("no limit")]
         rate: Option<Bandwidth>,
@@ -93,6 +122,40 @@ impl Textual for TrafficSelector {
 
     fn text(&self) -> String {
         self.to_string()
+    }
+}
+
+impl Textual for Source {
+    const SHAPE: Shape = Shape::Text(["source", "sources"]);
+    const EXPECTED: &'static str =
+        "a source such as \"local\", \"oidc:company\", \"radius:corp\" or \"connection:partners\"";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        text.parse()
+            .map_err(|_| format!("{text:?} is not a source"))
+    }
+
+    fn text(&self) -> String {
+        self.to_string()
+    }
+}
+
+/// A calendar time, to the second.
+#[derive(Clone, Debug)]
+pub(crate) struct Moment(UnixMillis);
+
+impl Textual for Moment {
+    const SHAPE: Shape = Shape::Text(["date or time", "dates or times"]);
+    const EXPECTED: &'static str =
+        "a date such as \"2031-03-31\", or a time such as \"2031-03-31T18:00:00Z\"";
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let at = parse_moment(text).map_err(|_| format!("{text:?} is not a date"))?;
+        Ok(Self(UnixMillis(at - at % 1000)))
+    }
+
+    fn text(&self) -> String {
+        moment(self.0.0)
     }
 }
 
@@ -137,7 +200,7 @@ impl Textual for Size {
     }
 }
 
-/// The reason why the firewall could not tell the peers of a child by their virtual addresses.
+/// The reason why the peers of a child are not clients with nothing but their virtual addresses.
 fn obstacle(child: &ChildConfig) -> Option<&'static str> {
     let is_fixed = |ts: &SelectorTemplate| matches!(ts, SelectorTemplate::Fixed(_));
     let obstacles = [
@@ -148,11 +211,6 @@ fn obstacle(child: &ChildConfig) -> Option<&'static str> {
         (
             child.remote_ts.iter().any(is_fixed),
             "has networks in remote_ts, expected \"dynamic\"",
-        ),
-        (child.interface.is_some(), "has an interface, expected none"),
-        (
-            !child.nat.is_empty(),
-            "translates addresses, expected no NAT",
         ),
         (
             child.start_action != StartAction::None,
@@ -169,10 +227,19 @@ impl Validator<'_> {
         self.at_most(&tables, MAX_ACCESS_RULES, "access");
         let rules = tables.0.into_iter().map(|(name, table)| {
             self.name(&name, "rule");
+            if table.to.is_empty() && table.from.is_empty() {
+                self.error(name.span(), "the rule allows nothing, expected to or from");
+            }
+            let people = (table.users, table.groups, table.everybody);
             AccessRule {
-                audience: self.audience(&name, table.users, table.groups, table.everybody),
+                audience: self.audience(&name, people, table.sources),
                 name: name.into_inner(),
-                to: table.to.into_inner(),
+                to: table.to,
+                from: table.from,
+                except: (table.except.into_iter())
+                    .flat_map(OuterNets::networks)
+                    .collect(),
+                expires: table.expires.map(|at| at.0),
                 before_sign_in: table.before_sign_in,
             }
         });
@@ -187,8 +254,9 @@ impl Validator<'_> {
                 let what = "the quota limits nothing, expected rate or monthly_volume";
                 self.error(name.span(), what);
             }
+            let people = (table.users, table.groups, table.everybody);
             Quota {
-                audience: self.audience(&name, table.users, table.groups, table.everybody),
+                audience: self.audience(&name, people, table.sources),
                 name: name.into_inner(),
                 rate: table.rate.map(|rate| u64::from(rate.0) * 1000),
                 monthly_volume: table.monthly_volume.map(|size| size.0),
@@ -201,9 +269,8 @@ impl Validator<'_> {
     fn audience(
         &mut self,
         name: &Spanned<String>,
-        users: Vec<UserName>,
-        groups: Vec<Label>,
-        everybody: bool,
+        (users, groups, everybody): (Vec<UserName>, Vec<Label>, bool),
+        sources: Vec<Source>,
     ) -> Audience {
         if users.is_empty() && groups.is_empty() && !everybody {
             let what = format!(
@@ -216,11 +283,16 @@ impl Validator<'_> {
             users: strings(users),
             groups: strings(groups),
             everybody,
+            sources,
         }
     }
 
     /// Refuses `access_rules` where the rules could not be enforced.
     pub(super) fn check_enforceable(&mut self, name: &Spanned<String>, connection: &Connection) {
+        if connection.local_users && connection.source() != Source::Local {
+            let what = "local_users is set, but RADIUS vouches for the users of this connection";
+            self.error(name.span(), what);
+        }
         if !connection.access_rules {
             if connection.route_all {
                 let what = "route_all has no effect, expected access_rules = true";
@@ -250,15 +322,23 @@ impl Exporter<'_> {
                     users,
                     groups,
                     everybody,
+                    sources,
                 },
             to,
+            from,
+            except,
+            expires,
             before_sign_in,
         } = rule.clone();
         AccessTable {
             users: typed(users, UserName),
             groups: typed(groups, Label),
             everybody,
-            to: unplaced(to),
+            sources,
+            to,
+            from,
+            except: except.into_iter().map(OuterNets::Net).collect(),
+            expires: expires.map(Moment),
             before_sign_in,
         }
     }
@@ -271,6 +351,7 @@ impl Exporter<'_> {
                     users,
                     groups,
                     everybody,
+                    sources,
                 },
             rate,
             monthly_volume,
@@ -280,6 +361,7 @@ impl Exporter<'_> {
             users: typed(users, UserName),
             groups: typed(groups, Label),
             everybody,
+            sources,
             rate: rate.map(|bits| Bandwidth(u32::try_from(bits / 1000).unwrap_or(u32::MAX))),
             monthly_volume: monthly_volume.map(Size),
             shared,

@@ -65,11 +65,16 @@ table! {
         pools: Vec<Spanned<String>>,
         /// Peers reach only what the [access rules](#accessname) allow them, within their
         /// [quotas](#quotasname). Only such a connection admits the devices of the portal. It needs
-        /// `pools`, and tunnels without fixed `remote_ts`, `interface`, NAT or `start_action`.
+        /// `pools`, and tunnels without fixed `remote_ts` or `start_action`.
         access_rules: bool,
         /// With `access_rules`, give peers routes to all of `local_ts`, and not only to the
         /// addresses in their rules.
         route_all: bool,
+        /// With `access_rules`, the names in the peers' certificates or keys are those of the
+        /// cluster's own users, and get their groups. Otherwise the connection is a
+        /// [source](../how-to/access-rules.md#whom-a-rule-means) of its own, unless it takes these
+        /// users' passwords.
+        local_users: bool,
         /// Rekey the IKE SA after this time. Zero: never.
         #[absent("`\"4h\"`; with `reauth_time` never")]
         rekey_time: Option<Duration>,
@@ -427,6 +432,7 @@ impl Validator<'_> {
             fragment_size: c.fragment_size,
             access_rules: c.access_rules,
             route_all: c.route_all,
+            local_users: c.local_users,
         };
         self.check_enforceable(name, &connection);
         connection
@@ -531,6 +537,7 @@ impl Exporter<'_> {
             max_devices,
             access_rules,
             route_all,
+            local_users,
             redirect,
             redirect_in_auth,
             follow_redirects,
@@ -587,6 +594,7 @@ impl Exporter<'_> {
             pools: pools.into_iter().map(unplaced).collect(),
             access_rules,
             route_all,
+            local_users,
             rekey_time: self.unless(rekey_time, &default_rekey_time(reauth_time)),
             reauth_time,
             over_time,

@@ -7,7 +7,10 @@ use crate::{
     validator::Validator,
     values::texts::{Domain, Host, Label, Origin, Ssid, strings, typed},
 };
-use evergate_ike::policy::{ConnectMode, Connection, EapMethod, Policy, Portal, ProfileSettings};
+use evergate_ike::policy::{
+    AccessPolicy, Admission, ConnectMode, Connection, EapMethod, OidcProvider, Policy, Portal,
+    ProfileSettings,
+};
 use std::{ops::Range, time::Duration};
 use toml::Spanned;
 
@@ -127,9 +130,31 @@ impl Validator<'_> {
             && let Some(portal) = &of_portal.access.portal
             && let Some(what) = unusable_connection(portal, &of_connections.connections)
         {
+            self.error(span.clone(), what);
+        }
+        let of = |table| has.contains(table).then_some(given).or(self.present);
+        let tables = [PolicyTable::Oidc, PolicyTable::Access];
+        if let [Some(of_providers), Some(of_rules)] = tables.map(of)
+            && tables.iter().any(|table| has.contains(*table))
+            && let Some(what) = ambiguous_rule(&of_providers.access, &of_rules.access)
+        {
             self.error(span, what);
         }
     }
+}
+
+/// Describes a rule by which either of two providers could give rights to the people of the other.
+fn ambiguous_rule(of_providers: &AccessPolicy, of_rules: &AccessPolicy) -> Option<String> {
+    let admits = |provider: &&OidcProvider| provider.admission != Admission::default();
+    let mut providers = of_providers.providers.iter().filter(admits);
+    let (one, other) = (&providers.next()?.name, &providers.next()?.name);
+    let mut rules = of_rules.rules.iter();
+    let rule = rules.find(|rule| !rule.audience.everybody && rule.audience.sources.is_empty())?;
+    Some(format!(
+        "rule {:?} does not say whether it means the users and groups of provider {one:?} or of \
+         {other:?}, expected sources",
+        rule.name
+    ))
 }
 
 impl Exporter<'_> {

@@ -62,12 +62,18 @@ fn what_cannot_work_is_refused() {
         ),
         (format!("{open}route_all = true"), "route_all has no effect"),
         (RULE.replace("true", "false"), "applies to nobody"),
-        (
-            "[access.r]\neverybody = true".to_owned(),
-            "missing key `to`",
-        ),
+        ("[access.r]\neverybody = true".to_owned(), "allows nothing"),
         (RULE.replace("10.1.0.5", "dynamic"), "names no address"),
         (RULE.replace("443", "opaque"), "has opaque ports"),
+        (format!("{RULE}sources = ['corp']"), "is not a source"),
+        (format!("{RULE}expires = '2031-02-30'"), "is not a date"),
+        (
+            format!(
+                "{PEOPLE}{PORTAL}{provider}{}",
+                provider.replace("corp", "b").replace("id.", "b.")
+            ) + &RULE.replace("everybody = true", "groups = ['admins']"),
+            "expected sources",
+        ),
         (quota.to_owned(), "limits nothing"),
         (
             format!("{quota}monthly_volume = '99999999T'"),
@@ -98,7 +104,7 @@ fn what_cannot_work_is_refused() {
         let is_said = problems.iter().any(|p| p.message.contains(expected));
         assert!(is_said, "{expected}: {problems:?}");
     }
-    assert!(inner_obstacle(&policy(PEOPLE)).is_some() && inner_obstacle(&policy(&open)).is_none());
+    assert_eq!(inner_obstacle(&policy(PEOPLE)), None);
 }
 
 #[test]

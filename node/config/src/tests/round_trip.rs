@@ -86,7 +86,7 @@ remote = { ipseckey = true, id = "gw.test" }
 "#;
 
 /// Texts of all kinds. A key with a new kind of text needs a sample here.
-const TEXTS: [&str; 32] = [
+const TEXTS: [&str; 34] = [
     "a.test",
     "*.test",
     "Bob@A.test",
@@ -119,6 +119,8 @@ const TEXTS: [&str; 32] = [
     "doq",
     "0x00ff",
     "two\nlines",
+    "local",
+    "2031-03-31",
 ];
 
 pub(super) static FILES: LazyLock<NamedFiles> = LazyLock::new(|| {

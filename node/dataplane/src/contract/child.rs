@@ -2,7 +2,8 @@
 
 use crate::{Cipher, Gate, InboundActivity};
 use evergate_model::{
-    HeaderPolicy, HwOffload, InterfaceId, Marks, Mode, PerCpu, TcpEnd, selector::TrafficSelector,
+    HeaderPolicy, HwOffload, InterfaceId, Marks, Mode, PerCpu, TcpEnd, rights::Rights,
+    selector::TrafficSelector,
 };
 use std::{
     fmt,
@@ -48,6 +49,9 @@ pub struct ChildSa {
     /// Whether the peer is a client with an address from us. No router is behind such a peer, so
     /// even its ICMP errors must come from an address within `remote_ts`.
     pub peer_is_client: bool,
+    /// The packets within the selectors that the SA may carry, from its installation to its last
+    /// packet; `None` for all. The peer must have single addresses in `remote_ts`.
+    pub rights: Option<Arc<Rights>>,
     /// Whether the SA starts sending immediately.
     pub outbound_active: bool,
     /// Creation time, in milliseconds since an origin common to all Child SAs. Among SAs with the

@@ -76,6 +76,11 @@ drop_reasons! {
     MalformedPayload = "malformed_payload",
     /// Inbound: not within the selectors of its SA.
     SelectorMismatch = "selector_mismatch",
+    /// In either direction: no [access rule](../how-to/access-rules.md) allows the packet. The
+    /// kernel's data plane counts this and the next reason only in its nftables table.
+    AccessDenied = "access_denied",
+    /// In either direction: beyond the rate of the user's quota.
+    OverRate = "over_rate",
     /// Inbound: bound for a member's cluster, API, metrics or health port, which [peers cannot
     /// reach](../how-to/data-planes.md#what-peers-cannot-reach).
     MemberPort = "member_port",

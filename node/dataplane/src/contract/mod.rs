@@ -29,7 +29,7 @@ use evergate_host::{
     interfaces::InterfaceSpec,
     protection::{ProtectedPrefix, Restored},
 };
-use evergate_model::{Endpoints, TcpEnd};
+use evergate_model::{Endpoints, TcpEnd, rights::Rights};
 use ipnet::IpNet;
 use std::{
     net::{IpAddr, SocketAddr},
@@ -88,6 +88,24 @@ pub trait DataPlane: Send + Sync {
     /// # Errors
     /// [`PlaneError::NoSuchChild`].
     fn move_child(&self, spi_in: u32, outer: OuterEndpoints) -> Result<(), PlaneError>;
+
+    /// Replaces the [rights](ChildSa::rights) of the Child SAs with these inbound SPIs, also of
+    /// those that are preinstalled or in grace. Unknown SPIs are ignored. A plane that cannot
+    /// enforce rights removes all Child SAs that have any; see [`DataPlane::check_rights`].
+    fn set_rights(&self, changes: &[(u32, Option<Arc<Rights>>)]) {
+        let _ = changes;
+    }
+
+    /// Keeps what enforces rights outside the process in place while it `is_needed`. Returns
+    /// whether it had to be restored, because another program had removed it.
+    ///
+    /// # Errors
+    /// [`PlaneError::Host`] while the kernel refuses, and once after a refusal that has cost Child
+    /// SAs. No Child SA with rights can be installed while the kernel refuses.
+    fn check_rights(&self, is_needed: bool) -> Result<bool, PlaneError> {
+        let _ = is_needed;
+        Ok(false)
+    }
 
     /// Stops sending at once, and receiving after `grace`.
     ///
@@ -315,9 +333,10 @@ pub trait DataPlane: Send + Sync {
         ))
     }
 
-    /// Stops and joins all threads. Prefixes set by [`DataPlane::protect`] stay blocked; to avoid
-    /// that, protect an empty set first. Later calls to any method fail or do nothing. Only this
-    /// call removes the plane's nftables filters; dropping the plane does not.
+    /// Stops and joins all threads. Prefixes set by [`DataPlane::protect`] stay blocked, by routes
+    /// and by the leak filter, unless [`DataPlane::unprotect_all`] was called. Later calls to any
+    /// method fail or do nothing. Only this call removes the plane's other nftables filters;
+    /// dropping the plane does not.
     fn shutdown(&self);
 }
 

@@ -9,12 +9,18 @@ use crate::{
         reserve::ReservationMeter, sender_lock::SenderLock, steering::Steering, wesp,
     },
 };
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use evergate_esp::{
-    InboundSa, Key, OutboundSa, ReplayWindow, Selectors, aggfrag, mtu, prefetch, prefetch_prefix,
-    transport::TransportAddresses, wesp::Carrier,
+    InboundSa, Key, OutboundSa, ReplayWindow, Selectors, aggfrag, mtu,
+    packet::{Fragment, InnerPacket},
+    prefetch, prefetch_prefix,
+    transport::TransportAddresses,
+    wesp::Carrier,
 };
-use evergate_model::{HeaderPolicy, Mode};
+use evergate_model::{
+    HeaderPolicy, Mode,
+    rights::{Payload, Rights, Way},
+};
 use std::{
     mem::offset_of,
     net::IpAddr,
@@ -58,6 +64,8 @@ pub(crate) struct UserspaceChild {
     /// The state of IP-TFS mode. Boxed likewise.
     pub(crate) iptfs: Option<Box<Iptfs>>,
     pub(crate) path: ArcSwap<PeerPath>,
+    /// See [`ChildSa::rights`].
+    pub(crate) rights: ArcSwapOption<Rights>,
     pub(crate) gate: Arc<Gate>,
     pub(crate) traffic: TrafficCounters,
     /// Unix milliseconds; 0 for never.
@@ -136,6 +144,7 @@ impl UserspaceChild {
             },
             transport: ends(sa).map(Box::new),
             per_cpu: None,
+            rights: ArcSwapOption::new(sa.rights.clone()),
             gate: Arc::clone(&sa.gate),
             traffic: TrafficCounters::default(),
             reserve: ReservationMeter::default(),
@@ -200,6 +209,44 @@ impl UserspaceChild {
             ThreadRole::In | ThreadRole::Tcp => self.inbound.warm(),
         }
         prefetch(&**self.path.load());
+        if let Some(rights) = &*self.rights.load() {
+            prefetch(&**rights);
+        }
+    }
+
+    /// Checks a packet against the SA's rights, and charges its bytes to the SA's rate. `now` is
+    /// the time since the machine started.
+    #[inline]
+    pub(crate) fn permit(
+        &self,
+        way: Way,
+        (packet, inner): (&[u8], &InnerPacket),
+        now: Duration,
+    ) -> Result<(), DropReason> {
+        let Some(rights) = &*self.rights.load() else {
+            return Ok(());
+        };
+        let other = match way {
+            Way::FromClient => inner.selectors.destination,
+            Way::ToClient => inner.selectors.source,
+        };
+        let payload = match inner.fragment {
+            Fragment::Later => Payload::Later(
+                other
+                    .is_ipv4()
+                    .then(|| usize::from(u16::from_be_bytes([packet[6], packet[7]]) & 0x1fff) * 8),
+            ),
+            _ => Payload::Start(&packet[inner.upper_offset..inner.total_len]),
+        };
+        if !rights.allow(way, other, inner.selectors.protocol, payload) {
+            return Err(DropReason::AccessDenied);
+        }
+        match &rights.policer {
+            Some(policer) if !policer.admits(way, inner.total_len, now) => {
+                Err(DropReason::OverRate)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The largest inner packet for this path MTU.

@@ -68,7 +68,7 @@ use evergate_host::{
     netlink::Netlink,
     protection::{ProtectedPrefix, Restored, RouteProtection},
 };
-use evergate_model::{Endpoints, Mark, Mode, TcpEnd, Transport};
+use evergate_model::{Endpoints, Mark, Mode, TcpEnd, Transport, rights::Rights};
 use evergate_sync::Mutex;
 use ipnet::IpNet;
 use std::{
@@ -328,6 +328,12 @@ impl DataPlane for Userspace {
 
     fn announce_spi(&self, spi_in: u32) {
         self.shared.early().announce_spi(spi_in, Instant::now());
+    }
+
+    fn set_rights(&self, changes: &[(u32, Option<Arc<Rights>>)]) {
+        for (spi_in, rights) in changes {
+            self.shared.tables.set_rights(*spi_in, rights.clone());
+        }
     }
 
     fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError> {

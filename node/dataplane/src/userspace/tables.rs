@@ -8,7 +8,7 @@ use crate::{
 };
 use arc_swap::ArcSwap;
 use evergate_esp::{Policies, PolicyId, Sad, Spd, SpdAction, SpdEntry, packet::PacketSelectors};
-use evergate_model::Lane;
+use evergate_model::{Lane, rights::Rights};
 use evergate_sync::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeSet, HashMap},
@@ -207,6 +207,13 @@ impl SaTables {
         let children = spis.iter().filter_map(|&spi| self.inbound(spi));
         let edges = children.map(|child| (child.spi_in, child.replay_edge()));
         edges.filter(|&(_, edge)| edge > 0).collect()
+    }
+
+    /// Replaces the rights of a Child SA in any state.
+    pub(crate) fn set_rights(&self, spi_in: u32, rights: Option<Arc<Rights>>) {
+        if let Some(child) = self.sad.get(spi_in) {
+            child.rights.store(rights);
+        }
     }
 
     pub(crate) fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError> {

@@ -13,6 +13,7 @@ use super::{
     offload::OffloadRequest,
     per_cpu,
     reqids::Reqids,
+    rights::RightsFilter,
     sequence::{ExtendAction, SequenceRange},
     spd::XfrmSpd,
     states::{StateId, StateParams, StateReport},
@@ -50,6 +51,7 @@ pub(super) struct Children {
     pub(super) cpus: u16,
     pub(super) gates: Gates,
     pub(super) spd: XfrmSpd,
+    pub(super) filter: RightsFilter,
     leftovers: Leftovers,
     /// Timers, as deadline and inbound SPI.
     due: BTreeSet<(Instant, u32)>,
@@ -70,6 +72,7 @@ impl Children {
         tag: Tag,
         nat_port: u16,
         leftovers: Leftovers,
+        filter: RightsFilter,
     ) -> Self {
         Self {
             cpus: per_cpu::cpus(&mut kernel),
@@ -82,6 +85,7 @@ impl Children {
             reqids: Reqids::default(),
             gates: Gates::default(),
             spd: XfrmSpd::default(),
+            filter,
             leftovers,
             due: BTreeSet::new(),
             low_reservations: BTreeSet::new(),
@@ -156,6 +160,7 @@ impl Children {
         let flows = ChildFlows::of(&sa)?;
         let numbers = SequenceRange::new(sa.reservation.clone(), sa.esn, now)
             .map_err(|_| PlaneError::Reservation(sa.reservation.clone()))?;
+        self.admit(&sa)?;
         let left = self.leftovers.edge(&sa);
         let edge = sa.replay_edge.unwrap_or(0).max(left.unwrap_or(0));
         let reqid = self.reqids.enter(&sa);
@@ -339,6 +344,7 @@ impl Children {
 
     fn forget(&mut self, spi_in: u32) {
         if let Some(child) = self.all.remove(&spi_in) {
+            self.filter.release(&child.sa);
             self.reqids.leave(&child.sa);
             self.leave_group(&child);
             self.gates.leave(&child.sa.gate);
@@ -598,6 +604,7 @@ impl Children {
                 self.kernel.remove_state(id)?;
             }
         }
+        self.filter.remove();
         self.all.clear();
         self.groups.clear();
         self.by_outbound.clear();

@@ -31,6 +31,7 @@ mod offload;
 mod per_cpu;
 mod policies;
 mod reqids;
+mod rights;
 mod rules;
 mod sequence;
 mod spd;
@@ -57,7 +58,7 @@ use evergate_host::{
     netlink::{DeviceCounters, Netlink},
     protection::{ProtectedPrefix, Restored, RouteProtection, TunnelDevice},
 };
-use evergate_model::{Endpoints, InterfaceId, Mark, TcpEnd};
+use evergate_model::{Endpoints, InterfaceId, Mark, TcpEnd, rights::Rights};
 use evergate_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use ipnet::IpNet;
 use kernel::XfrmSocket;
@@ -167,7 +168,7 @@ impl Xfrm {
         netlink.add_rules()?;
         let sockets = Sockets::open(config, EspHandler::Kernel, 1)?;
         let open = || XfrmSocket::open(tag).map_err(|e| refused("open an XFRM socket", e));
-        let children = begin(open()?, tag, config.nat_port)?;
+        let children = begin(open()?, tag, config)?;
         let cpus = children.cpus;
         interface::make(&protected.tun_name, tag.if_id)?;
         let device = netlink.bring_up(&protected.tun_name, config.tun_mtu)?;
@@ -232,13 +233,14 @@ impl Xfrm {
 }
 
 /// Removes an earlier process's leftovers, and sets the trap for packets without a Child SA.
-fn begin(mut kernel: XfrmSocket, tag: Tag, nat_port: u16) -> Result<Children, PlaneError> {
+fn begin(mut kernel: XfrmSocket, tag: Tag, config: &PlaneConfig) -> Result<Children, PlaneError> {
     let leftovers = Leftovers::clear(&mut kernel, tag);
     let leftovers = leftovers.map_err(|e| refused("remove old states and policies", e))?;
     if let Err(error) = thresholds::choose(&mut kernel) {
         log!(XfrmHashingFailed, %error, "cannot enable XFRM policy hashing: installing many peers will be slow");
     }
-    let mut children = Children::new(kernel, tag, nat_port, leftovers);
+    let filter = rights::RightsFilter::new(&config.protection.tun_name);
+    let mut children = Children::new(kernel, tag, config.nat_port, leftovers, filter);
     children.arm(acquire::number(boot_time()))?;
     Ok(children)
 }
@@ -277,6 +279,14 @@ impl DataPlane for Xfrm {
             Self::follow_hint(self.protection.lock().add_hint(&remote, source));
         }
         Ok(())
+    }
+
+    fn set_rights(&self, changes: &[(u32, Option<Arc<Rights>>)]) {
+        self.shared.children().set_rights(changes);
+    }
+
+    fn check_rights(&self, is_needed: bool) -> Result<bool, PlaneError> {
+        self.shared.children().check_rights(is_needed)
     }
 
     fn set_outbound(&self, spi_in: u32, active: bool) -> Result<(), PlaneError> {

@@ -276,6 +276,7 @@ impl Case {
             per_cpu: None,
             offload: HwOffload::No,
             peer_is_client: false,
+            rights: None,
             source_hint: Some(format!("10.{n}.0.1").parse().unwrap()),
             gate: Arc::default(),
             activity: Arc::default(),

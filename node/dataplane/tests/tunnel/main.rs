@@ -10,6 +10,7 @@ mod headers;
 mod iptfs;
 mod packets;
 mod policy;
+mod rights;
 mod sizes;
 mod streams;
 mod wesp;

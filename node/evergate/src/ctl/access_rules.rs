@@ -24,6 +24,12 @@ pub(super) enum AccessRulesCommand {
         /// The IP protocol's name or number; by default tcp with a port, and icmp without one.
         #[arg(long)]
         protocol: Option<String>,
+        /// The source that vouches for the name: local, oidc:NAME, radius:NAME or connection:NAME.
+        #[arg(long)]
+        source: Option<String>,
+        /// Asks whether the address may open a connection to this port of the user's device.
+        #[arg(long)]
+        inbound: bool,
     },
     /// Lists who has held virtual addresses, the latest first.
     History(HistoryArgs),
@@ -39,6 +45,8 @@ pub(super) async fn run(
             user,
             destination,
             protocol,
+            source,
+            inbound,
         } => {
             let (address, port) = match destination.parse::<SocketAddr>() {
                 Ok(at) => (at.ip().to_string(), Some(u32::from(at.port()))),
@@ -49,6 +57,8 @@ pub(super) async fn run(
                 address,
                 protocol: protocol.clone().unwrap_or_default(),
                 port,
+                source: source.clone().unwrap_or_default(),
+                inbound: *inbound,
             };
             let explained = explain(client, arguments, request).await;
             explained.map_err(|status| error_message(arguments, &status))

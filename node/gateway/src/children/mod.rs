@@ -57,7 +57,7 @@ impl ChildSettings {
         }
     }
 
-    /// Returns the Child SA for the data plane, without an [`Activation`] or a source hint.
+    /// Returns the Child SA for the data plane, without an [`Activation`], a source hint or rights.
     pub(crate) fn child_sa(
         self,
         child: &ChildRecord,
@@ -91,6 +91,7 @@ impl ChildSettings {
             per_cpu: child.per_cpu,
             offload: self.offload,
             peer_is_client: self.peer_is_client,
+            rights: None,
             gate: Arc::clone(gate),
             activity: Arc::clone(activity),
         }
@@ -132,13 +133,6 @@ pub(crate) fn install(
         return (service.parts.plane).set_outbound(child.spi_in, child.state == ChildState::Live);
     }
     let (policy, now) = (service.parts.policy.load(), service.parts.local.clock.now());
-    if !service.parts.process.enforces_access()
-        && (policy.connection(connection)).is_some_and(|c| c.access_rules)
-    {
-        return Err(PlaneError::Unsupported(
-            "the kernel refuses the firewall for access rules",
-        ));
-    }
     let (settings, activation) = service.parts.log.read(|state| {
         let is_client = state.sa(ike).is_none_or(|sa| !sa.peer_vips().is_empty());
         let settings = ChildSettings::of(
@@ -151,9 +145,13 @@ pub(crate) fn install(
         (settings, activation(state, service, child, now))
     });
     let sa = settings.child_sa(child, &service.gate, &service.replay.activity);
-    service.parts.plane.install(ChildSa {
-        source_hint: protect(service, child),
-        ..sa.with(activation)
+    let (parts, source_hint) = (&service.parts, protect(service, child));
+    parts.rights.with(parts, child.spi_in, |rights| {
+        parts.plane.install(ChildSa {
+            source_hint,
+            rights,
+            ..sa.with(activation)
+        })
     })?;
     accounting::watch(service, child.spi_in, None);
     Ok(())

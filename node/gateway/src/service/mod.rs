@@ -22,6 +22,7 @@ use crate::{
     log::ReplicatedLog,
     moves::Arrivals,
     redirect::destinations::Destinations,
+    rights::RightsTracker,
     service::{
         authenticator::Authenticator,
         local::LocalContext,
@@ -60,16 +61,6 @@ pub trait Process: Send + Sync {
     /// Resolves once the host's rules for pools cover the records as they were at this count of
     /// [changes](State::changes).
     fn rules_cover(&self, changes: u64) -> BoxFuture<'static, ()>;
-
-    /// Likewise for the firewall for access rules. It also resolves if the kernel refuses them.
-    fn access_covers(&self, _changes: u64) -> BoxFuture<'static, ()> {
-        Box::pin(async {})
-    }
-
-    /// False while the kernel refuses the firewall for access rules.
-    fn enforces_access(&self) -> bool {
-        true
-    }
 
     /// Changes whenever the log has applied an entry.
     fn applied(&self) -> watch::Receiver<u64>;
@@ -111,6 +102,8 @@ pub struct ServiceParts {
     pub plane: Arc<dyn DataPlane>,
     /// The protected prefixes.
     pub protection: Arc<PrefixTracker>,
+    /// The rights of Child SAs.
+    pub rights: Arc<RightsTracker>,
     /// The policy that is in force.
     pub policy: Arc<ArcSwap<Policy>>,
     /// Ports, addresses and time.

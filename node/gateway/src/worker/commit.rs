@@ -68,16 +68,6 @@ fn needs_rules(policy: &Policy, before: &Record, after: &Record) -> bool {
     after.peer_vips().iter().any(is_new) && policy.has_pool_rules()
 }
 
-/// Whether a change gives a peer an address that the firewall for access rules may not know yet.
-/// The peer's tunnel must wait, or its first packets would be dropped, or pass with the rights of
-/// the address's former holder.
-fn needs_access(policy: &Policy, before: &Record, after: &Record) -> bool {
-    let is_new = |a: &IpAddr| !before.peer_vips().contains(a);
-    let is_ruled = || (policy.connection(&after.connection)).is_some_and(|c| c.access_rules);
-    (after.peer_vips().iter().any(is_new) && policy.has_access_rules())
-        || (after.children().len() > before.children().len() && is_ruled())
-}
-
 /// Makes a new SA confirm its Child SA, unless the peer soon deletes the older Child SA for the
 /// same traffic. The older Child SA may be dead, and would get all packets until the peer sends on
 /// the new one.
@@ -130,15 +120,6 @@ impl Worker {
                 outcome
             };
             proposal = proposal.then(after_rules).boxed();
-        }
-        if (records.first()).is_some_and(|new| needs_access(&policy, slot.sa.record(), new)) {
-            let parts = Arc::clone(&self.service.parts);
-            let after_access = |outcome| async move {
-                let changes = parts.log.read(|state| state.changes());
-                parts.process.access_covers(changes).await;
-                outcome
-            };
-            proposal = proposal.then(after_access).boxed();
         }
         slot.trace.phase("commit");
         let before = (slot.sa.may_answer_beside(&records)).then(|| slot.sa.shared_record());

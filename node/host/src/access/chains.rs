@@ -1,28 +1,22 @@
-//! The rules of the table for access rules.
+//! The rules of the table for access rules. They do what [`Rights::allow`] does.
 //!
-//! A client has a few lists of destinations, and one map for each position gives their numbers. A
-//! packet passes if one of these lists has its other end, or if that end is a client whose own
-//! lists have this one. Policers come last, so denied packets use up no tokens.
+//! A client has a few lists, and one map for each position gives their numbers. A packet passes if
+//! one of these lists has its other end. Policers come last, so denied packets use up no tokens.
 //!
 //! The rules never change, and no map has jumps. The kernel would otherwise validate every client's
 //! chain at each login, while the dead-man switch waits for its own transaction.
+//!
+//! [`Rights::allow`]: evergate_model::rights::Rights::allow
 
 use crate::{
     leak_filter::ADDRESS_OFFSETS,
-    nftables::{Base, Expression as E, FAMILIES, NftFamily, Transaction, within},
-    pool_rules::{DHCP_SERVER_PORT, add_sets},
+    nftables::{Base, Expression as E, FAMILIES, NftFamily::Inet, Transaction, within},
 };
-use evergate_model::selector::{ICMP, ICMPV6};
+use evergate_model::rights::{DHCP_SERVER_PORT, ICMP_ERRORS, PORTS_LEN, TCP, TCP_HEADER_LEN, UDP};
 
-/// The names of sets, for IPv4 and IPv6: the pools that are closed by default, the clients that may
-/// exchange anything at all, those to whom no other client's rights apply, and the peers to which
-/// no access rules apply.
-pub(super) const POOLS: [&str; 2] = ["pools4", "pools6"];
+/// The names of sets, for IPv4 and IPv6: the addresses whose packets are checked, and the other
+/// ends of all lists, for later fragments.
 pub(super) const CLIENTS: [&str; 2] = ["clients4", "clients6"];
-pub(super) const CONFINED: [&str; 2] = ["confined4", "confined6"];
-pub(super) const EXEMPT: [&str; 2] = ["exempt4", "exempt6"];
-/// The destinations of all lists: with their ports, and without for later fragments.
-pub(super) const SERVICES: [&str; 2] = ["services4", "services6"];
 pub(super) const HOSTS: [&str; 2] = ["hosts4", "hosts6"];
 
 /// The number of lists that a client can have, which leaves room for 32 groups. Further ones are
@@ -31,28 +25,25 @@ pub(super) const POSITIONS: usize = 36;
 
 /// The directions: from the client, and to it. Arrays below are by direction and then by family.
 const WAYS: [&str; 2] = ["from", "to"];
-const ALLOW: [[&str; 2]; 2] = [["from4", "from6"], ["to4", "to6"]];
-/// The destinations with message types, which are not where ports are.
-pub(super) const TYPES: [[&str; 2]; 2] =
-    [["types_from4", "types_from6"], ["types_to4", "types_to6"]];
+/// Sets, and the chains of the same names that accept what the sets have.
+pub(super) const BY_DESTINATION: [[&str; 2]; 2] =
+    [["dport_from4", "dport_from6"], ["dport_to4", "dport_to6"]];
+pub(super) const BY_SOURCE: [[&str; 2]; 2] =
+    [["sport_from4", "sport_from6"], ["sport_to4", "sport_to6"]];
 pub(super) const RATES: [[&str; 2]; 2] = [["rate_from4", "rate_from6"], ["rate_to4", "rate_to6"]];
-const SCREENS: [&str; 2] = ["screen_from", "screen_to"];
+/// The chains for all packets of a client, for later fragments, and for packets that have a whole
+/// transport header.
+const CHECK: [[&str; 2]; 2] = [["from4", "from6"], ["to4", "to6"]];
+const LATER: [[&str; 2]; 2] = [["later_from4", "later_from6"], ["later_to4", "later_to6"]];
+const WHOLE: [[&str; 2]; 2] = [["whole_from4", "whole_from6"], ["whole_to4", "whole_to6"]];
 const POLICE: [&str; 2] = ["police_from", "police_to"];
-/// `prerouting` after destination NAT, and `postrouting` before source NAT.
-const HOOKS: [(u32, i32); 2] = [(0, -80), (4, 60)];
+/// `prerouting` before destination NAT, and `postrouting` after source NAT: the addresses are those
+/// that the client uses.
+const HOOKS: [(u32, i32); 2] = [(0, -140), (4, 140)];
 
-/// The chain that accepts ICMP errors to a client. A client is no router, and its own errors could
-/// be about the traffic of others, so they need a rule.
-const ERRORS: &str = "errors";
 /// The counters.
 const DENIED: &str = "denied";
 const OVER_RATE: &str = "over_rate";
-
-const TCP: u8 = 6;
-const UDP: u8 = 17;
-
-/// The types of ICMP errors (RFC 792, RFC 4443 §2.1).
-const ERROR_TYPES: [(u8, &[u8]); 2] = [(ICMP, &[3, 11, 12]), (ICMPV6, &[1, 2, 3, 4])];
 
 /// The offsets of the client's address and of the other end's.
 fn ends(way: usize, family: usize) -> (u32, u32) {
@@ -60,89 +51,125 @@ fn ends(way: usize, family: usize) -> (u32, u32) {
     [(source, destination), (destination, source)][way]
 }
 
-/// Adds all that does not depend on clients. Only packets on links of the type `link` are checked.
-pub(super) fn add_frame(all: &mut Transaction, table: &str, link: u16) {
-    let inet = NftFamily::Inet;
-    all.add_counter(inet, table, DENIED, 0);
-    all.add_counter(inet, table, OVER_RATE, 0);
-    add_sets(all, table, POOLS, &[]);
+/// Adds all that does not depend on clients.
+pub(super) fn add_frame(all: &mut Transaction, table: &str) {
+    all.add_counter(Inet, table, DENIED, 0);
+    all.add_counter(Inet, table, OVER_RATE, 0);
     for (i, (_, key)) in FAMILIES.into_iter().enumerate() {
-        for sets in [CLIENTS, CONFINED, EXEMPT] {
-            all.add_set(inet, table, sets[i], key, false);
-        }
+        all.add_set(Inet, table, CLIENTS[i], key, false);
+        all.add_list_set(table, HOSTS[i], key, false);
         for position in 0..POSITIONS {
             all.add_list_map(table, &lists_at(position, i), key);
         }
-        all.add_list_set(table, SERVICES[i], key, true);
-        all.add_list_set(table, HOSTS[i], key, false);
         for way in 0..2 {
-            all.add_list_set(table, TYPES[way][i], key, true);
             all.add_policer_map(table, RATES[way][i], key);
-            add_allow(all, table, way, i);
+            for (set, port) in [(BY_DESTINATION[way][i], 2), (BY_SOURCE[way][i], 0)] {
+                all.add_list_set(table, set, key, true);
+                add_lookups(all, (table, set), (way, i), Some(port), set);
+            }
+            add_lookups(all, (table, LATER[way][i]), (way, i), None, HOSTS[i]);
+            add_chain(all, (table, WHOLE[way][i]), i, whole(way, i));
+            add_chain(all, (table, CHECK[way][i]), i, check(way, i));
         }
     }
-    for chain in [ERRORS].into_iter().chain(SCREENS) {
-        all.add_regular_chain(inet, table, chain);
-    }
-    for (i, (protocol, types)) in ERROR_TYPES.into_iter().enumerate() {
-        let (family, icmp) = (E::NfProto(FAMILIES[i].0), E::L4Proto(protocol));
-        for kind in types {
-            let rule = [family, icmp, E::Byte(Base::Transport, 0, *kind), E::Accept];
-            all.add_rule(inet, table, ERRORS, &rule);
-        }
-    }
+    // TUN devices and XFRM interfaces have no link layer.
+    let link = libc::ARPHRD_NONE;
     for (way, tunnelled) in [E::FromType(link), E::ToType(link)].into_iter().enumerate() {
         let (hook, priority) = HOOKS[way];
-        all.add_chain(inet, table, WAYS[way], (hook, priority), &[]);
-        all.add_rule(inet, table, WAYS[way], &[tunnelled, E::Jump(SCREENS[way])]);
-        all.add_chain(inet, table, POLICE[way], (hook, priority + 1), &[]);
+        all.add_chain(Inet, table, WAYS[way], (hook, priority), &[]);
+        all.add_chain(Inet, table, POLICE[way], (hook, priority + 1), &[]);
         for (i, (family, key)) in FAMILIES.into_iter().enumerate() {
-            let family = E::NfProto(family);
-            for rule in screen(way, i) {
-                all.add_rule(inet, table, SCREENS[way], &[&[family], &rule[..]].concat());
-            }
-            let over = E::OverRate(ends(way, i).0, key, RATES[way][i]);
+            let (family, own) = (E::NfProto(family), ends(way, i).0);
+            let is_client = within(i, own, CLIENTS[i], false);
+            let rule = [tunnelled, family, is_client, E::Jump(CHECK[way][i])];
+            all.add_rule(Inet, table, WAYS[way], &rule);
+            let over = E::OverRate(own, key, RATES[way][i]);
             let rule = [tunnelled, family, over, E::CountIn(OVER_RATE), E::Drop];
-            all.add_rule(inet, table, POLICE[way], &rule);
+            all.add_rule(Inet, table, POLICE[way], &rule);
         }
     }
 }
 
-fn screen(way: usize, i: usize) -> Vec<Vec<E<'static>>> {
-    let (own, other) = ends(way, i);
-    let among = |sets: [&'static str; 2]| within(i, own, sets[i], false);
-    let mut rules = Vec::new();
-    if way == 1 {
-        // Any router on the path may send an error.
-        let icmp = E::L4Proto(ERROR_TYPES[i].0);
-        rules.push(vec![icmp, among(CLIENTS), E::Jump(ERRORS)]);
+type Rule = Vec<E<'static>>;
+
+fn deny(conditions: &[E<'static>]) -> Rule {
+    [conditions, &[E::CountIn(DENIED), E::Drop]].concat()
+}
+
+/// The rules for every packet of a client.
+fn check(way: usize, i: usize) -> Vec<Rule> {
+    let (later, tcp) = (E::LaterFragment(FAMILIES[i].1), E::L4Proto(TCP));
+    let overlap = (i == 0).then(|| deny(&[later, tcp, E::EarlyFragment]));
+    let rules = [
+        vec![later, E::Jump(LATER[way][i])],
+        deny(&[later]),
+        vec![tcp, E::Reaches(TCP_HEADER_LEN), E::Jump(WHOLE[way][i])],
+        deny(&[tcp]),
+        vec![E::Reaches(PORTS_LEN), E::Jump(WHOLE[way][i])],
+        deny(&[]),
+    ];
+    overlap.into_iter().chain(rules).collect()
+}
+
+/// The rules for a packet that has its transport header.
+fn whole(way: usize, i: usize) -> Vec<Rule> {
+    let (opening, answering) = (E::Jump(BY_DESTINATION[way][i]), E::Jump(BY_SOURCE[way][i]));
+    let tcp = E::L4Proto(TCP);
+    let mut rules = vec![vec![tcp, E::Syn, opening], deny(&[tcp, E::Syn])];
+    if way == 0 {
+        rules.extend([vec![opening], vec![answering]]);
+        return rules;
     }
-    if (way, i) == (1, 0) {
+    // Most packets to a client are answers.
+    rules.extend([vec![answering], vec![opening]]);
+    let (icmp, errors) = ICMP_ERRORS[i];
+    for kind in errors {
+        let is_kind = E::Byte(Base::Transport, 0, *kind);
+        rules.push(vec![E::L4Proto(icmp), is_kind, E::Accept]);
+    }
+    if i == 0 {
         // The member answers DHCPINFORM from any address that the client's selectors admit.
         let (from, to) = (DHCP_SERVER_PORT, DHCP_SERVER_PORT + 1);
         let answer = [E::L4Proto(UDP), E::SourcePort(from), E::DestinationPort(to)];
-        rules.push([answer, [E::FromHost, among(CLIENTS), E::Accept]].concat());
+        rules.push([&answer[..], &[E::FromHost, E::Accept]].concat());
     }
-    rules.extend([
-        vec![among(CLIENTS), E::Jump(ALLOW[way][i])],
-        vec![among(CONFINED), E::CountIn(DENIED), E::Drop],
-        vec![among(EXEMPT), E::Accept],
-    ]);
-    if way == 0 {
-        // Another client's rule admits this client's answers, but no connections of its own.
-        let syn = [among(CLIENTS), E::L4Proto(TCP), E::Syn];
-        rules.push([&syn[..], &[E::CountIn(DENIED), E::Drop]].concat());
-    }
-    rules.extend([
-        vec![
-            among(CLIENTS),
-            within(i, other, CLIENTS[i], false),
-            E::Jump(ALLOW[1 - way][i]),
-        ],
-        vec![among(CLIENTS), E::CountIn(DENIED), E::Drop],
-        vec![among(POOLS), E::CountIn(DENIED), E::Drop],
-    ]);
     rules
+}
+
+/// Adds a chain for the family with index `i`. Each rule names the family, or `nft` cannot show it.
+fn add_chain(
+    all: &mut Transaction,
+    (table, chain): (&str, &str),
+    i: usize,
+    rules: Vec<Vec<E<'_>>>,
+) {
+    all.add_regular_chain(Inet, table, chain);
+    for mut rule in rules {
+        rule.insert(0, E::NfProto(FAMILIES[i].0));
+        all.add_rule(Inet, table, chain, &rule);
+    }
+}
+
+/// Adds a chain that accepts what a set has for one of the client's lists. A list's number goes
+/// through the packet's priority: `nft` cannot show a map within a concatenation, and the mark is
+/// in use.
+fn add_lookups(
+    all: &mut Transaction,
+    chain: (&str, &str),
+    (way, i): (usize, usize),
+    port: Option<u32>,
+    set: &str,
+) {
+    let ((own, other), key) = (ends(way, i), FAMILIES[i].1);
+    let maps = Vec::from_iter((0..POSITIONS).map(|position| lists_at(position, i)));
+    let rules = maps.iter().map(|map| {
+        let lookup = [
+            E::SelectList(own, key, map),
+            E::Listed(other, port, key, set),
+        ];
+        [lookup, [E::ClearPriority, E::Accept]].concat()
+    });
+    add_chain(all, chain, i, rules.collect());
 }
 
 /// The name of the map that has each client's list at this position.
@@ -153,28 +180,4 @@ pub(super) fn lists_at(position: usize, i: usize) -> String {
 /// The name of a policer.
 pub(super) fn policer_name(id: u32, way: usize) -> String {
     format!("rate{id}_{}", WAYS[way])
-}
-
-/// Adds the chain that accepts what a client's lists have. A list's number goes through the
-/// packet's priority: `nft` cannot show a map within a concatenation, and the mark is in use.
-fn add_allow(all: &mut Transaction, table: &str, way: usize, i: usize) {
-    let (chain, (own, other)) = (ALLOW[way][i], ends(way, i));
-    let (family, key) = (E::NfProto(FAMILIES[i].0), FAMILIES[i].1);
-    all.add_regular_chain(NftFamily::Inet, table, chain);
-    for (condition, port, set) in [
-        (None, Some([2, 0][way]), SERVICES[i]),
-        (Some(E::LaterFragment(key)), None, HOSTS[i]),
-        (None, Some(0), TYPES[way][i]),
-    ] {
-        for position in 0..POSITIONS {
-            let map = lists_at(position, i);
-            let mut rule = Vec::from_iter([family].into_iter().chain(condition));
-            rule.extend([
-                E::SelectList(own, key, &map),
-                E::Listed(other, port, key, set),
-            ]);
-            rule.extend([E::ClearPriority, E::Accept]);
-            all.add_rule(NftFamily::Inet, table, chain, &rule);
-        }
-    }
 }

@@ -1,27 +1,21 @@
-//! The firewall for access rules and rate limits. It is stateless, and matches on the addresses of
-//! packets that come from or go to a tunnel device, so it applies to both data planes.
+//! The firewall that enforces [`Rights`] for the kernel's data plane. It matches on the client's
+//! address in packets that come from or go to a tunnel device.
 //!
-//! Clients share their lists of destinations. A packet costs at most two lookups for each list of
-//! its client, and a login a few elements, however many clients there are.
+//! Clients share their lists of rules. A packet costs at most two lookups for each list of its
+//! client, and a login a few elements, however many clients there are.
 
 mod chains;
-mod services;
-#[cfg(test)]
-mod tests;
 
 use crate::{
     HostError,
     leak_filter::octets,
     nftables::{LastingTable, NftFamily, TablePurpose, Transaction},
-    pool_rules::refill_sets,
     refused,
 };
-use chains::{CLIENTS, CONFINED, EXEMPT, POOLS, POSITIONS, RATES, lists_at, policer_name};
-use evergate_model::selector::TrafficSelector;
-use ipnet::IpNet;
+use chains::{BY_DESTINATION, BY_SOURCE, CLIENTS, HOSTS, POSITIONS, RATES, lists_at, policer_name};
+use evergate_model::rights::{Policer, Rights, RuleList, Service, Services};
 use std::{
-    collections::{BTreeMap, HashMap},
-    hash::Hash,
+    collections::{BTreeMap, BTreeSet, HashMap},
     io,
     net::IpAddr,
     sync::Arc,
@@ -31,84 +25,57 @@ use std::{
 /// time, and the dead-man switch must not wait long for its own.
 const TRANSACTION_SIZE: usize = 2048;
 
-/// Bytes that a policer holds beyond those of one second, so that the largest GSO packets pass.
-const BURST: u32 = 128 << 10;
-
-/// The highest rate in bytes per second. The kernel multiplies it by 10⁹ in 64 bits.
-const MAX_RATE: u64 = 10_000_000_000;
-
-/// Addresses, protocols and ports on our side of a tunnel.
-pub type DestinationList = Arc<Vec<TrafficSelector>>;
-
-/// What a client may exchange packets with.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Rights {
-    /// The destinations. Lists that several clients have are kept once in the kernel.
-    pub lists: Vec<DestinationList>,
-    /// Whether the rights of another client give this one nothing.
-    pub is_confined: bool,
-}
-
-/// A rate limit, which all clients with an equal one share.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Policer {
-    /// The party whose traffic is counted together.
-    pub party: Arc<str>,
-    /// Bytes per second in each direction.
-    pub rate: u64,
-}
-
-/// The treatment of a peer's address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Treatment {
-    /// No access rules apply, although the address is of a closed pool.
-    Exempt,
-    /// The peer has these rights, at this rate.
-    Ruled(Arc<Rights>, Option<Policer>),
-}
-
-/// The table, in the network namespace of the thread that first sets it. The table outlives a
-/// killed process whose kernel may still forward. Before Linux 6.9, the table of the user-space
-/// plane ends with this value, which must therefore live as long as packets pass.
+/// The table, in the network namespace of the thread that first commits it. The table outlives a
+/// killed process, whose kernel may still forward.
 pub struct AccessTable {
     table: LastingTable,
-    /// The link type of tunnel devices.
-    link: u16,
+    /// The rights of each address that has any.
+    wanted: BTreeMap<IpAddr, Arc<Rights>>,
+    /// The addresses for which the table may differ from `wanted`.
+    due: BTreeSet<IpAddr>,
     /// What the table has; `None` if there is no table, or its contents are unknown.
     installed: Option<Installed>,
 }
 
 impl AccessTable {
     /// Describes the table of the member with this tunnel device. Changes nothing yet.
-    /// `in_kernel` says that the kernel's data plane is used, which a killed process leaves at
-    /// work.
-    pub fn new(tun: &str, in_kernel: bool) -> Self {
-        let mut table = LastingTable::new(TablePurpose::Access, tun);
-        if !in_kernel {
-            table.prefer_safety();
-        }
+    pub fn new(tun: &str) -> Self {
         Self {
-            table,
-            // TUN devices and XFRM interfaces have no link layer.
-            link: libc::ARPHRD_NONE,
+            table: LastingTable::new(TablePurpose::Access, tun),
+            wanted: BTreeMap::new(),
+            due: BTreeSet::new(),
             installed: None,
         }
     }
 
-    /// Closes `pools` to all but `peers`. Only differences are sent to the kernel, and each address
+    /// Notes the rights of a client's address for the next [`Self::commit`]. With `None` its
+    /// packets are not checked.
+    pub fn set(&mut self, address: IpAddr, rights: Option<Arc<Rights>>) {
+        let now = rights.as_ref().map(Arc::as_ptr);
+        let before = match rights {
+            Some(rights) => self.wanted.insert(address, rights),
+            None => self.wanted.remove(&address),
+        };
+        if before.as_ref().map(Arc::as_ptr) != now {
+            self.due.insert(address);
+        }
+    }
+
+    /// Whether no address has rights.
+    pub fn is_empty(&self) -> bool {
+        self.wanted.is_empty()
+    }
+
+    /// Makes the table if there is none, and sends the kernel what has changed. Each address
     /// changes atomically.
     ///
     /// # Errors
     /// If the kernel refuses the changes, and then also a new table.
-    pub fn set(
-        &mut self,
-        pools: &[IpNet],
-        peers: &BTreeMap<IpAddr, Treatment>,
-    ) -> Result<(), HostError> {
+    pub fn commit(&mut self) -> Result<(), HostError> {
         let is_change = self.installed.is_some();
-        let mut done = self.update(pools, peers);
+        let mut done = self.update();
         if done.is_err() && is_change {
-            done = self.update(pools, peers);
+            done = self.update();
         }
         done.map_err(|e| refused("set up the access rules", e))
     }
@@ -119,36 +86,23 @@ impl AccessTable {
         self.table.remove();
     }
 
-    /// Whether another program has removed the table. If so, the next [`Self::set`] makes it again.
+    /// Whether another program has removed the table. If so, the next [`Self::commit`] makes it
+    /// again.
     pub fn notice_loss(&mut self) -> bool {
         self.installed.take_if(|_| self.table.is_gone()).is_some()
     }
 
-    fn update(&mut self, pools: &[IpNet], peers: &BTreeMap<IpAddr, Treatment>) -> io::Result<()> {
+    fn update(&mut self) -> io::Result<()> {
         let mut installed = match self.installed.take() {
             Some(installed) => installed,
-            None => self.begin(pools, peers)?,
+            None => self.begin()?,
         };
-        let gone = installed.peers.keys().filter(|a| !peers.contains_key(*a));
-        let mut due: Vec<IpAddr> = gone.copied().collect();
-        for (address, wanted) in peers {
-            match installed.peers.get_mut(address) {
-                // The next comparison is then one of pointers.
-                Some(present) if *present == *wanted => present.clone_from(wanted),
-                _ => due.push(*address),
-            }
-        }
-        while !due.is_empty() || installed.pools != pools {
+        while !self.due.is_empty() {
             self.table.change(|all, table| {
                 while all.size() < TRANSACTION_SIZE
-                    && let Some(address) = due.pop()
+                    && let Some(address) = self.due.pop_first()
                 {
-                    installed.change(all, table, address, peers.get(&address));
-                }
-                // The pools change last, so that no peer is opened or closed by mistake meanwhile.
-                if due.is_empty() && installed.pools != pools {
-                    installed.pools = pools.to_vec();
-                    refill_sets(all, table, POOLS, pools);
+                    installed.change(all, table, address, self.wanted.get(&address));
                 }
             })?;
         }
@@ -156,49 +110,33 @@ impl AccessTable {
         Ok(())
     }
 
-    /// Replaces the table by one in which the pools and all ruled peers are closed.
-    fn begin(
-        &mut self,
-        pools: &[IpNet],
-        peers: &BTreeMap<IpAddr, Treatment>,
-    ) -> io::Result<Installed> {
-        let outside = peers
-            .keys()
-            .filter(|a| !pools.iter().any(|p| p.contains(*a)));
-        let mut closed = pools.to_vec();
-        closed.extend(outside.map(|address| IpNet::from(*address)));
-        let link = self.link;
+    /// Replaces the table by one in which all clients are closed.
+    fn begin(&mut self) -> io::Result<Installed> {
         self.table.replace(|all, table| {
-            chains::add_frame(all, table, link);
-            refill_sets(all, table, POOLS, &closed);
+            chains::add_frame(all, table);
+            for address in self.wanted.keys() {
+                let clients = CLIENTS[usize::from(address.is_ipv6())];
+                all.add_element(NftFamily::Inet, table, clients, &octets(*address), None);
+            }
         })?;
-        Ok(Installed {
-            pools: closed,
-            ..Installed::default()
-        })
+        self.due = self.wanted.keys().copied().collect();
+        Ok(Installed::default())
     }
 }
 
-/// Kernel objects that exist for as long as something uses them: the number in the name of each,
-/// and the count of its users.
-struct Shared<K> {
-    objects: HashMap<K, (u32, usize)>,
+/// Kernel objects that exist for as long as a client uses them: for the address of each `Arc`, the
+/// number in the object's name and the count of its users. The clients keep the `Arc`s alive.
+#[derive(Default)]
+struct Shared {
+    objects: HashMap<usize, (u32, usize)>,
     made: u32,
 }
 
-impl<K> Default for Shared<K> {
-    fn default() -> Self {
-        Self {
-            objects: HashMap::new(),
-            made: 0,
-        }
-    }
-}
-
-impl<K: Eq + Hash> Shared<K> {
+impl Shared {
     /// Adds a user. Returns the object's number, and whether the object must be made.
-    fn acquire(&mut self, key: K) -> (u32, bool) {
-        let (id, users) = self.objects.entry(key).or_insert_with(|| {
+    fn acquire<T>(&mut self, object: &Arc<T>) -> (u32, bool) {
+        let entry = self.objects.entry(Arc::as_ptr(object).addr());
+        let (id, users) = entry.or_insert_with(|| {
             self.made = self.made.wrapping_add(1);
             (self.made, 0)
         });
@@ -207,119 +145,131 @@ impl<K: Eq + Hash> Shared<K> {
     }
 
     /// Removes a user. Returns the object's number if that user was the last.
-    fn release(&mut self, key: &K) -> Option<u32> {
-        let (_, users) = self.objects.get_mut(key)?;
+    fn release<T>(&mut self, object: &Arc<T>) -> Option<u32> {
+        let key = Arc::as_ptr(object).addr();
+        let (_, users) = self.objects.get_mut(&key)?;
         *users -= 1;
         if *users > 0 {
             return None;
         }
-        self.objects.remove(key).map(|(id, _)| id)
+        self.objects.remove(&key).map(|(id, _)| id)
     }
 }
 
-/// The contents of the table. Lists are for the family with the index in their key.
+/// What the table has for an address.
+struct Client {
+    /// The lists that have entries of the address's family, by their positions.
+    lists: Vec<Arc<RuleList>>,
+    policer: Option<Arc<Policer>>,
+}
+
+impl Client {
+    fn new(rights: &Rights, i: usize) -> Self {
+        let own = rights.lists.iter().filter(|l| !l.hosts.0[i].is_empty());
+        let mut lists: Vec<Arc<RuleList>> = own.cloned().collect();
+        if lists.len() > POSITIONS {
+            let rest = lists.split_off(POSITIONS - 1);
+            lists.push(Arc::new(RuleList::union(&rest)));
+        }
+        let policer = rights.policer.clone();
+        Self { lists, policer }
+    }
+}
+
+/// The contents of the table.
 #[derive(Default)]
 struct Installed {
-    pools: Vec<IpNet>,
-    peers: BTreeMap<IpAddr, Treatment>,
-    lists: Shared<(usize, DestinationList)>,
-    policers: Shared<Policer>,
+    clients: BTreeMap<IpAddr, Client>,
+    /// For IPv4 and for IPv6.
+    lists: [Shared; 2],
+    policers: Shared,
 }
 
 impl Installed {
-    fn change(&mut self, all: &mut Transaction, table: &str, at: IpAddr, to: Option<&Treatment>) {
+    fn change(&mut self, all: &mut Transaction, table: &str, at: IpAddr, to: Option<&Arc<Rights>>) {
         let (i, key) = (usize::from(at.is_ipv6()), octets(at));
-        let before = self.peers.remove(&at);
+        let before = self.clients.remove(&at);
         if let Some(before) = &before {
-            let maps = maps_with(before, i);
-            let maps = maps.iter().map(String::as_str);
-            for set in sets_with(before, i).into_iter().chain(maps) {
-                all.remove_key(table, set, &key);
+            for position in 0..before.lists.len() {
+                all.remove_key(table, &lists_at(position, i), &key);
             }
-        }
-        for set in to.iter().flat_map(|to| sets_with(to, i)) {
-            all.add_element(NftFamily::Inet, table, set, &key, None);
-        }
-        if let Some(Treatment::Ruled(rights, policer)) = to {
-            self.acquire_lists(all, table, at, rights);
-            if let Some(policer) = policer {
-                let (id, is_new) = self.policers.acquire(policer.clone());
-                for (way, maps) in RATES.into_iter().enumerate() {
-                    let name = policer_name(id, way);
-                    if is_new {
-                        all.add_policer(table, &name, policer.rate.clamp(1, MAX_RATE), BURST);
-                    }
-                    all.map_to_policer(table, maps[i], &key, &name);
-                }
+            for maps in RATES.iter().filter(|_| before.policer.is_some()) {
+                all.remove_key(table, maps[i], &key);
             }
+            all.remove_key(table, CLIENTS[i], &key);
         }
-        self.peers.extend(to.map(|to| (at, to.clone())));
-        if let Some(Treatment::Ruled(rights, policer)) = before {
-            self.release_lists(all, table, i, &rights);
-            if let Some(id) = policer.and_then(|policer| self.policers.release(&policer)) {
-                for way in 0..2 {
-                    all.remove_policer(table, &policer_name(id, way));
-                }
-            }
+        if let Some(rights) = to {
+            let client = Client::new(rights, i);
+            self.add(all, table, (i, &key), &client);
+            self.clients.insert(at, client);
+        }
+        // This comes last, so that an object which the client keeps is not made again.
+        if let Some(before) = before {
+            self.release(all, table, i, &before);
         }
     }
 
-    fn acquire_lists(&mut self, all: &mut Transaction, table: &str, at: IpAddr, rights: &Rights) {
-        let i = usize::from(at.is_ipv6());
-        for (position, list) in lists_for(rights, i).into_iter().enumerate() {
-            let (id, is_new) = self.lists.acquire((i, Arc::clone(&list)));
+    fn add(&mut self, all: &mut Transaction, table: &str, at: (usize, &[u8]), client: &Client) {
+        let (i, key) = at;
+        all.add_element(NftFamily::Inet, table, CLIENTS[i], key, None);
+        for (position, list) in client.lists.iter().enumerate() {
+            let (id, is_new) = self.lists[i].acquire(list);
             if is_new {
-                for (set, element) in services::of_list(id, i, &list) {
-                    all.add_range(table, set, &element);
-                }
+                elements(id, i, list).for_each(|(set, range)| all.add_range(table, set, &range));
             }
-            all.map_to_list(table, &lists_at(position, i), &octets(at), id);
+            all.map_to_list(table, &lists_at(position, i), key, id);
+        }
+        let Some(policer) = &client.policer else {
+            return;
+        };
+        let (id, is_new) = self.policers.acquire(policer);
+        for (way, maps) in RATES.into_iter().enumerate() {
+            let name = policer_name(id, way);
+            if is_new {
+                all.add_policer(table, &name, policer.rate(), Policer::BURST);
+            }
+            all.map_to_policer(table, maps[i], key, &name);
         }
     }
 
-    fn release_lists(&mut self, all: &mut Transaction, table: &str, i: usize, rights: &Rights) {
-        for list in lists_for(rights, i) {
-            if let Some(id) = self.lists.release(&(i, Arc::clone(&list))) {
-                for (set, element) in services::of_list(id, i, &list) {
-                    all.remove_range(table, set, &element);
-                }
+    fn release(&mut self, all: &mut Transaction, table: &str, i: usize, client: &Client) {
+        for list in &client.lists {
+            if let Some(id) = self.lists[i].release(list) {
+                elements(id, i, list).for_each(|(set, range)| all.remove_range(table, set, &range));
             }
+        }
+        if let Some(id) = (client.policer.as_ref()).and_then(|p| self.policers.release(p)) {
+            (0..2).for_each(|way| all.remove_policer(table, &policer_name(id, way)));
         }
     }
 }
 
-/// The sets that have an address with this treatment.
-fn sets_with(treatment: &Treatment, i: usize) -> Vec<&'static str> {
-    match treatment {
-        Treatment::Exempt => vec![EXEMPT[i]],
-        Treatment::Ruled(rights, _) if !rights.is_confined => vec![CLIENTS[i]],
-        Treatment::Ruled(rights, _) if rights.lists.is_empty() => vec![CONFINED[i]],
-        Treatment::Ruled(..) => vec![CLIENTS[i], CONFINED[i]],
-    }
-}
-
-/// The maps that have such an address.
-fn maps_with(treatment: &Treatment, i: usize) -> Vec<String> {
-    let Treatment::Ruled(rights, policer) = treatment else {
-        return Vec::new();
+/// The elements of the list with this number, for the family with index `i`: for each its set, and
+/// its first and its last key.
+fn elements(
+    id: u32,
+    i: usize,
+    list: &RuleList,
+) -> impl Iterator<Item = (&'static str, [Vec<u8>; 2])> {
+    let key = move |address: u128, port: u32, has_ports: bool| {
+        let [_, protocol, high, low] = port.to_be_bytes();
+        let mut key = [&id.to_ne_bytes(), &address.to_be_bytes()[[12, 0][i]..]].concat();
+        if has_ports {
+            key.extend([protocol, 0, 0, 0, high, low, 0, 0]);
+        }
+        key
     };
-    let lists = (0..lists_for(rights, i).len()).map(|position| lists_at(position, i));
-    let rates = policer
-        .iter()
-        .flat_map(|_| RATES.map(|maps| maps[i].to_owned()));
-    lists.chain(rates).collect()
-}
-
-/// A client's lists that have a destination of the family with index `i`, by their positions.
-fn lists_for(rights: &Rights, i: usize) -> Vec<DestinationList> {
-    let is_own = |selector: &TrafficSelector| usize::from(selector.start.is_ipv6()) == i;
-    let own = rights.lists.iter().filter(|list| list.iter().any(is_own));
-    let mut lists: Vec<DestinationList> = own.cloned().collect();
-    if lists.len() > POSITIONS {
-        let rest = lists.split_off(POSITIONS - 1);
-        lists.push(Arc::new(
-            rest.iter().flat_map(|list| list.iter().copied()).collect(),
-        ));
-    }
-    lists
+    let sets: [(&str, &Services, bool); 5] = [
+        (BY_DESTINATION[0][i], &list.by_destination_port[0], true),
+        (BY_DESTINATION[1][i], &list.by_destination_port[1], true),
+        (BY_SOURCE[0][i], &list.by_source_port[0], true),
+        (BY_SOURCE[1][i], &list.by_source_port[1], true),
+        (HOSTS[i], &list.hosts, false),
+    ];
+    sets.into_iter().flat_map(move |(set, all, has_ports)| {
+        all.0[i].iter().map(move |&Service { addresses, ports }| {
+            let first = key(addresses.0, ports.0, has_ports);
+            (set, [first, key(addresses.1, ports.1, has_ports)])
+        })
+    })
 }

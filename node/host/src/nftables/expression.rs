@@ -9,6 +9,11 @@ const DROP: u32 = 0;
 /// Flags of TCP.
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
+/// The operators of comparisons.
+const EQUAL: u32 = 0;
+const DIFFERS: u32 = 1;
+const LESS: u32 = 2;
+const AT_LEAST: u32 = 5;
 const JUMP: i32 = -3;
 const FIB_ADDRESS_TYPE: u32 = 3;
 const FIB_DESTINATION: u32 = 2;
@@ -123,6 +128,10 @@ pub enum Expression<'a> {
     ToType(u16),
     /// Matches a fragment other than the first, in a rule that has matched this family.
     LaterFragment(NftKeyType),
+    /// Matches an IPv4 packet whose fragment offset is less than 24 bytes.
+    EarlyFragment,
+    /// Matches if the packet has this many bytes from its transport header on.
+    Reaches(usize),
     /// Sets the packet's priority to the list that a map has for the address at this offset.
     SelectList(u32, NftKeyType, &'a str),
     /// Looks up that list with the address at this offset, and perhaps with the protocol and the
@@ -225,6 +234,16 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::FromHost => equals(meta(list, META_IN_INDEX), &[0; 4]),
         Expression::ToType(kind) => equals(meta(list, META_OUT_TYPE), &kind.to_ne_bytes()),
         Expression::LaterFragment(key) => is_later_fragment(list, key),
+        Expression::EarlyFragment => {
+            let offset = masked(payload(list, Base::Network, 6, 2), &[0x1f, 0xff]);
+            compare(offset, LESS, &[0, 3])
+        }
+        Expression::Reaches(len) => {
+            // A rule ends at a load beyond the packet, and `nft` shows no load without a
+            // comparison.
+            let last = u32::try_from(len.saturating_sub(1)).unwrap_or(u32::MAX);
+            compare(payload(list, Base::Transport, last, 1), AT_LEAST, &[0])
+        }
         Expression::SelectList(offset, key, map) => select_list(list, offset, key, map),
         Expression::Listed(address, port, key, set) => is_listed(list, address, port, key, set),
         Expression::ClearPriority => set_priority(load(list, REGISTER, &[0; 4])),
@@ -286,7 +305,6 @@ fn clamp_mss(list: Attributes) -> Attributes {
 }
 
 fn is_later_fragment(list: Attributes, key: NftKeyType) -> Attributes {
-    const DIFFERS: u32 = 1;
     let offset = match key {
         NftKeyType::V4 => masked(payload(list, Base::Network, 6, 2), &[0x1f, 0xff]),
         NftKeyType::V6 => {
@@ -298,11 +316,7 @@ fn is_later_fragment(list: Attributes, key: NftKeyType) -> Attributes {
             masked(list.expression("exthdr", field), &[0xff, 0xf8])
         }
     };
-    let data = Attributes::default()
-        .number(1, REGISTER)
-        .number(2, DIFFERS)
-        .nested(3, Attributes::default().bytes(1, &[0, 0]));
-    offset.expression("cmp", data)
+    compare(offset, DIFFERS, &[0, 0])
 }
 
 fn is_listed(
@@ -408,9 +422,13 @@ fn lookup(list: Attributes, set: &str, inverted: bool) -> Attributes {
 
 /// Compares the loaded value.
 fn equals(list: Attributes, value: &[u8]) -> Attributes {
+    compare(list, EQUAL, value)
+}
+
+fn compare(list: Attributes, operator: u32, value: &[u8]) -> Attributes {
     let data = Attributes::default()
         .number(1, REGISTER)
-        .number(2, 0)
+        .number(2, operator)
         .nested(3, Attributes::default().bytes(1, value));
     list.expression("cmp", data)
 }

@@ -53,8 +53,6 @@ pub(crate) struct LastingTable {
     name: String,
     /// The socket that owns the table, once this process has tried to make it.
     socket: Option<Nftables>,
-    /// Whether the table may end with the process, where that alone keeps other programs from it.
-    may_end: bool,
 }
 
 impl LastingTable {
@@ -63,14 +61,7 @@ impl LastingTable {
         Self {
             name: format!("evergate-{}-{tun}", purpose.name()),
             socket: None,
-            may_end: false,
         }
-    }
-
-    /// Before Linux 6.9, a table is either safe from other programs or outlives the process. This
-    /// chooses the former, for a data plane that ends with the process too.
-    pub(crate) fn prefer_safety(&mut self) {
-        self.may_end = true;
     }
 
     /// Replaces the table, also that of an earlier process, in one transaction. `fill` gets the
@@ -88,13 +79,7 @@ impl LastingTable {
             fill(&mut transaction, name);
             socket.commit(transaction)
         };
-        let mut done = commit(&|all| all.replace_table(NftFamily::Inet, name, true));
-        if done.is_err() && self.may_end {
-            done = commit(&|all| {
-                all.remove_table(NftFamily::Inet, name);
-                all.add_own_table(NftFamily::Inet, name);
-            });
-        }
+        let done = commit(&|all| all.replace_table(NftFamily::Inet, name, true));
         done.or_else(|_| commit(&|all| all.replace_table(NftFamily::Inet, name, false)))
     }
 

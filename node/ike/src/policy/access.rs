@@ -1,8 +1,9 @@
 //! Access rules and quotas: what a user may reach through a connection with `access_rules`, and how
 //! much. Rules only allow, so their order does not matter, and the loss of a group adds nothing.
 
-use super::{OidcProvider, Policy, Portal};
-use evergate_model::selector::TrafficSelector;
+use super::{OidcProvider, Policy, Portal, Principal, Source};
+use evergate_model::{UnixMillis, selector::TrafficSelector};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -29,10 +30,13 @@ pub struct Audience {
     pub groups: Vec<String>,
     /// Whether every user is included.
     pub everybody: bool,
+    /// The sources of these users. If there is none, `everybody` is of any source, and names and
+    /// groups are those of the cluster's own users.
+    pub sources: Vec<Source>,
 }
 
 /// The reason why a user belongs to an [`Audience`]. A more specific reason is greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Inclusion<'a> {
     /// The audience is everybody.
     Everybody,
@@ -43,14 +47,21 @@ pub enum Inclusion<'a> {
 }
 
 /// Allows some users to exchange packets with some destinations.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessRule {
     /// Unique name.
     pub name: String,
     /// The users.
     pub audience: Audience,
-    /// The addresses, protocols and ports on our side of the tunnel.
+    /// The addresses, protocols and ports to which the users may open connections.
     pub to: Vec<TrafficSelector>,
+    /// The addresses that may open connections to the users' devices, with the protocols and the
+    /// ports of the devices.
+    pub from: Vec<TrafficSelector>,
+    /// Networks that `to` and `from` do not include. Another rule may allow them.
+    pub except: Vec<IpNet>,
+    /// The calendar time from which the rule does not hold.
+    pub expires: Option<UnixMillis>,
     /// Whether the rule also holds while the user's sign-in has lapsed or the volume is used up.
     pub before_sign_in: bool,
 }
@@ -74,7 +85,7 @@ pub struct Quota {
 /// The party whose traffic is counted together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Bucket {
-    /// All devices of the user of this name.
+    /// All devices of the principal that is [counted as](Principal::counted_as) this.
     User(String),
     /// All users of the shared quota of this name.
     Shared(String),
@@ -88,23 +99,37 @@ impl Policy {
 }
 
 impl Audience {
-    /// The most specific reason why this user is included.
-    pub fn includes(&self, user: &str, groups: &[String]) -> Option<Inclusion<'_>> {
-        if self.users.iter().any(|name| name == user) {
-            return Some(Inclusion::Name);
+    /// Whether the names and groups are those that this source gives.
+    pub fn trusts(&self, source: &Source) -> bool {
+        match self.sources.is_empty() {
+            true => source.has_entries(),
+            false => self.sources.contains(source),
         }
-        let group = self.groups.iter().find(|group| groups.contains(group));
-        let group = group.map(|group| Inclusion::Group(group));
-        group.or(self.everybody.then_some(Inclusion::Everybody))
+    }
+
+    /// Whether all users of this source are included.
+    pub fn has_all_of(&self, source: &Source) -> bool {
+        self.everybody && (self.sources.is_empty() || self.sources.contains(source))
+    }
+
+    /// The most specific reason why a principal with these groups is included.
+    pub fn includes(&self, principal: &Principal, groups: &[String]) -> Option<Inclusion<'_>> {
+        let specific = || match self.users.contains(&principal.name) {
+            true => Some(Inclusion::Name),
+            false => (self.groups.iter().find(|group| groups.contains(group)))
+                .map(|group| Inclusion::Group(group)),
+        };
+        let specific = self.trusts(&principal.source).then(specific).flatten();
+        specific.or((self.has_all_of(&principal.source)).then_some(Inclusion::Everybody))
     }
 }
 
 impl Quota {
     /// The bucket in which this quota counts a user's traffic.
-    pub fn bucket(&self, user: &str) -> Bucket {
+    pub fn bucket(&self, principal: &Principal) -> Bucket {
         match self.shared {
             true => Bucket::Shared(self.name.clone()),
-            false => Bucket::User(user.to_owned()),
+            false => Bucket::User(principal.counted_as()),
         }
     }
 }
@@ -115,21 +140,21 @@ impl AccessPolicy {
         *self == Self::default()
     }
 
-    /// The rules that include a user, whether or not the user's sign-in is fresh.
+    /// The rules that include a principal, whether or not they hold now.
     pub fn rules_for<'a>(
         &'a self,
-        user: &'a str,
+        principal: &'a Principal,
         groups: &'a [String],
     ) -> impl Iterator<Item = &'a AccessRule> {
         let rules = self.rules.iter();
-        rules.filter(move |rule| rule.audience.includes(user, groups).is_some())
+        rules.filter(move |rule| rule.audience.includes(principal, groups).is_some())
     }
 
     /// The one quota of a user. A quota that names the user comes before one for a group, and that
     /// before one for everybody. Among equals the highest rate wins, and then the highest volume.
-    pub fn quota_for(&self, user: &str, groups: &[String]) -> Option<&Quota> {
+    pub fn quota_for(&self, principal: &Principal, groups: &[String]) -> Option<&Quota> {
         let ranked = self.quotas.iter().filter_map(|quota| {
-            let inclusion = match quota.audience.includes(user, groups)? {
+            let inclusion = match quota.audience.includes(principal, groups)? {
                 Inclusion::Group(_) => Inclusion::Group(""),
                 other => other,
             };
@@ -139,11 +164,18 @@ impl AccessPolicy {
         ranked.max_by_key(|(rank, _)| *rank).map(|(_, quota)| quota)
     }
 
+    /// The audience of each rule and each quota, with the kind of that entry and its name.
+    pub fn audiences(&self) -> impl Iterator<Item = (&'static str, &str, &Audience)> {
+        let of_rules = self.rules.iter().map(|r| ("rule", &*r.name, &r.audience));
+        of_rules.chain(self.quotas.iter().map(|q| ("quota", &*q.name, &q.audience)))
+    }
+
     /// The groups that rules and quotas name.
     pub fn groups(&self) -> BTreeSet<&str> {
-        let of_rules = self.rules.iter().map(|rule| &rule.audience);
-        let audiences = of_rules.chain(self.quotas.iter().map(|quota| &quota.audience));
-        let groups = audiences.flat_map(|audience| &audience.groups);
+        let groups = self
+            .audiences()
+            .map(|(.., audience)| audience)
+            .flat_map(|audience| &audience.groups);
         groups.map(String::as_str).collect()
     }
 

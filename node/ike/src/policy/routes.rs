@@ -1,7 +1,7 @@
-//! The networks that a client is told to send into its tunnel. Routes grant nothing: the firewall
-//! enforces the access rules.
+//! The networks that a client is told to send into its tunnel. Routes grant nothing: the data
+//! plane enforces the access rules.
 
-use super::{Connection, Policy};
+use super::{AccessRule, Connection, Policy, Principal, Source};
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -28,13 +28,15 @@ impl Connection {
 impl Policy {
     /// The routes of a user with these groups, in order: the parts of the connection's `local_ts`
     /// that the user's rules name, and the DNS servers. `None` if rules do not decide the routes.
+    /// Exceptions and expiry take no route away, and a local user also has the routes of a namesake
+    /// at any provider; see [`Principal::of`].
     ///
     /// A family without any route gets one for a single address, since clients fail or retry for
     /// ever without a Child SA.
     pub fn routes(
         &self,
         connection: &Connection,
-        user: &str,
+        principal: &Principal,
         groups: &[String],
     ) -> Option<Vec<IpNet>> {
         if !connection.has_routes_by_rules() {
@@ -45,10 +47,18 @@ impl Policy {
             .flat_map(SelectorTemplate::fixed_networks)
             .collect();
         let local = IpNet::aggregate(&local);
-        let named = self
-            .access
-            .rules_for(user, groups)
-            .flat_map(|rule| &rule.to);
+        let providers = self.access.providers.iter();
+        let providers = providers.filter(|_| principal.source == Source::Local);
+        let at_providers = providers.map(|provider| Principal {
+            source: Source::Provider(provider.name.clone()),
+            name: principal.name.clone(),
+        });
+        let principals = Vec::from_iter(at_providers.chain([principal.clone()]));
+        let applies = |rule: &&AccessRule| {
+            (principals.iter()).any(|one| rule.audience.includes(one, groups).is_some())
+        };
+        let rules = self.access.rules.iter().filter(applies);
+        let named = rules.flat_map(|rule| rule.to.iter().chain(&rule.from));
         let mut wanted: Vec<IpNet> = named.flat_map(TrafficSelector::networks).collect();
         for pool in connection.pools.iter().filter_map(|name| self.pool(name)) {
             let encrypted = pool.encrypted_dns.iter().flat_map(|dns| &dns.addresses);
@@ -108,7 +118,7 @@ fn covering(one: &IpNet, other: &IpNet) -> Option<IpNet> {
 mod tests {
     use super::*;
     use crate::{
-        policy::{AccessRule, Audience, Pool},
+        policy::{Audience, Pool},
         samples,
     };
 
@@ -131,12 +141,12 @@ mod tests {
                 ..Audience::default()
             },
             to: to.split(' ').map(network).collect(),
-            before_sign_in: false,
+            ..AccessRule::default()
         });
-        let groups = [group.to_owned()];
-        assert_eq!(policy.routes(&connection, "carol", &groups), None);
+        let (carol, groups) = (Principal::new(Source::Local, "carol"), [group.to_owned()]);
+        assert_eq!(policy.routes(&connection, &carol, &groups), None);
         connection.access_rules = true;
-        let routes = policy.routes(&connection, "carol", &groups).unwrap();
+        let routes = policy.routes(&connection, &carol, &groups).unwrap();
         routes.iter().map(ToString::to_string).collect()
     }
 

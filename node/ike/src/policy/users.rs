@@ -81,7 +81,7 @@ pub fn local_user(name: &str) -> String {
 }
 
 /// A name in lower case, and a distinguished name in one spelling.
-fn canonical(name: &str) -> String {
+pub(super) fn canonical(name: &str) -> String {
     let subject = match name.contains('=').then(|| name.parse()) {
         Some(Ok(Identity::Dn(der))) => dn::folded_text(&der),
         _ => None,

@@ -14,7 +14,7 @@ use super::{
     transport_mode::SelectorSets,
 };
 use crate::{
-    policy::{ChildConfig, ChildMode, Connection, local_user, name_of},
+    policy::{ChildConfig, ChildMode, Connection, Principal, Source},
     wire::NotifyType,
 };
 use evergate_model::selector::{SelectorTemplate, TrafficSelector, gains_types, narrow};
@@ -58,16 +58,23 @@ impl EstablishedContext<'_, '_> {
         (resolve(&local, &ours), remote)
     }
 
-    /// The routes that access rules give the peer now, with the groups that the firewall goes by.
+    /// The routes that access rules give the peer now, with the groups that its rights go by.
     pub(super) fn routes(&self) -> Option<Vec<IpNet>> {
         let (connection, sa) = (self.routing_connection()?, &self.record.phase);
         let login = sa.login.as_deref();
-        let user = login.map_or_else(|| name_of(&sa.remote_id), |l| local_user(&l.user));
-        let groups = match login.filter(|login| login.radius.is_some()) {
-            Some(login) => login.grant.groups.clone(),
-            None => self.env.tickets.user(&user).unwrap_or_default().groups,
+        let principal = Principal::of(connection, login, &sa.remote_id);
+        let groups = match principal.source {
+            Source::Radius(_) => login?.grant.groups.clone(),
+            Source::Connection(_) => Vec::new(),
+            _ => {
+                self.env
+                    .tickets
+                    .user(&principal.name)
+                    .unwrap_or_default()
+                    .groups
+            }
         };
-        self.env.policy.routes(connection, &user, &groups)
+        self.env.policy.routes(connection, &principal, &groups)
     }
 
     /// Whether access rules decide the local selectors of a child. Its rekeys then keep these.

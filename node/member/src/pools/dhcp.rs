@@ -1,6 +1,6 @@
 //! DHCPINFORM and its DHCPACK (RFC 2131 §3.4, §4.3.5), as whole IPv4 packets.
 
-use evergate_host::pool_rules::DHCP_SERVER_PORT;
+use evergate_model::rights::DHCP_SERVER_PORT;
 use ipnet::Ipv4Net;
 use std::net::Ipv4Addr;
 

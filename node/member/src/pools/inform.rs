@@ -11,11 +11,11 @@ use super::{
 use crate::gateways::Gateways;
 use anyhow::Context;
 use evergate_catalog::log;
-use evergate_host::pool_rules::DHCP_SERVER_PORT;
 use evergate_ike::{
     policy::{Policy, PoolClient, common_networks},
     record::Record,
 };
+use evergate_model::rights::DHCP_SERVER_PORT;
 use evergate_model::selector::TrafficSelector;
 use ipnet::{IpNet, Ipv4Net};
 use socket2::{Domain, Protocol, Socket, Type};

@@ -8,7 +8,7 @@ use dhcproto::{
     v4::{DhcpOption, Message, MessageType, Opcode, OptionCode},
 };
 use evergate_gateway::dhcp::query::{DhcpError, DhcpGrant, DhcpQuery};
-use evergate_host::pool_rules::DHCP_SERVER_PORT;
+use evergate_model::rights::DHCP_SERVER_PORT;
 use evergate_sync::Mutex;
 use socket2::{Domain, Socket, Type};
 use std::{

@@ -127,7 +127,7 @@ structs! {
         accounting crash_detection message_id_sync window_size keyingtries enable_tcp
         tcp_remote_port mobike return_routability childless unique max_devices redirect
         redirect_in_auth follow_redirects fragmentation fragment_size session_resumption children
-    } since SECOND { access_rules route_all };
+    } since SECOND { access_rules route_all local_users };
     IkeProposal { encryption integrity prf groups additional };
     IkeVolume { rekey reauth over rand };
 
@@ -181,9 +181,9 @@ structs! {
     DynamicAuthorization { port clients require_timestamp };
 
     AccessPolicy {} since SECOND { rules = "access" quotas portal providers = "oidc" };
-    AccessRule[name] { audience = "" to before_sign_in };
+    AccessRule[name] { audience = "" to from except expires before_sign_in };
     Quota[name] { audience = "" rate monthly_volume shared };
-    Audience { users groups everybody };
+    Audience { users groups everybody sources };
     Portal { url title connection gateway_address sign_in_lifetime max_devices profile = "" };
     ProfileSettings { connect trusted_ssids trusted_domains };
     OidcProvider[name] {
@@ -240,7 +240,7 @@ enums! {
 values! {
     bool, u8, u16, u32, u64, String, Duration, UnixMillis, Secret, IpAddr, Ipv4Addr, IpNet,
     GatewayId, Identity, DnPattern, GatewayIdentity, SelectorTemplate, TrafficSelector, EapType,
-    Constraint, (CfgAttrType, Vec<u8>), Arc<Vec<u8>>
+    Constraint, Source, (CfgAttrType, Vec<u8>), Arc<Vec<u8>>
 }
 
 impl<T: Versioned> Versioned for Option<T> {

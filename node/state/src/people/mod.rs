@@ -4,13 +4,13 @@
 //! user is disabled. Whatever works only once is used up in the apply step, and therefore once in
 //! the whole cluster. Tokens are kept as their SHA-256.
 
-mod openings;
 mod orders;
+mod rules;
 mod standing;
 
-pub use openings::{Applicant, Openings};
 pub use orders::{PeopleOrder, Proving, SignInRefusal};
-pub use standing::{PeerAccess, Restriction, Standing};
+pub use rules::RuleCompiler;
+pub use standing::{Applicant, PeerAccess, Restriction, Standing};
 
 use crate::{
     limits::{MAX_WRONG_CODES, WRONG_CODE_INTERVAL},

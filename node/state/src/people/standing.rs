@@ -1,12 +1,13 @@
-//! What a user may reach at a given time. The firewall, `ctl access explain` and the portal all
+//! What a user may reach at a given time. The data planes, `ctl access explain` and the portal all
 //! take it from here.
 
 use crate::state::State;
 use evergate_ike::{
-    policy::{Quota, local_user, name_of},
+    policy::{Principal, Quota, Source},
     record::{AnyPhase, Record},
 };
 use evergate_model::UnixMillis;
+use std::net::IpAddr;
 
 /// The reason why a user reaches less than the rules allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,22 +31,51 @@ pub struct Standing<'a> {
     pub quota: Option<&'a Quota>,
 }
 
-/// The user of an SA whose connection has `access_rules`.
+/// The facts about a peer that decide its rights.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applicant {
+    /// Who the peer has proved to be.
+    pub principal: Principal,
+    /// The groups of the user's entry as it is now, or those that RADIUS has given.
+    pub groups: Vec<String>,
+    /// See [`Standing::restriction`].
+    pub restriction: Option<Restriction>,
+    /// The name of the peer's connection.
+    pub connection: String,
+    /// The DNS servers that a DHCP server has named for the peer.
+    pub leased_dns: Vec<IpAddr>,
+}
+
+/// The peer of an SA whose connection has `access_rules`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAccess<'a> {
-    /// The user's name, or else the name of the peer's identity.
-    pub user: String,
-    /// The groups of the user's entry as it is now, or those that RADIUS has given.
-    pub groups: &'a [String],
-    /// The limits on the user's access.
-    pub standing: Standing<'a>,
+    /// What decides the peer's rights.
+    pub applicant: Applicant,
+    /// See [`Standing::until`].
+    pub until: Option<UnixMillis>,
+    /// The peer's quota.
+    pub quota: Option<&'a Quota>,
 }
 
 impl State {
-    /// A value that changes whenever [`Self::access_of`] may have changed for an unchanged record
-    /// at an unchanged time, or [`Self::sign_in_endpoints`] have.
-    pub fn access_version(&self) -> ((u64, u64), u64) {
-        (self.users_version(), self.body.people.changes)
+    /// The principal of the user of this name, who may sign in at a provider. A provider that the
+    /// policy no longer has is named by its issuer.
+    pub fn principal_of_user(&self, name: &str) -> Principal {
+        let subject = self.account(name).and_then(|account| account.subject());
+        let source = subject.map_or(Source::Local, |subject| {
+            let mut providers = self.policy().access.providers.iter();
+            let provider = providers.find(|provider| provider.issuer == subject.issuer);
+            Source::Provider(provider.map_or(&subject.issuer, |p| &p.name).clone())
+        });
+        let name = name.to_owned();
+        Principal { source, name }
+    }
+
+    /// The groups that the cluster itself keeps for a principal.
+    pub fn groups_of(&self, principal: &Principal) -> &[String] {
+        let entry = self.user_entry(&principal.name);
+        let own = entry.filter(|_| principal.source.has_entries());
+        own.map_or(&[], |user| &user.groups)
     }
 
     /// The time on the cluster's clock until which a user's sign-in is fresh; `None` if there is no
@@ -61,14 +91,16 @@ impl State {
         Some(at.min(sign_in.at) + access.portal.as_ref()?.sign_in_lifetime)
     }
 
-    /// The limits on the access of a user with these groups. A user who has never signed in at the
-    /// portal needs no sign-in.
-    pub fn standing(&self, user: &str, groups: &[String], now: UnixMillis) -> Standing<'_> {
-        let quota = self.policy().access.quota_for(user, groups);
+    /// The limits on the access of a principal with these groups. Only a user who has signed in at
+    /// the portal needs a sign-in. A bar or an expiry holds for namesakes of every source.
+    pub fn standing(&self, who: &Principal, groups: &[String], now: UnixMillis) -> Standing<'_> {
+        let quota = self.policy().access.quota_for(who, groups);
+        let user = &who.namesake();
         let expires = self.expiry_of(user);
-        let fresh_until = self.fresh_until(user).filter(|until| *until > now);
-        let renews = quota.and_then(|quota| self.volume_renews(quota, user, now));
-        let needs_sign_in = self.account(user).is_some_and(|a| a.credential.is_some());
+        let renews = quota.and_then(|quota| self.volume_renews(quota, who, now));
+        let account = self.account(user).filter(|_| who.source.has_entries());
+        let needs_sign_in = account.is_some_and(|account| account.credential.is_some());
+        let fresh_until = (self.fresh_until(user)).filter(|until| needs_sign_in && *until > now);
         let restriction = if self.is_barred(user) || expires.is_some_and(|at| at <= now) {
             Some(Restriction::Barred)
         } else if needs_sign_in && fresh_until.is_none() {
@@ -89,22 +121,33 @@ impl State {
     pub fn access_of<'a>(&'a self, record: &'a Record, now: UnixMillis) -> Option<PeerAccess<'a>> {
         let established = record.phase.established()?;
         let connection = self.policy().connection(&record.connection);
-        connection.filter(|connection| connection.access_rules)?;
+        let connection = connection.filter(|connection| connection.access_rules)?;
         let login = established.login.as_deref();
-        let user = login.map_or_else(|| name_of(&established.remote_id), |l| local_user(&l.user));
+        let mut principal = Principal::of(connection, login, &established.remote_id);
+        if principal.source == Source::Local {
+            principal = self.principal_of_user(&principal.name);
+        }
         let groups = match login.filter(|login| login.radius.is_some()) {
             Some(login) => &login.grant.groups[..],
-            None => self.user_entry(&user).map_or(&[][..], |user| &user.groups),
+            None => self.groups_of(&principal),
         };
-        let mut standing = self.standing(&user, groups, now);
+        let mut standing = self.standing(&principal, groups, now);
         let device = login.and_then(|login| login.enrolled_device());
-        if device.is_some_and(|d| self.enrolled_device(d).is_none_or(|d| d.owner != user)) {
+        if device.is_some_and(|d| self.device_owner(d).as_ref() != Some(&principal.name)) {
             standing.restriction = Some(Restriction::Barred);
         }
+        let applicant = Applicant {
+            principal,
+            groups: groups.to_vec(),
+            restriction: standing.restriction,
+            connection: connection.name.clone(),
+            leased_dns: self.dns_from_dhcp(record.peer_vips()).unwrap_or_default(),
+        };
+        let Standing { until, quota, .. } = standing;
         Some(PeerAccess {
-            user,
-            groups,
-            standing,
+            applicant,
+            until,
+            quota,
         })
     }
 }

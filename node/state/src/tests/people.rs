@@ -174,7 +174,9 @@ fn has_session(state: &State, session: u8) -> bool {
 }
 
 fn restriction(state: &State, at: u64) -> Option<Restriction> {
-    state.standing("alice", &[], UnixMillis(at)).restriction
+    state
+        .standing(&state.principal_of_user("alice"), &[], UnixMillis(at))
+        .restriction
 }
 
 #[test]
@@ -269,10 +271,10 @@ fn the_end_of_an_old_sign_in_leaves_the_new_one() {
     alice(state, 0, code(1)).unwrap();
     let late = PeopleOrder::EndSignIn(Some(old));
     assert_eq!(alice(state, 0, late), Err(Spent));
-    let version = state.access_version();
+    let version = state.access_changes();
     alice(state, 0, PeopleOrder::EndSignIn(None)).unwrap();
     assert_eq!(restriction(state, 0), Some(Restriction::SignInLapsed));
-    assert!(state.access_version() != version && !has_session(state, 1));
+    assert!(state.access_changes() != version && !has_session(state, 1));
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn quota() -> Quota {
     }
 }
 
-fn upgraded() -> State {
+pub(super) fn upgraded() -> State {
     let mut state = taken();
     upgrade(&mut state);
     let mut policy = Policy::default();
@@ -95,8 +95,9 @@ fn a_user_is_barred_by_the_first_entry_after_the_date() {
 #[test]
 fn a_report_counts_once_and_only_in_its_month() {
     let mut state = upgraded();
+    let alice = &state.principal_of_user("alice");
     let mut report = |at, number, bytes| {
-        let version = state.access_version();
+        let version = state.access_changes();
         let command = order(RecordOrder::AddVolumes {
             gateway: GW,
             epoch: 1,
@@ -104,12 +105,12 @@ fn a_report_counts_once_and_only_in_its_month() {
             volumes: vec![(Bucket::User("alice".into()), bytes)],
         });
         apply_at(&mut state, at, command);
-        let renews = state.volume_renews(&quota(), "alice", UnixMillis(at));
-        let used = state.volume_used(None, "alice", UnixMillis(at));
+        let renews = state.volume_renews(&quota(), alice, UnixMillis(at));
+        let used = state.volume_used(None, alice, UnixMillis(at));
         (
             used,
             renews.map(|at| at.0),
-            state.access_version() != version,
+            state.access_changes() != version,
         )
     };
     report(0, 1, 30);
@@ -118,7 +119,7 @@ fn a_report_counts_once_and_only_in_its_month() {
     assert_eq!(report(0, 3, 40), (100, Some(31 * DAY), true));
     assert_eq!(report(0, 4, 1), (101, Some(31 * DAY), false));
     assert_eq!(report(31 * DAY, 5, 7), (7, None, true));
-    assert_eq!(state.volume_used(None, "alice", UnixMillis(59 * DAY)), 0);
+    assert_eq!(state.volume_used(None, alice, UnixMillis(59 * DAY)), 0);
 }
 
 #[test]

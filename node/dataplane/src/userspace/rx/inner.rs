@@ -18,7 +18,7 @@ use evergate_esp::{
     packet::{self, InnerPacket},
     protocol, transport, tunnel,
 };
-use evergate_model::Transport;
+use evergate_model::{Transport, rights::Way};
 use std::{net::SocketAddr, sync::Arc};
 
 /// A Child SA that was looked up in this batch.
@@ -112,6 +112,7 @@ pub(super) fn open<'p>(
         if !admits(child, &restored, &inner) {
             return Err(DropReason::SelectorMismatch);
         }
+        child.permit(Way::FromClient, (&restored, &inner), clock.boot)?;
         clamp(shared, child, clock, &mut restored, &inner);
         return Ok(Decrypted::Restored(restored));
     }
@@ -150,6 +151,7 @@ pub(super) fn tunnelled<'p>(
     if !is_admitted && !fragments::may_follow(child, &inner) {
         return Err(DropReason::SelectorMismatch);
     }
+    child.permit(Way::FromClient, (payload, &inner), clock.boot)?;
     let crossed = tunnel::inwards(child.headers, payload, traffic_class);
     crossed.map_err(|_| DropReason::Ecn)?;
     if child.has_ports {

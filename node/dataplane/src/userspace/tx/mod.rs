@@ -45,7 +45,7 @@ use evergate_esp::{
     transport,
     wesp::{self, Carrier},
 };
-use evergate_model::Lane;
+use evergate_model::{Lane, rights::Way};
 use std::{io, mem, sync::Arc, thread};
 
 /// Maximum packets read from the device before the clock is refreshed and a hold can take effect. A
@@ -350,6 +350,10 @@ impl TxWorker {
             mut to,
             limit,
         } = route;
+        if let Err(reason) = child.permit(Way::ToClient, (bytes, inner), self.clock.boot) {
+            self.refused(&child, reason, 1, bytes);
+            return Attempt::Done;
+        }
         if mss::is_syn(bytes, inner) {
             mss::clamp(bytes, limit.min(self.shared.device_mtu(&child)));
         }
@@ -403,6 +407,9 @@ impl TxWorker {
             // Slow path: the path MTU is below the device's and senders are about to be notified,
             // or the SA uses transport mode or does not set DF.
             return each(0, &mut |mut packet| self.packet(&mut packet, holds));
+        }
+        if let Err(reason) = (route.child).permit(Way::ToClient, (bytes, &inner), self.clock.boot) {
+            return self.refused(&route.child, reason, segments.count(), bytes);
         }
         if let Some(iptfs) = &route.child.iptfs {
             let left = self.aggregate_segments((&route, iptfs), &segments, &inner);

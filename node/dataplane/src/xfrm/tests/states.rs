@@ -44,6 +44,7 @@ fn child(encapsulation: Encapsulation) -> ChildSa {
         per_cpu: None,
         offload: HwOffload::No,
         peer_is_client: false,
+        rights: None,
         source_hint: None,
         gate: Arc::new(Gate::default()),
         activity: Arc::default(),

@@ -6,11 +6,11 @@
 use super::AT_ONCE;
 use crate::{children::counters::ChildCounters, service::GatewayService};
 use evergate_ike::{
-    policy::Bucket,
-    record::{AnyPhase, Record},
+    policy::{Bucket, Principal},
+    record::Record,
 };
 use evergate_model::UnixMillis;
-use evergate_state::{Command, RecordOrder, State, Traffic};
+use evergate_state::{Applicant, Command, RecordOrder, State, Traffic};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::task::yield_now;
 
@@ -30,19 +30,24 @@ const PIECE: usize = 256;
 /// A user whose traffic is metered.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct MeteredUser {
-    name: String,
-    /// The groups that RADIUS has given; `None` if those of the user's entry count.
-    granted: Option<Vec<String>>,
+    principal: Principal,
+    /// The groups that the principal's source has given. A user's entry is read anew instead.
+    granted: Vec<String>,
 }
 
 /// Starts counting a Child SA from these counters, if its connection has `access_rules`.
 pub(crate) fn watch(service: &GatewayService, spi_in: u32, so_far: Traffic) {
     let user = service.parts.log.read(|state| {
         let record = state.sa(state.spi_owner(spi_in)?)?;
-        let name = state.access_of(record, state.clock())?.user;
-        let login = record.phase.established()?.login.as_deref();
-        let granted = (login.filter(|l| l.radius.is_some())).map(|l| l.grant.groups.clone());
-        Some(Arc::new(MeteredUser { name, granted }))
+        let Applicant {
+            principal, groups, ..
+        } = state.access_of(record, state.clock())?.applicant;
+        let granted = if principal.source.has_entries() {
+            Vec::new()
+        } else {
+            groups
+        };
+        Some(Arc::new(MeteredUser { principal, granted }))
     });
     if let Some(user) = user {
         (service.volumes).watch((user, Traffic::default()), spi_in, so_far);
@@ -125,14 +130,16 @@ impl VolumeReporter {
 
     /// Adds a user's traffic to the user's own bucket, and to that of a shared quota.
     fn count(&mut self, state: &State, user: &MeteredUser, bytes: u64) {
-        let of_entry = || state.user_entry(&user.name).map(|entry| &entry.groups[..]);
-        let groups = user.granted.as_deref().or_else(of_entry);
-        let access = &state.policy().access;
-        let quota = access.quota_for(&user.name, groups.unwrap_or_default());
+        let who = &user.principal;
+        let groups = match who.source.has_entries() {
+            true => state.groups_of(who),
+            false => &user.granted,
+        };
+        let quota = state.policy().access.quota_for(who, groups);
         let own_limit = quota.filter(|q| !q.shared).and_then(|q| q.monthly_volume);
-        self.add(Bucket::User(user.name.clone()), bytes, own_limit);
+        self.add(Bucket::User(who.counted_as()), bytes, own_limit);
         if let Some(shared) = quota.filter(|quota| quota.shared) {
-            self.add(shared.bucket(&user.name), bytes, shared.monthly_volume);
+            self.add(shared.bucket(who), bytes, shared.monthly_volume);
         }
     }
 

@@ -169,7 +169,7 @@ impl WarmStandby {
             return false;
         };
         let of = self.gateways.get(&gateway);
-        let done = of.and_then(|gateway| gateway.preinstall_one(plane, &mut sa));
+        let done = of.and_then(|gateway| gateway.preinstall_one((&self.parts, plane), &mut sa));
         if done.is_none() {
             self.waiting.remove(&id);
         }

@@ -6,7 +6,7 @@ use crate::{
     children::activation,
     service::{GatewayService, ServiceParts},
 };
-use evergate_dataplane::{Gate, InboundActivity, StandbyPlane};
+use evergate_dataplane::{ChildSa, Gate, InboundActivity, StandbyPlane};
 use evergate_model::{GatewayId, SaId};
 use std::{
     collections::{BTreeMap, HashSet},
@@ -65,12 +65,13 @@ impl Preinstalled {
     /// tries again, and reports it then.
     pub(super) fn preinstall_one(
         &self,
-        plane: &dyn StandbyPlane,
+        (parts, plane): (&ServiceParts, &dyn StandbyPlane),
         sa: &mut StandbySa,
     ) -> Option<bool> {
         sa.advance(|child, settings| {
             let sa = settings.child_sa(child, &self.gate, &self.activity);
-            plane.preinstall(sa).is_ok()
+            let preinstall = |rights| plane.preinstall(ChildSa { rights, ..sa });
+            parts.rights.with(parts, child.spi_in, preinstall).is_ok()
         })
     }
 

@@ -338,6 +338,7 @@ impl Spare {
             log,
             plane: Arc::clone(&plane) as Arc<dyn DataPlane>,
             protection: Arc::default(),
+            rights: Arc::default(),
             policy: Arc::new(ArcSwap::new(policy)),
             local: Arc::new(LocalContext {
                 ports: IkePorts {

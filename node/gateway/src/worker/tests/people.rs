@@ -49,3 +49,32 @@ async fn a_peer_that_comes_and_goes_in_a_loop_leaves_a_bounded_number_of_records
     until("the oldest are gone", || records() <= limit).await;
     assert!(records() >= MAX_TOMBSTONES);
 }
+
+#[tokio::test]
+async fn a_child_sa_is_installed_with_the_rights_of_its_principal() {
+    use evergate_model::rights::{Payload, UDP, Way};
+    for (setting, has_the_group) in [("", false), ("local_users = true", true)] {
+        let net = Arc::new(Net::default());
+        let dynamic = |text: String, side: &str| text.replace(&format!("{side}_ts = ['{A}']"), "");
+        let client = config(A, B, "vips = ['0.0.0.0']");
+        let a = Host::start(&net, A, &dynamic(client, "local")).await;
+        let ruled = format!(
+            "pools = ['p']\naccess_rules = true\nroute_all = true\n{setting}\n\
+             [pools.p]\naddrs = '10.9.0.0/24'\n\
+             [users.'a.test']\npassword = 'unused'\ngroups = ['admins']\n\
+             [access.servers]\ngroups = ['admins']\nto = ['{B}']"
+        );
+        let b = Host::start(&net, B, &dynamic(config(B, A, &ruled), "remote")).await;
+        up(&a).await.unwrap();
+        agree(&a, &b).await;
+        let children = b.plane.children.lock();
+        let rights = children.values().next().unwrap().rights.as_ref().unwrap();
+        let passes = rights.allow(
+            Way::FromClient,
+            B.parse().unwrap(),
+            UDP,
+            Payload::Start(&[1; 8]),
+        );
+        assert_eq!(passes, has_the_group);
+    }
+}

@@ -112,7 +112,7 @@ fn rules_narrow_a_new_child_sa_and_no_rekey() {
             protocol: 6,
             ..route
         }],
-        before_sign_in: false,
+        ..AccessRule::default()
     });
     pair.connect();
     assert_eq!(pair.b.children()[0].local_ts.to_vec(), [route]);

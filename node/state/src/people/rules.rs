@@ -1,0 +1,207 @@
+//! Compiles access rules into the lists that are enforced. The data planes and
+//! `ctl access explain` both get their [`Rights`] from here.
+
+use super::{Applicant, Restriction};
+use crate::state::State;
+use evergate_ike::{
+    policy::{AccessRule, Connection, Policy, Source},
+    wire::EncryptedResolver,
+};
+use evergate_model::{
+    UnixMillis,
+    rights::{DHCP_SERVER_PORT, Rights, RuleList, TCP, UDP},
+    selector::TrafficSelector,
+};
+use std::{
+    collections::{HashMap, HashSet},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
+
+const DNS: u16 = 53;
+
+/// What the principals that share a list have in common.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Sharers {
+    /// They are of this source, have this part in it, and are restricted or not.
+    Audience(Source, Part, bool),
+    /// They have this connection, and these DNS servers from DHCP.
+    Connection(String, Vec<IpAddr>),
+}
+
+/// Some or all principals of a source.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Part {
+    Everybody,
+    Group(String),
+    User(String),
+}
+
+/// The lists of one policy at one time. A list is compiled when it is first needed, so the rights
+/// of a login cost a lookup for each of its groups, however many rules and users there are.
+#[derive(Default)]
+pub struct RuleCompiler {
+    policy: Arc<Policy>,
+    /// See [`State::sign_in_endpoints`].
+    sign_in: Vec<SocketAddr>,
+    /// The calendar time as of which rules have expired.
+    date: UnixMillis,
+    /// The calendar time at which the next rule expires.
+    next_expiry: Option<UnixMillis>,
+    /// The users and groups that any rule names. No other has a list.
+    named: HashSet<Part>,
+    lists: HashMap<Sharers, Option<Arc<RuleList>>>,
+    /// Each list once, also those of earlier policies: an unchanged list keeps its identity.
+    known: HashSet<Arc<RuleList>>,
+}
+
+impl RuleCompiler {
+    /// Takes the rules that hold at `now`, a time of the cluster's clock. Returns whether they may
+    /// differ from those so far.
+    pub fn follow(&mut self, state: &State, now: UnixMillis) -> bool {
+        let date = state.calendar_time(now);
+        if Arc::ptr_eq(&self.policy, state.policy())
+            && self.sign_in == state.sign_in_endpoints()
+            && self.next_expiry.is_none_or(|at| date < at)
+        {
+            return false;
+        }
+        (self.policy, self.date) = (Arc::clone(state.policy()), date);
+        self.sign_in = state.sign_in_endpoints().to_vec();
+        let rules = &self.policy.access.rules;
+        let expiries = rules.iter().filter_map(|rule| rule.expires);
+        self.next_expiry = expiries.filter(|at| date < *at).min();
+        let users = rules.iter().flat_map(|rule| &rule.audience.users);
+        let groups = rules.iter().flat_map(|rule| &rule.audience.groups);
+        let named = (users.cloned().map(Part::User)).chain(groups.cloned().map(Part::Group));
+        self.named = named.chain([Part::Everybody]).collect();
+        self.lists.clear();
+        self.known.retain(|list| Arc::strong_count(list) > 1);
+        true
+    }
+
+    /// The calendar time at which the next rule expires.
+    pub fn next_expiry(&self) -> Option<UnixMillis> {
+        self.next_expiry
+    }
+
+    /// Whether a rule has expired.
+    pub fn has_expired(&self, rule: &AccessRule) -> bool {
+        rule.expires.is_some_and(|at| at <= self.date)
+    }
+
+    /// The rights of a peer, without a rate limit.
+    pub fn rights(&mut self, applicant: &Applicant) -> Rights {
+        let Applicant { principal, .. } = applicant;
+        let mut rights = Rights {
+            principal: format!("{} {}", principal.source, principal.name).into(),
+            ..Rights::default()
+        };
+        if applicant.restriction == Some(Restriction::Barred) {
+            return rights;
+        }
+        let groups = applicant.groups.iter().cloned().map(Part::Group);
+        let parts = groups.chain([Part::Everybody, Part::User(principal.name.clone())]);
+        let is_restricted = applicant.restriction.is_some();
+        let audiences = (parts.filter(|part| self.named.contains(part)))
+            .map(|part| Sharers::Audience(principal.source.clone(), part, is_restricted));
+        let own = Sharers::Connection(applicant.connection.clone(), applicant.leased_dns.clone());
+        let all = Vec::from_iter(audiences.chain([own]));
+        rights.lists = all.into_iter().filter_map(|s| self.list(s)).collect();
+        rights
+    }
+
+    /// What these rules allow, for whomever and whenever they hold.
+    pub fn compile<'a>(rules: impl IntoIterator<Item = &'a AccessRule>) -> RuleList {
+        let (mut to, mut from) = (Vec::new(), Vec::new());
+        for rule in rules {
+            let excepted = |selector: &TrafficSelector| selector.without(&rule.except);
+            to.extend(rule.to.iter().flat_map(excepted));
+            from.extend(rule.from.iter().flat_map(excepted));
+        }
+        RuleList::new(&to, &from)
+    }
+
+    /// A list, unless it is empty.
+    fn list(&mut self, sharers: Sharers) -> Option<Arc<RuleList>> {
+        if let Some(list) = self.lists.get(&sharers) {
+            return list.clone();
+        }
+        let list = match &sharers {
+            Sharers::Audience(source, part, is_restricted) => {
+                let rules = self.policy.access.rules.iter();
+                Self::compile(rules.filter(|rule| {
+                    let audience = &rule.audience;
+                    let applies = match part {
+                        Part::Everybody => audience.has_all_of(source),
+                        Part::Group(g) => audience.trusts(source) && audience.groups.contains(g),
+                        Part::User(u) => audience.trusts(source) && audience.users.contains(u),
+                    };
+                    applies && (rule.before_sign_in || !is_restricted) && !self.has_expired(rule)
+                }))
+            }
+            Sharers::Connection(name, leased_dns) => {
+                let connection = self.policy.connection(name);
+                let open = connection.map(|c| self.essentials(c, leased_dns));
+                RuleList::new(&open.unwrap_or_default(), &[])
+            }
+        };
+        let list = (list != RuleList::default()).then(|| {
+            let list = self.known.take(&list).unwrap_or_else(|| Arc::new(list));
+            self.known.insert(Arc::clone(&list));
+            list
+        });
+        self.lists.insert(sharers, list.clone());
+        list
+    }
+
+    /// What is open without a rule: the DNS servers and DHCPINFORM of the connection's pools, and
+    /// the endpoints for signing in.
+    fn essentials(&self, connection: &Connection, leased_dns: &[IpAddr]) -> Vec<TrafficSelector> {
+        let mut all = Vec::new();
+        let mut open = |address, protocol, port| {
+            all.push(TrafficSelector {
+                protocol,
+                start_port: port,
+                end_port: port,
+                start: address,
+                end: address,
+            });
+        };
+        let mut name_servers = leased_dns.to_vec();
+        for pool in connection.pools.iter().filter_map(|n| self.policy.pool(n)) {
+            name_servers.extend(&pool.dns);
+            for resolver in &pool.encrypted_dns {
+                for (protocol, port) in services(resolver) {
+                    for address in &resolver.addresses {
+                        open(*address, protocol, port);
+                    }
+                }
+            }
+            if pool.dhcp_inform {
+                open(IpAddr::V4(Ipv4Addr::BROADCAST), UDP, DHCP_SERVER_PORT);
+            }
+        }
+        for address in name_servers {
+            open(address, UDP, DNS);
+            open(address, TCP, DNS);
+        }
+        for endpoint in &self.sign_in {
+            open(endpoint.ip(), TCP, endpoint.port());
+        }
+        all
+    }
+}
+
+/// The protocols and ports of a resolver (RFC 9461 §4.2).
+fn services(resolver: &EncryptedResolver) -> impl Iterator<Item = (u8, u16)> {
+    resolver.alpn.iter().map(|alpn| {
+        let (protocol, usual) = match alpn.as_str() {
+            "dot" => (TCP, 853),
+            "doq" => (UDP, 853),
+            "h3" => (UDP, 443),
+            _ => (TCP, 443),
+        };
+        (protocol, resolver.port.unwrap_or(usual))
+    })
+}
