@@ -114,7 +114,7 @@ fn a_token_that_is_no_good_lets_nobody_in() -> Result<()> {
             ..invitation(m2)
         };
         refused(invite(m2, elsewhere), "is a member already")?;
-        remove(m1, m2)?;
+        ensure!(!remove(m2, m2)?.known_secrets.is_empty());
         m1.has_voters(&[m1])?;
 
         // Without its state the member needs a token again, and its own is spent.

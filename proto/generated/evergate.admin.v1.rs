@@ -557,6 +557,9 @@ pub struct RemoveMemberResponse {
     /// Warnings about valid but probably unintended effects.
     #[prost(string, repeated, tag = "3")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The secrets that the host still knows, each with what it is good for.
+    #[prost(string, repeated, tag = "4")]
+    pub known_secrets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetClusterHealthRequest {}
@@ -634,6 +637,10 @@ pub struct Member {
     /// Whether the member only votes, and serves no gateway.
     #[prost(bool, tag = "16")]
     pub arbiter: bool,
+    /// The SHA-256 of the member's public key in hexadecimal, and of a second one while the member
+    /// changes its key. Empty until an upgrade from 0.1.0 is finalised.
+    #[prost(string, repeated, tag = "17")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListGatewaysRequest {}

@@ -67,6 +67,10 @@ pub struct HelloReply {
     /// The highest version of the replicated format that the responder supports.
     #[prost(uint32, tag = "5")]
     pub format_version: u32,
+    /// The keys that the cluster should list for the responder, encoded with postcard: the one in use,
+    /// and the one that it is to use next.
+    #[prost(bytes = "bytes", tag = "6")]
+    pub keys: ::prost::bytes::Bytes,
 }
 /// A host without credentials asks for them. This is no gRPC call: see the module `enrolment` of
 /// evergate-interconnect.
@@ -80,9 +84,12 @@ pub struct EnrolRequest {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
-    /// An arbiter's SubjectPublicKeyInfo in DER; empty for a member that serves gateways.
+    /// No longer read: a host proves its key in the handshake.
     #[prost(bytes = "bytes", tag = "4")]
     pub arbiter_key: ::prost::bytes::Bytes,
+    /// Whether the host is to be an arbiter.
+    #[prost(bool, tag = "5")]
+    pub arbiter: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnrolReply {

@@ -80,7 +80,11 @@ pub(crate) fn line(text: &str) {
         Some(directory) => text.replace(directory, "."),
         None => text.to_owned(),
     };
-    conductor::note(text.as_bytes());
+    // The seed does not determine the keys of members, whose digests have 64 digits.
+    let words = text.split(|c: char| !c.is_ascii_hexdigit());
+    let digests = words.filter(|word| word.len() == 64);
+    let noted = digests.fold(text.clone(), |text, digest| text.replace(digest, ""));
+    conductor::note(noted.as_bytes());
     let mut trace = trace();
     let name = trace.names.get(process).cloned().unwrap_or_default();
     let line = format!(

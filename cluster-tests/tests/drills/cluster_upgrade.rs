@@ -133,6 +133,17 @@ fn is_well(trio: &Trio, n: usize) -> Result<()> {
     })
 }
 
+/// The key of each member, once the cluster lists exactly one for each.
+fn listed_keys(trio: &Trio) -> Result<Vec<Value>> {
+    let mut all = Vec::new();
+    until(secs(30), "each member has one key", || {
+        let keys = |n| anyhow::Ok(trio.member(0, &format!("m{n}"))?["keys"].take());
+        all = (1..=MEMBERS).map(keys).collect::<Result<_>>()?;
+        Ok((all.iter()).all(|keys| keys[0].is_string() && keys[1].is_null()))
+    })?;
+    Ok(all)
+}
+
 #[drill]
 fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
@@ -146,6 +157,7 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
     // Trust both CAs, give all members certificates from the new one, then trust only that.
     fs::write(old.join("ca.pem"), authority(&old)? + &authority(&new)?)?;
     read_again(&mut trio, 1)?;
+    let former = listed_keys(&trio)?;
     for n in 1..=MEMBERS {
         let name = format!("m{n}");
         run(&[&binary()?, "pki", "issue", "--name", &name, &path])?;
@@ -154,6 +166,9 @@ fn another_authority_takes_the_place_of_the_first() -> Result<()> {
         }
     }
     read_again(&mut trio, 2)?;
+    until(secs(30), "only the new keys are listed", || {
+        Ok(listed_keys(&trio)?.iter().all(|key| !former.contains(key)))
+    })?;
     let active = trio.active(G)?;
     let other = (active + 1) % MEMBERS;
     trio.members[other].kill9()?;

@@ -90,12 +90,11 @@ fn people_come_and_go(hosts: &mut Hosts) -> Result<()> {
     hosts.follow("m1", PHONE, "Take access away")?;
     is_cut_off()?;
     // The page's certificate has a password that only its reader knows.
-    let issue =
-        "evergate pki user issue /etc/evergate/users-ca --name dave --renew --password-file -";
+    let issue = "evergate pki user issue /etc/evergate/users-ca --name dave@example.org --renew --password-file -";
     hosts.run("m1", issue)?;
     connects(
         hosts,
-        "--user dave --certificate /etc/evergate/users-ca/users/dave.pem",
+        "--user dave@example.org --certificate /etc/evergate/users-ca/users/dave@example.org.pem",
     )?;
     hosts.follow("m1", PHONE, "A lost device")?;
     is_cut_off()
@@ -240,6 +239,14 @@ fn the_portal_answers_once_it_is_enabled(hosts: &mut Hosts, name: &str) -> Resul
     hosts.follow(name, "how-to/running.md", "The portal's service")?;
     let page = hosts.run(name, "curl -ksS https://127.0.0.1/sign-in")?;
     ensure!(page.contains("<main"), "{page}");
+    let head = hosts.run(
+        name,
+        "curl -ksSi https://127.0.0.1/sign-in | grep -i ^strict",
+    )?;
+    ensure!(head.contains("max-age"), "{head}");
+    // The refusal precedes the body.
+    let late = "(sleep 0.5; echo x) | curl -ksS --http2 -o /dev/null -w '%{http_code}' -X POST -T - https://127.0.0.1/nowhere";
+    ensure!(hosts.run(name, late)?.starts_with('4'));
     let socket = hosts.run(name, "stat -c '%G %a' /run/evergate-portal/api.sock")?;
     ensure!(socket.trim() == "evergate-portal 660", "{socket}");
     has_no_privileges(hosts, name, "evergate-portal", CAP_NET_BIND_SERVICE)
@@ -288,7 +295,7 @@ fn wrong_commands_are_refused(hosts: &mut Hosts) -> Result<()> {
         ("m2", "evergate join TOKEN", "has expired"),
         (
             "m2",
-            "evergate join $(echo TOKEN | head -c 140)",
+            "evergate join $(echo TOKEN | head -c 100)",
             "not a whole token",
         ),
         ("m2", "evergate init", "This host has 192.0.2.12/24 on up0"),
@@ -314,6 +321,16 @@ fn wrong_commands_are_refused(hosts: &mut Hosts) -> Result<()> {
     Ok(())
 }
 
+/// A host that was removed has the CA's key, and can make any certificate.
+fn the_cluster_ca_admits_no_administrator(hosts: &mut Hosts) -> Result<()> {
+    let serve = "printf '[admin]\\nlisten = \"127.0.0.1:4512\"\\n' >>/etc/evergate/evergate.toml
+        systemctl restart evergate";
+    hosts.run("m1", serve)?;
+    let call = "cp -r /etc/evergate/cluster stolen; evergate pki issue --name eve --role administrator stolen
+        evergate ctl --server m1=127.0.0.1:4512 --ca stolen/ca.pem --cert stolen/eve.pem --key stolen/eve.key members";
+    hosts.refuses("m1", call, "was removed from the cluster")
+}
+
 /// A join ends after its first file, and again while the others cannot reach the new member.
 fn an_interrupted_join_is_repeated(hosts: &mut Hosts) -> Result<()> {
     hosts.run("m1", "evergate ctl member invite")?;
@@ -324,6 +341,12 @@ fn an_interrupted_join_is_repeated(hosts: &mut Hosts) -> Result<()> {
         "draft",
     )?;
     hosts.refuses("m3", "evergate join TOKEN", "belongs to the member \"m2\"")?;
+    hosts.refuses("m3", "evergate join TOKEN --name m2", "another key")?;
+    let claims = hosts.run("m1", "evergate ctl audit | grep ClaimToken")?;
+    ensure!(
+        claims.contains("another key") && claims.contains("name=m3"),
+        "{claims}"
+    );
     let cut = "rmdir /etc/evergate/evergate.toml.draft
         nft 'add table ip cut; add chain ip cut in { type filter hook input priority 0; }'
         nft add rule ip cut in tcp dport 4510 drop
@@ -368,7 +391,9 @@ fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> 
     hosts.replace(0)?;
     branch.has_its_tunnel()?;
     install(&mut hosts, "m1")?;
-    hosts.follow("", MEMBERS, "Replacing a lost host")?;
+    let said = hosts.follow("", MEMBERS, "Replacing a lost host")?;
+    ensure!(said.contains("the key of the cluster CA"), "{said}");
+    the_cluster_ca_admits_no_administrator(&mut hosts)?;
     is_well(&mut hosts, "m1")?;
 
     let break_file = "echo 'mistake = 1' >>/etc/evergate/evergate.toml";

@@ -1,6 +1,6 @@
 //! The certificate of one member is revoked, and the others keep theirs.
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Trio};
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::binary;
@@ -11,7 +11,7 @@ use evergate_cluster_tests::{Result, secs, until};
 const G: &str = "g1";
 
 #[drill(quick)]
-fn a_revoked_member_is_cut_off_until_it_has_a_new_certificate() -> Result<()> {
+fn a_revoked_member_is_cut_off_and_a_new_certificate_does_not_bring_it_back() -> Result<()> {
     let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
     let authority = trio.lab.dir().join("pki/ca");
     let authority = authority.to_str().context("path")?;
@@ -47,6 +47,11 @@ fn a_revoked_member_is_cut_off_until_it_has_a_new_certificate() -> Result<()> {
     until(secs(60), "it is not heard", || Ok(silence()? > 3000))?;
 
     pki("issue")?;
-    until(secs(60), "it is heard again", || Ok(silence()? < 1000))?;
-    trio.finish().map(drop)
+    let has_logged = |text| Ok(trio.members[stolen].log()?.contains(text));
+    until(secs(60), "it names the cause", || {
+        has_logged("member-key-unlisted")
+    })?;
+    ensure!(silence()? > 3000, "the certificate has admitted it");
+    trio.lab.passed();
+    Ok(())
 }

@@ -3,7 +3,7 @@
 use crate::{access::ApiTls, host, subject::Subject};
 use anyhow::Context;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
-use evergate_interconnect::{JoinToken, TlsError};
+use evergate_interconnect::{TlsError, enrolment::Invitation};
 use evergate_member::{ports, reload};
 use evergate_ownership::paths::split;
 use evergate_proto::admin::{Finding, Severity};
@@ -40,7 +40,7 @@ pub fn check_start_files(config: &Config) -> anyhow::Result<()> {
         }
         let token = cluster.join_token_file.as_ref();
         if let Some(file) = token.filter(|file| !cluster.join.is_empty() && file.is_file()) {
-            JoinToken::from_file(file)?;
+            Invitation::from_file(file)?;
         }
     }
     if config.is_arbiter() {

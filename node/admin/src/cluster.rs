@@ -86,6 +86,7 @@ pub(super) fn members_here(node: &RunningMember) -> ListMembersResponse {
                 draining: state.member(&m.name).is_some_and(|known| known.draining),
                 stage: stage(state, &m).into(),
                 arbiter: m.is_arbiter(),
+                keys: m.keys.iter().map(|key| key.digest.to_string()).collect(),
                 name: m.name,
                 address: m.address,
                 voter: m.voter,

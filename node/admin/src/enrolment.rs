@@ -6,14 +6,15 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_config::Config;
-use evergate_interconnect::JoinToken;
+use evergate_interconnect::{JoinToken, enrolment::Application};
 use evergate_member::running::RunningMember;
+use evergate_model::MemberKey;
 use evergate_proto::cluster::{EnrolReply, EnrolRequest};
 use evergate_provision::{
     files,
     pki::{self, PemPair},
 };
-use evergate_state::{Command, Outcome, Refusal};
+use evergate_state::{Outcome, Refusal, TokenClaim};
 use futures::FutureExt;
 use prost::{Message, bytes::Bytes};
 use std::{
@@ -49,11 +50,11 @@ pub fn answer_new_hosts(node: &Arc<RunningMember>, config: &Config) {
     };
     // The cluster outlives the member: the handler must not keep the member alive.
     let weak = Arc::downgrade(node);
-    (node.coordinator.cluster).on_enrolment(Arc::new(move |request| {
+    (node.coordinator.cluster).on_enrolment(Arc::new(move |application| {
         let (node, files) = (weak.upgrade(), Arc::clone(&files));
         async move {
             let reply = match node {
-                Some(node) if !node.health.has_failed() => enrol(&node, &files, &request).await,
+                Some(node) if !node.health.has_failed() => enrol(&node, &files, &application).await,
                 _ => Err(AdminError::Unavailable("this member has stopped".into())),
             };
             let reply = reply.unwrap_or_else(|error| EnrolReply {
@@ -72,33 +73,43 @@ pub fn answer_new_hosts(node: &Arc<RunningMember>, config: &Config) {
 async fn enrol(
     node: &RunningMember,
     files: &SharedFiles,
-    request: &[u8],
+    application: &Application,
 ) -> Result<EnrolReply, AdminError> {
     let malformed = || AdminError::Invalid("the request is malformed".into());
-    let request = EnrolRequest::decode(request).map_err(|_| malformed())?;
+    let request = EnrolRequest::decode(&application.request[..]).map_err(|_| malformed())?;
     let token = JoinToken::from_slice(&request.token).ok_or_else(malformed)?;
     let (name, address, digest) = (&request.name, &request.address, token.digest());
     let now = node.gateways.parts.local.clock.now();
     let invited = (node.replica).read(|s| s.claimable(name, &digest, now).map(|(_, e)| e.clone()));
+    let is_arbiter = request.arbiter;
+    let key = MemberKey {
+        digest: application.key(),
+        is_arbiter,
+    };
+    let claim = TokenClaim {
+        member: name.clone(),
+        address: address.clone(),
+        digest,
+        key,
+    };
+    if let Err(Refusal::TokenOfOther(_)) = invited {
+        // A second host has the token. Its claim is refused, and the audit log shows that.
+        check_new_member(&[], name, address, None)?;
+        let _ = node.replica.claim_token(claim.clone()).await;
+    }
     let invited = invited.map_err(|refusal| refused(&refusal))?;
-    let is_arbiter = !request.arbiter_key.is_empty();
     if token.is_for_arbiter() && !is_arbiter {
         return Err(AdminError::Refused("the token is for an arbiter".into()));
     }
     let members = node.coordinator.cluster.members();
     check_new_member(&members, name, address, invited.replaces.as_deref())?;
-    let mut reply = credentials(node, files, &request)?;
+    let mut reply = credentials(node, files, &request, &application.public_key)?;
     reply.addresses = addresses_for_joining(&members);
     if node.coordinator.quorum.lost_for().is_some() {
         let why = "the cluster has no majority: start its other members";
         return Err(AdminError::Unavailable(why.into()));
     }
-    let claim = Command::ClaimToken {
-        member: name.clone(),
-        address: address.clone(),
-        digest,
-    };
-    match node.gateways.parts.log.propose(claim).await {
+    match node.replica.claim_token(claim).await {
         Ok(Outcome::Refused(refusal)) => return Err(refused(&refusal)),
         Ok(_) => {}
         Err(error) => return Err(AdminError::Unavailable(error.to_string())),
@@ -108,6 +119,7 @@ async fn enrol(
         member = name,
         address,
         arbiter = is_arbiter,
+        key = %key.digest,
         "{name:?} has presented a join token, and gets its credentials"
     );
     Ok(reply)
@@ -133,6 +145,7 @@ fn credentials(
     node: &RunningMember,
     files: &SharedFiles,
     request: &EnrolRequest,
+    public_key: &[u8],
 ) -> Result<EnrolReply, AdminError> {
     let unreadable = |error| AdminError::Internal(format!("{} cannot read {error}", node.name));
     let read = |path: &Path| {
@@ -149,7 +162,7 @@ fn credentials(
             .unwrap_or_default(),
         ..EnrolReply::default()
     };
-    if request.arbiter_key.is_empty() {
+    if !request.arbiter {
         reply.authority_key = read(&files.ca_key)?;
         reply.cluster_keys = read(&files.key_file)?;
         let policy = node.gateways.parts.policy.load();
@@ -158,7 +171,7 @@ fn credentials(
         reply.gateway_addresses = addresses.map(ToString::to_string).collect();
     } else {
         let authority = PemPair::read(&files.ca, &files.ca_key).map_err(unreadable)?;
-        let certified = pki::certify_arbiter(&authority, &request.name, &request.arbiter_key);
+        let certified = pki::certify_arbiter(&authority, &request.name, public_key);
         reply.certificate = certified.map_err(|e| AdminError::Invalid(e.to_string()))?;
     }
     Ok(reply)

@@ -5,7 +5,7 @@ use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
 use base16ct::HexDisplay;
 use evergate_catalog::log;
-use evergate_cluster::raft::MemberStatus;
+use evergate_cluster::raft::{MemberStatus, is_arbiter};
 use evergate_config::is_member_address;
 use evergate_interconnect::{JoinToken, enrolment::Invitation, tls::is_certifiable_name};
 use evergate_member::running::RunningMember;
@@ -78,10 +78,43 @@ pub(super) async fn remove(
     node: &Arc<RunningMember>,
     request: RemoveMemberRequest,
 ) -> Result<RemoveMemberResponse, AdminError> {
-    match at_leader(node, Call::RemoveMember(request)).await? {
-        Answer::RemoveMember(done) => Ok(done),
-        _ => Err(unexpected_reply("the leader")),
+    let is_own = request.name == node.name;
+    let gateways = node.replica.read(|state| state.gateways_of(&request.name));
+    match at_leader(node, Call::RemoveMember(request)).await {
+        Ok(Answer::RemoveMember(done)) => Ok(done),
+        Ok(_) => Err(unexpected_reply("the leader")),
+        // The removal ends this member's connections, so the leader's answer does not arrive.
+        Err(AdminError::Unavailable(_)) if is_own && is_dismissed(node) => {
+            Ok(RemoveMemberResponse {
+                moved: gateways.try_into().unwrap_or(u32::MAX),
+                known_secrets: known_secrets(node),
+                ..RemoveMemberResponse::default()
+            })
+        }
+        Err(error) => Err(error),
     }
+}
+
+/// Whether this member has applied its own removal.
+fn is_dismissed(node: &RunningMember) -> bool {
+    let own = node.coordinator.cluster.id();
+    node.replica.read(|state| state.dismissed(own).is_some())
+}
+
+/// What a host knows that has been a member, and no arbiter.
+fn known_secrets(node: &RunningMember) -> Vec<String> {
+    let mut known = vec![
+        "the cluster key, which opens backups and the disks of members",
+        "all secrets of the policy, of users and of devices, and the keys of the present SAs",
+        "any token that was made or used there: see `ctl token list`, and `invited` in `ctl members`",
+    ];
+    if node.coordinator.cluster.enrols() {
+        known.push(match node.replica.read(State::lists_member_keys) {
+            true => "the key of the cluster CA. From the removal on, its certificates admit no caller of the API: use `ctl token create` on a member, or another CA. Then make a new backup, since an earlier one trusts that CA",
+            false => "the key of the cluster CA, which can certify members and administrators",
+        });
+    }
+    known.into_iter().map(str::to_owned).collect()
 }
 
 /// Runs the request on the leader. If that member is no longer the leader, the request goes to the
@@ -120,7 +153,7 @@ async fn at_leader(node: &Arc<RunningMember>, call: Call) -> Result<Answer, Admi
                 }
             }
         };
-        if Instant::now() >= deadline {
+        if Instant::now() >= deadline || is_dismissed(node) {
             return Err(AdminError::Unavailable(why));
         }
         sleep(POLL_INTERVAL * 4).await;
@@ -230,11 +263,11 @@ impl MembershipEditor<'_> {
         } = request;
         let members = self.members();
         let replaces = Some(replaces).filter(|old| !old.is_empty());
-        let authority = self.node.coordinator.cluster.enrolling_authority();
+        let cluster = &self.node.coordinator.cluster;
         let is_open = name.is_empty() && address.is_empty() && replaces.is_none();
         if !is_open {
             check_new_member(&members, &name, &address, replaces.as_deref())?;
-        } else if authority.is_none() {
+        } else if !cluster.enrols() {
             return Err(AdminError::Refused(
                 "the leader has no ca_key in [cluster], so a new member needs a certificate from `evergate pki issue` and a token from `ctl member add`".into(),
             ));
@@ -244,6 +277,12 @@ impl MembershipEditor<'_> {
         // A learner's replacement is a learner too.
         let learner = learner || old.is_some_and(|m| !m.voter && !has_stopped(m));
         let mut warnings = Vec::new();
+        if let Some(old) = old.filter(|old| !old.is_arbiter()) {
+            let known = known_secrets(self.node).into_iter();
+            warnings.extend(
+                known.map(|what| format!("once replaced, {} still knows {what}", old.name)),
+            );
+        }
         if !learner && old.is_none() {
             let voters = self.voters_to_be(&members, &name) + 1;
             if voters > MAX_VOTERS {
@@ -292,19 +331,25 @@ impl MembershipEditor<'_> {
         };
         let member = name;
         self.commit(Command::Invite { member, enrolment }).await?;
-        let text = match authority {
-            None => token.reveal(),
-            Some(authority_digest) => Invitation {
-                token,
-                authority_digest,
-                addresses: addresses_for_joining(&members),
-            }
-            .reveal(),
-        };
+        let invitation = self.invitation(token, &members).await;
         Ok(AddMemberResponse {
-            token: text.to_string(),
+            token: invitation.reveal().to_string(),
             warnings,
         })
+    }
+
+    /// A token with the keys and addresses of the members that may be shown it.
+    async fn invitation(&self, token: JoinToken, members: &[MemberStatus]) -> Invitation {
+        let keys = || self.node.coordinator.cluster.keys_for_joining();
+        // In the first seconds of a cluster, not all members have named their keys yet.
+        let voters = members.iter().filter(|m| m.voter && !m.is_arbiter());
+        let voters = voters.count();
+        self.wait(DEAD * 2, || keys().len() >= voters).await;
+        Invitation {
+            token,
+            pins: keys().into_iter().map(Into::into).collect(),
+            addresses: addresses_for_joining(members),
+        }
     }
 
     /// Counts the voters once all invited members, except the given one, have joined.
@@ -417,6 +462,8 @@ impl MembershipEditor<'_> {
             force,
             "removing {name:?} at an operator's request"
         );
+        let had_secrets = nodes.is_empty() || !nodes.iter().all(|node| is_arbiter(*node));
+        let known_secrets = self.give_up_secrets(had_secrets).await?;
         if nodes.is_empty() {
             // The member has no Raft node; remove its leftover registration.
             nodes.push(0);
@@ -431,11 +478,27 @@ impl MembershipEditor<'_> {
                 "{name:?} is not removed yet, because too few members answer; still trying"
             )));
         }
+        let unrevoked = (!self.node.replica.read(State::lists_member_keys)).then(|| {
+            "until the upgrade is finalised, any certificate of the cluster CA with a member's name counts as that member".to_owned()
+        });
         Ok(RemoveMemberResponse {
             moved,
             withdrawn: false,
-            warnings: even(voters).into_iter().collect(),
+            warnings: even(voters).into_iter().chain(unrevoked).collect(),
+            known_secrets,
         })
+    }
+
+    /// Distrusts the cluster CA if a host that leaves has its key. Returns what the host knows.
+    async fn give_up_secrets(&self, had_secrets: bool) -> Result<Vec<String>, AdminError> {
+        if !had_secrets {
+            return Ok(Vec::new());
+        }
+        let cluster = &self.node.coordinator.cluster;
+        if let Some(command) = self.node.replica.read(|s| cluster.distrust_authority(s)) {
+            self.commit(command).await?;
+        }
+        Ok(known_secrets(self.node))
     }
 
     async fn withdraw(&self, name: &str) -> Result<RemoveMemberResponse, AdminError> {
@@ -444,10 +507,14 @@ impl MembershipEditor<'_> {
             member = name,
             "the token for {name:?} was revoked"
         );
+        let bound = self.node.replica.read(|state| state.bound_key(name));
+        let had_secrets = bound.is_some_and(|key| !key.is_arbiter);
+        let known_secrets = self.give_up_secrets(had_secrets).await?;
         let (member, node) = (name.to_owned(), None);
         self.commit(Command::EndEnrolment { member, node }).await?;
         Ok(RemoveMemberResponse {
             withdrawn: true,
+            known_secrets,
             ..RemoveMemberResponse::default()
         })
     }
@@ -497,9 +564,10 @@ pub(crate) fn check_new_member(
     address: &str,
     replaces: Option<&str>,
 ) -> Result<(), AdminError> {
-    if !is_certifiable_name(name) {
+    // Certificates ignore case, so another spelling of a member's name would pass for that member.
+    if !is_certifiable_name(name) || name.contains(char::is_uppercase) {
         return Err(AdminError::Invalid(format!(
-            "{name:?} is not a valid member name: use letters, digits, hyphens and dots, as in a host name"
+            "{name:?} is not a valid member name: use lower-case letters, digits, hyphens and dots, as in a host name"
         )));
     }
     if !is_member_address(address) {
@@ -507,7 +575,7 @@ pub(crate) fn check_new_member(
             "{address:?} is not a member address, expected a host and a port, or up to {MAX_PATHS} with commas between them"
         )));
     }
-    if members.iter().any(|m| m.name == name) {
+    if members.iter().any(|m| m.name.eq_ignore_ascii_case(name)) {
         return Err(AdminError::Refused(format!(
             "{name:?} is a member already: remove it first (`ctl member remove {name}`), or replace it under a new name (`ctl member replace {name} NEW ADDRESS`)"
         )));
@@ -571,6 +639,7 @@ mod tests {
 
     fn member(name: &str, voter: bool, live: bool) -> MemberStatus {
         MemberStatus {
+            keys: Vec::new(),
             id: 1,
             name: name.to_owned(),
             address: format!("{name}:4510"),

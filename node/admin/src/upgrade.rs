@@ -6,6 +6,10 @@ use evergate_member::running::RunningMember;
 use evergate_proto::admin::{MemberRelease, Severity, UpgradeStatus};
 use evergate_state::{Command, FormatVersion, State};
 use std::collections::BTreeMap;
+use tokio::time::{sleep, timeout};
+
+/// Time for the leader to list the keys of the members, once the format has a place for them.
+const KEYS_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The members' releases and the cluster's format.
 pub(crate) struct Upgrade {
@@ -133,6 +137,19 @@ pub(crate) async fn finalize(node: &RunningMember) -> Result<UpgradeStatus, Admi
     // Apply checks again, because a member may have gone back since it answered.
     commit(node, Command::RaiseFormatVersion(version)).await?;
     upgrade.format_version = version;
+    // Each member has named its key to the leader in its greetings, and all can read keys now.
+    let cluster = &node.coordinator.cluster;
+    let is_listed = || cluster.members().iter().all(|m| !m.keys.is_empty());
+    let listed = async {
+        while cluster.has_interconnect() && !is_listed() {
+            sleep(KEYS_TIMEOUT / 100).await;
+        }
+    };
+    timeout(KEYS_TIMEOUT, listed).await.map_err(|_| {
+        AdminError::TimedOut(
+            "the format is raised, but not all members' keys are listed yet; still trying".into(),
+        )
+    })?;
     Ok(upgrade.status())
 }
 

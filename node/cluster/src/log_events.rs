@@ -36,6 +36,12 @@ evergate_catalog::events! {
     /// Connections to another member keep failing because of a certificate.
     /// Remedy: Run `evergate check` on both members, and compare their `ca`, `crl` and clocks.
     WARN MemberCertificateRefused = "member-certificate-refused",
+    /// The cluster has listed the keys of a member, and accepts no other for it.
+    INFO MemberKeysListed = "member-keys-listed",
+    /// The cluster does not list the key in this member's files.
+    /// Remedy: If the member has started with that key, put the former key and certificate back, or
+    /// remove the member and add it again. Otherwise restore the majority.
+    ERROR MemberKeyUnlisted = "member-key-unlisted",
     /// This member was removed from the cluster, and serves nothing.
     /// Remedy: Stop the member. To rejoin, it needs a new token and an empty `state_dir`.
     ERROR Removed = "removed",

@@ -87,6 +87,17 @@ impl Replica {
         self.0.shared.propose(commands).await
     }
 
+    /// Commits a host's use of a join token, with its entry in the audit log.
+    ///
+    /// # Errors
+    /// As for [`Replica::propose`].
+    pub async fn claim_token(
+        &self,
+        claim: evergate_state::TokenClaim,
+    ) -> Result<Outcome, ProposeError> {
+        raft::claims::commit(&self.0.shared, self.cluster().name(), claim).await
+    }
+
     /// Proposes commands without waiting. They keep their order among all proposals and join the
     /// next batch, after at most one tick. Refusals are only logged.
     ///

@@ -18,7 +18,8 @@ pub(crate) enum PkiCommand {
         /// The directory to create the CA in
         directory: PathBuf,
     },
-    /// Issue a certificate for a member, or with --role for an operator: NAME.pem and NAME.key
+    /// Issue a certificate for a member, or with --role for an operator: NAME.pem and NAME.key.
+    /// To renew a member's certificate for the same key, delete only NAME.pem first
     Issue {
         /// The name of the member, as in its configuration, or of the operator
         #[arg(long)]
@@ -72,7 +73,7 @@ pub(crate) fn run(command: &PkiCommand) -> ExitCode {
             directory,
         } => match role {
             Some(role) => pki::issue_caller_in(directory, name, &role.uri(), *days),
-            None if *arbiter => pki::make_in(directory, name, |ca| pki::issue_arbiter(ca, name)),
+            None if *arbiter => pki::issue_arbiter_in(directory, name),
             None => pki::issue_in(directory, name),
         }
         .map(drop),

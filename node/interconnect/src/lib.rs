@@ -25,4 +25,4 @@ pub use interconnect::{
 pub use tls::TlsCredentials;
 pub use tls_error::TlsError;
 pub use token::{JoinToken, TokenError};
-pub use until_revoked::UntilRevoked;
+pub use until_revoked::{KeyCheck, UntilRevoked};

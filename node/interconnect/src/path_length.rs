@@ -69,7 +69,12 @@ mod tests {
             };
             let other = member("m2").signed_by(&key(), &between).unwrap();
             let chain = vec![other.der().clone(), between.der().clone()];
-            let connection = UntilRevoked::new((), chain, &credentials.tls("m1").unwrap());
+            let connection = UntilRevoked::new(
+                (),
+                chain,
+                &credentials.tls("m1").unwrap(),
+                Box::new(|| Ok(())),
+            );
             assert_eq!(connection.is_ok(), is_allowed, "{limit}");
         }
     }

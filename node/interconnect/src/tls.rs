@@ -1,7 +1,14 @@
 //! Certificates and TLS of members.
 
-use crate::{path_length::PathLengths, revocation::Revoked, tls_error::TlsError};
+use crate::{
+    enrolment::{AnyKey, digest_of},
+    path_length::PathLengths,
+    revocation::Revoked,
+    tls_error::TlsError,
+};
 use arc_swap::ArcSwap;
+use evergate_model::{KeyDigest, MemberKey};
+use evergate_sync::Mutex;
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig, SignatureScheme,
     client::{
@@ -59,6 +66,14 @@ impl fmt::Debug for TlsCredentials {
 pub struct Tls {
     member: Arc<str>,
     configs: Arc<ArcSwap<TlsConfigs>>,
+    choice: Arc<Mutex<Choice>>,
+}
+
+/// The configurations that a member can use.
+struct Choice {
+    latest: Arc<TlsConfigs>,
+    /// Has the key that the member had before, while the cluster may not list the latest.
+    former: Option<Arc<TlsConfigs>>,
 }
 
 /// Server and client configurations.
@@ -73,14 +88,15 @@ pub struct TlsConfigs {
     pub relay_client: Arc<ClientConfig>,
     /// For connecting to a member of unknown name; any name certified by the CA is accepted.
     pub any_member_client: Arc<ClientConfig>,
-    /// For hosts that have no certificate yet. The chain ends with the CA, which they know only by
-    /// its digest.
+    /// For hosts that have a key, but no certificate yet.
     pub(crate) enrolment: Arc<ServerConfig>,
-    /// SHA-256 of the first certificate in `ca`.
-    pub authority_digest: [u8; 32],
+    /// The key of the first certificate in `ca`.
+    pub authority_key: KeyDigest,
+    /// The member's own key and role.
+    pub key: MemberKey,
+    credentials: TlsCredentials,
     pub(crate) revoked: Revoked,
     pub(crate) path_lengths: PathLengths,
-    is_arbiters: bool,
 }
 
 impl TlsConfigs {
@@ -89,7 +105,7 @@ impl TlsConfigs {
     /// # Errors
     /// If the certificate is for the other role.
     pub fn check_role(&self, is_arbiter: bool) -> Result<(), TlsError> {
-        match (self.is_arbiters, is_arbiter) {
+        match (self.key.is_arbiter, is_arbiter) {
             (true, false) => Err(TlsError::ArbitersOnly),
             (false, true) => Err(TlsError::NotArbiters),
             _ => Ok(()),
@@ -108,16 +124,42 @@ impl Tls {
         Arc::ptr_eq(&self.configs.load(), configs)
     }
 
-    /// Uses these credentials for new connections.
+    /// Takes these credentials for the next call of [`Self::choose`].
     ///
     /// # Errors
     /// If the credentials are unusable or belong to another member. The old credentials then stay
     /// in use.
     pub fn renew(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
-        let configs = credentials.configs(&self.member)?;
-        configs.check_role(self.configs().is_arbiters)?;
-        self.configs.store(Arc::new(configs));
+        let latest = credentials.configs(&self.member)?;
+        let in_use = self.configs();
+        latest.check_role(in_use.key.is_arbiter)?;
+        let former = (in_use.key != latest.key).then(|| {
+            // A new CA or CRL does not wait for the new key.
+            let mixed = TlsCredentials {
+                certificate: in_use.credentials.certificate.clone(),
+                key: in_use.credentials.key.clone(),
+                ..credentials.clone()
+            };
+            mixed.configs(&self.member).map_or(in_use, Arc::new)
+        });
+        let latest = Arc::new(latest);
+        *self.choice.lock() = Choice { latest, former };
         Ok(())
+    }
+
+    /// Uses the latest credentials for new connections, unless the cluster `admits` only the former
+    /// key. Returns the keys that the cluster should list: the one in use, and then the latest.
+    pub fn choose(&self, admits: impl Fn(MemberKey) -> bool) -> Vec<MemberKey> {
+        let Choice { latest, former } = &mut *self.choice.lock();
+        former.take_if(|former| !admits(former.key));
+        let chosen = former.as_ref().filter(|_| !admits(latest.key));
+        let chosen = chosen.unwrap_or(latest);
+        if !self.is_current(chosen) {
+            self.configs.store(Arc::clone(chosen));
+        }
+        let mut keys = vec![chosen.key, latest.key];
+        keys.dedup();
+        keys
     }
 }
 
@@ -160,9 +202,11 @@ impl TlsCredentials {
     /// # Errors
     /// If a member of this name cannot use the credentials.
     pub fn tls(&self, name: &str) -> Result<Tls, TlsError> {
+        let (latest, former) = (Arc::new(self.configs(name)?), None);
         Ok(Tls {
             member: name.into(),
-            configs: Arc::new(ArcSwap::from_pointee(self.configs(name)?)),
+            configs: Arc::new(ArcSwap::new(Arc::clone(&latest))),
+            choice: Arc::new(Mutex::new(Choice { latest, former })),
         })
     }
 
@@ -172,14 +216,17 @@ impl TlsCredentials {
         let mut roots = RootCertStore::empty();
         let anchors = certificates("authority", &self.authority)?;
         let path_lengths = PathLengths::of(&anchors);
-        let authority = anchors.first().cloned().ok_or_else(no_certificate)?;
+        let authority_key = anchors
+            .first()
+            .and_then(key_digest)
+            .ok_or_else(no_certificate)?;
         for certificate in anchors {
             roots.add(certificate).map_err(|e| tls(&e))?;
         }
         let roots = Arc::new(roots);
         let chain = certificates("certificate", &self.certificate)?;
         let own = chain.first().ok_or_else(no_certificate)?;
-        let is_arbiters = is_arbiters(own);
+        let own_key = member_key(own).ok_or_else(no_certificate)?;
         if !names(own, name) {
             return Err(TlsError::WrongName(name.to_owned()));
         }
@@ -206,12 +253,11 @@ impl TlsCredentials {
             .with_client_cert_verifier(verifier)
             .with_single_cert(chain.clone(), key()?)
             .map_err(|e| tls(&e))?;
-        let authority_digest = crate::enrolment::digest_of(&authority);
         let enrolment = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
             .map_err(|e| tls(&e))?
-            .with_no_client_auth()
-            .with_single_cert([chain.clone(), vec![authority]].concat(), key()?)
+            .with_client_cert_verifier(Arc::new(AnyKey(Arc::clone(&provider))))
+            .with_single_cert(chain.clone(), key()?)
             .map_err(|e| tls(&e))?;
         let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])
@@ -247,18 +293,19 @@ impl TlsCredentials {
             client: Arc::new(client),
             any_member_client: Arc::new(any_member_client),
             enrolment: Arc::new(enrolment),
-            authority_digest,
+            authority_key,
+            key: own_key,
+            credentials: self.clone(),
             revoked,
             path_lengths,
-            is_arbiters,
         })
     }
 }
 
-/// Accepts a certificate from the CA for any name, since a joiner knows only addresses. The server
-/// is then trusted like any member.
+/// Accepts a certificate from the CA for any name, since a joiner knows only addresses. The caller
+/// checks the key.
 #[derive(Debug)]
-pub(crate) struct AnyMember(pub(crate) Arc<WebPkiServerVerifier>);
+struct AnyMember(Arc<WebPkiServerVerifier>);
 
 impl ServerCertVerifier for AnyMember {
     fn verify_server_cert(
@@ -322,6 +369,20 @@ pub fn is_callers(certificate: &CertificateDer<'_>) -> bool {
 pub fn is_arbiters(certificate: &CertificateDer<'_>) -> bool {
     webpki::EndEntityCert::try_from(certificate)
         .is_ok_and(|c| c.valid_uri_names().any(|uri| uri == ARBITER_URI))
+}
+
+/// The key of a certificate, which may be that of a CA.
+pub fn key_digest(certificate: &CertificateDer<'_>) -> Option<KeyDigest> {
+    let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
+    Some(KeyDigest(digest_of(&parsed.subject_public_key_info())))
+}
+
+/// The key of a member's certificate, and the role that the certificate claims.
+pub fn member_key(certificate: &CertificateDer<'_>) -> Option<MemberKey> {
+    Some(MemberKey {
+        digest: key_digest(certificate)?,
+        is_arbiter: is_arbiters(certificate),
+    })
 }
 
 /// Whether a certificate names this member.

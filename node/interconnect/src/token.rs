@@ -105,29 +105,6 @@ impl JoinToken {
         (read.len() == LEN).then_some(Self(bytes))
     }
 
-    /// Reads a token from a [private](is_private_file) file.
-    ///
-    /// # Errors
-    /// If the file cannot be read, is accessible to other users, or does not contain a token.
-    pub fn from_file(path: &Path) -> Result<Self, TokenError> {
-        let failed = |source| TokenError::Io {
-            path: path.to_owned(),
-            source,
-        };
-        let file = fs::File::open(path).map_err(failed)?;
-        let meta = file.metadata().map_err(failed)?;
-        let mode = meta.mode() & 0o7777;
-        if !is_private_file(mode, meta.uid(), meta.gid()) {
-            let path = path.to_owned();
-            return Err(TokenError::TooOpen { path, mode });
-        }
-        let mut text = Zeroizing::new(String::with_capacity(128));
-        file.take(MAX_FILE)
-            .read_to_string(&mut text)
-            .map_err(failed)?;
-        Self::parse(&text).ok_or_else(|| TokenError::Malformed(path.to_owned()))
-    }
-
     /// The text form, for the joining member.
     pub fn reveal(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(String::with_capacity(PREFIX.len() + 2 * LEN));
@@ -150,6 +127,26 @@ impl JoinToken {
     }
 }
 
+/// Reads the text of a token from a [private](is_private_file) file.
+pub(crate) fn read_file(path: &Path) -> Result<Zeroizing<String>, TokenError> {
+    let failed = |source| TokenError::Io {
+        path: path.to_owned(),
+        source,
+    };
+    let file = fs::File::open(path).map_err(failed)?;
+    let meta = file.metadata().map_err(failed)?;
+    let mode = meta.mode() & 0o7777;
+    if !is_private_file(mode, meta.uid(), meta.gid()) {
+        let path = path.to_owned();
+        return Err(TokenError::TooOpen { path, mode });
+    }
+    let mut text = Zeroizing::new(String::with_capacity(1024));
+    file.take(MAX_FILE)
+        .read_to_string(&mut text)
+        .map_err(failed)?;
+    Ok(text)
+}
+
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JoinToken")
@@ -159,7 +156,12 @@ impl fmt::Debug for JoinToken {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::enrolment::Invitation;
     use std::os::unix::fs::PermissionsExt;
+
+    fn from_file(path: &Path) -> Result<JoinToken, TokenError> {
+        Ok(Invitation::from_file(path)?.token)
+    }
 
     #[test]
     fn a_token_is_read_as_it_was_shown_and_nothing_else_is_one() {
@@ -192,15 +194,15 @@ mod tests {
         fs::write(&path, &*JoinToken::generate().unwrap().reveal()).unwrap();
         let mode = |bits| fs::set_permissions(&path, fs::Permissions::from_mode(bits)).unwrap();
         mode(0o640);
-        let refused = JoinToken::from_file(&path);
+        let refused = from_file(&path);
         assert!(matches!(
             refused,
             Err(TokenError::TooOpen { mode: 0o640, .. })
         ));
         mode(0o600);
-        JoinToken::from_file(&path).unwrap();
+        from_file(&path).unwrap();
         fs::write(&path, "something else").unwrap();
-        let refused = JoinToken::from_file(&path);
+        let refused = from_file(&path);
         assert!(matches!(refused, Err(TokenError::Malformed(_))));
     }
 }

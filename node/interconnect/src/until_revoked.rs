@@ -1,4 +1,4 @@
-//! A connection that ends when the other member's certificate is revoked.
+//! A connection that ends when the other member's certificate is revoked, or its key.
 
 use crate::tls::{Tls, TlsConfigs};
 use rustls::pki_types::CertificateDer;
@@ -10,26 +10,38 @@ use std::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A connection with a member, which breaks as soon as the other end's certificate is revoked.
+/// Fails once the other end's key no longer counts. It is called before each read and write.
+pub type KeyCheck = Box<dyn FnMut() -> io::Result<()> + Send>;
+
+/// A connection with a member, which breaks as soon as the other end's certificate is revoked, or
+/// its key.
 pub struct UntilRevoked<S> {
     stream: S,
     chain: Vec<CertificateDer<'static>>,
     tls: Tls,
     /// The credentials against which the chain was last checked.
     checked: Arc<TlsConfigs>,
+    check_key: KeyCheck,
 }
 
 impl<S> UntilRevoked<S> {
     /// Wraps a connection whose other end has presented this chain.
     ///
     /// # Errors
-    /// If the chain is revoked already, or longer than the CA allows.
-    pub fn new(stream: S, chain: Vec<CertificateDer<'static>>, tls: &Tls) -> io::Result<Self> {
+    /// If the chain is revoked already, or longer than the CA allows; if `check_key` fails.
+    pub fn new(
+        stream: S,
+        chain: Vec<CertificateDer<'static>>,
+        tls: &Tls,
+        mut check_key: KeyCheck,
+    ) -> io::Result<Self> {
+        check_key()?;
         Ok(Self {
             checked: unless_refused(tls, &chain)?,
             stream,
             chain,
             tls: tls.clone(),
+            check_key,
         })
     }
 
@@ -37,7 +49,7 @@ impl<S> UntilRevoked<S> {
         if !self.tls.is_current(&self.checked) {
             self.checked = unless_refused(&self.tls, &self.chain)?;
         }
-        Ok(())
+        (self.check_key)()
     }
 }
 

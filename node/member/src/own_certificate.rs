@@ -15,9 +15,9 @@ use zeroize::Zeroizing;
 /// Interval between two checks of the certificate while the member runs.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Writes a new certificate for the member's key, unless `cert` is valid and has a third of its
-/// lifetime left. Does nothing without `ca_key`. A failure is logged, since the present certificate
-/// may be usable.
+/// Writes a new certificate for the member's key, unless `cert` is for that key, is valid, and has
+/// a third of its lifetime left. Does nothing without `ca_key`. A failure is logged, since the
+/// present certificate may be usable.
 pub(crate) fn renew_if_due(config: &ClusterConfig, name: &str, now: UnixMillis) {
     let Some(ca_key) = &config.ca_key else {
         return;
@@ -26,7 +26,8 @@ pub(crate) fn renew_if_due(config: &ClusterConfig, name: &str, now: UnixMillis) 
         let lifetime = own.not_after.since(own.not_before);
         own.not_before <= now && own.not_after.since(now) > lifetime / 3
     });
-    if is_fresh {
+    let is_usable = crate::reload::credentials(config).is_ok_and(|own| own.tls(name).is_ok());
+    if is_fresh && is_usable {
         return;
     }
     let renew = || {
@@ -57,7 +58,7 @@ mod tests {
     fn a_certificate_is_issued_if_it_is_missing_and_again_in_its_last_third() {
         let directory = tempfile::tempdir().unwrap();
         pki::init(directory.path()).unwrap();
-        let key = pki::generate_key().unwrap().0;
+        let key = pki::generate_key().unwrap();
         write_anew(
             &directory.path().join("m.key"),
             key.as_bytes(),
@@ -81,5 +82,8 @@ mod tests {
         let first = in_years(0);
         assert!(in_years(3) == first);
         assert!(in_years(4) != first);
+        let key = pki::generate_key().unwrap();
+        write_anew(&config.key, key.as_bytes(), Readers::Owner).unwrap();
+        in_years(0);
     }
 }

@@ -175,6 +175,7 @@ pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyh
         member: RaftNode {
             name: context.member.name.clone(),
             address: address(&context.member.name, context.config.cluster.as_ref())?,
+            keys: Vec::new(),
         },
         state: backup.state,
     };
@@ -307,6 +308,7 @@ fn configured(context: &RecoveryContext) -> Vec<RaftNode> {
     let joined = cluster.join.iter().map(|address| RaftNode {
         name: address.clone(),
         address: address.clone(),
+        keys: Vec::new(),
     });
     let all = cluster.members.iter().cloned().chain(joined);
     let own = listen_addresses(cluster);

@@ -125,7 +125,7 @@ pub fn diagnosis(member: &MemberTable, cluster: &ClusterConfig, absent: &[String
     // These files do not list the present members, which the member has in its state.
     if has_joined || cluster.members.len() == 1 {
         return format!(
-            "waiting for a majority of the members that it last knew; {ADVICE}; {PAIR}"
+            "waiting for a majority of the members that it last knew, unless they refuse its key (member-key-unlisted in its log); {ADVICE}; {PAIR}"
         );
     }
     if absent.is_empty() {

@@ -5,6 +5,7 @@
 //! so changing their fields changes the replicated format.
 
 mod iptfs;
+mod key_digest;
 mod lane;
 mod names;
 mod packets;
@@ -18,6 +19,7 @@ mod transport;
 pub mod wire;
 
 pub use iptfs::IptfsSettings;
+pub use key_digest::{KeyDigest, MemberKey};
 pub use lane::{InterfaceId, Lane};
 pub use names::{GatewayId, SaId};
 pub use packets::{HeaderPolicy, HwOffload, Mark, Marks, Mode, OriginalAddresses, PerCpu};

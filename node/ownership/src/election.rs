@@ -1,6 +1,6 @@
 //! Participants and timing of leader elections.
 
-use serde::{Deserialize, Serialize};
+pub use crate::raft_node::RaftNode;
 use std::time::Duration;
 
 evergate_catalog::limits! {
@@ -10,16 +10,6 @@ evergate_catalog::limits! {
 
 /// A member's Raft ID. A member that lost its disk returns with a new one.
 pub type NodeId = u64;
-
-/// A node's name and address.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RaftNode {
-    /// The member's name, which is in its certificate.
-    pub name: String,
-    /// The `host:port` at which other members reach the node, or one for each of its
-    /// [`paths`](crate::paths).
-    pub address: String,
-}
 
 /// The longest extension of a vote hold, and the step in which extensions grow.
 const MAX_EXTENSION: Duration = Duration::from_secs(1);

@@ -16,6 +16,7 @@ pub mod lease;
 pub mod paths;
 pub mod placement;
 mod promises;
+mod raft_node;
 mod tie_break;
 mod vote_hold;
 

@@ -12,8 +12,8 @@ use crate::{
 };
 use evergate_interconnect::tls::{ARBITER_URI, is_certifiable_name};
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256,
-    PublicKeyData, SanType, SubjectPublicKeyInfo,
+    CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
+    SubjectPublicKeyInfo,
 };
 use std::{fmt, fs, io, path::Path};
 use zeroize::Zeroizing;
@@ -125,13 +125,13 @@ pub fn certify_arbiter(
     Ok(params.signed_by(&key, &authority.issuer()?)?.pem())
 }
 
-/// Generates a member's key. Returns the private key in PEM, and its SubjectPublicKeyInfo in DER.
+/// Generates a member's private key, in PEM.
 ///
 /// # Errors
 /// If the cryptography fails.
-pub fn generate_key() -> Result<(Zeroizing<String>, Vec<u8>), AuthorityError> {
+pub fn generate_key() -> Result<Zeroizing<String>, AuthorityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    Ok((key.serialize_pem().into(), key.subject_public_key_info()))
+    Ok(key.serialize_pem().into())
 }
 
 /// Makes a member's certificate with the lifetime of a new CA, for a CA whose key is not kept. Its
@@ -224,12 +224,21 @@ pub fn init(dir: &Path) -> Result<PemPair, AuthorityError> {
 }
 
 /// Issues a member certificate in the CA's directory: `NAME.pem` and `NAME.key`. Never overwrites
-/// an existing one.
+/// an existing one. A key that is there without its certificate gets a new certificate, because the
+/// cluster knows a member by its key.
 ///
 /// # Errors
 /// If there is no CA, the member already has a certificate, or writing fails.
 pub fn issue_in(dir: &Path, name: &str) -> Result<PemPair, AuthorityError> {
-    make_in(dir, name, |authority| issue(authority, name))
+    make_in(dir, name, &member_params(name, MEMBER_DAYS)?)
+}
+
+/// Issues an arbiter's certificate likewise.
+///
+/// # Errors
+/// As for [`issue_in`].
+pub fn issue_arbiter_in(dir: &Path, name: &str) -> Result<PemPair, AuthorityError> {
+    make_in(dir, name, &arbiter_params(name, MEMBER_DAYS)?)
 }
 
 /// Issues an operator's certificate in the CA's directory, as [`issue_caller`] does. No member can
@@ -249,18 +258,17 @@ pub fn issue_caller_in(
     Ok(made)
 }
 
-/// Writes what `make` issues for a member with the CA of a directory to `NAME.pem` and `NAME.key`
-/// in it.
-///
-/// # Errors
-/// As for [`issue_in`].
-pub fn make_in(
-    dir: &Path,
-    name: &str,
-    make: impl FnOnce(&PemPair) -> Result<PemPair, AuthorityError>,
-) -> Result<PemPair, AuthorityError> {
-    let made = make(&PemPair::authority_in(dir)?)?;
-    let [certificate, key] = file_names(name);
+fn make_in(dir: &Path, name: &str, params: &CertificateParams) -> Result<PemPair, AuthorityError> {
+    let (authority, [certificate, key]) = (PemPair::authority_in(dir)?, file_names(name));
+    let (certificate_file, key_file) = (dir.join(&certificate), dir.join(&key));
+    if key_file.exists() && !certificate_file.exists() {
+        let key = fs::read_to_string(&key_file).map(Zeroizing::new);
+        let key = KeyPair::from_pem(&key.map_err(at(&key_file))?)?;
+        let renewed = PemPair::new(&params.signed_by(&key, &authority.issuer()?)?, &key);
+        write_public(&certificate_file, renewed.certificate.as_bytes())?;
+        return Ok(renewed);
+    }
+    let made = sign(&authority, params)?;
     write(dir, (&certificate, &key), &made, Readers::Service)?;
     Ok(made)
 }
@@ -295,7 +303,9 @@ mod tests {
         let dir = dir.path().join("pki");
         assert!(matches!(issue_in(&dir, "m1"), Err(AuthorityError::File(_))));
         init(&dir).unwrap();
-        issue_in(&dir, "m1").unwrap();
+        let first = issue_in(&dir, "m1").unwrap();
+        fs::remove_file(dir.join("m1.pem")).unwrap();
+        assert!(issue_in(&dir, "m1").unwrap().key == first.key, "a renewal");
         for (name, wanted) in [("ca.pem", 0o644), ("ca.key", 0o600), ("m1.key", 0o600)] {
             let mode = fs::metadata(dir.join(name)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, wanted, "{name}");

@@ -181,6 +181,8 @@ impl State {
             | Command::SetDraining { .. }
             | Command::Invite { .. }
             | Command::ClaimToken { .. }
+            | Command::ClaimTokenWithKey(_)
+            | Command::DistrustAuthority(_)
             | Command::Admit { .. }
             | Command::Enrol { .. }
             | Command::EndEnrolment { .. }
@@ -280,11 +282,17 @@ impl State {
             } => self.declare_lease_terms(member, *incarnation, *terms),
             Command::SetDraining { member, draining } => self.set_draining(member, *draining),
             Command::Invite { member, enrolment } => self.invite(member, enrolment),
+            // Its proposer had not applied the format in which tokens are bound.
+            Command::ClaimToken { member, .. } if self.bound_key(member).is_some() => {
+                Err(Refusal::TokenOfOtherKey)
+            }
             Command::ClaimToken {
                 member,
                 address,
                 digest,
             } => self.claim_token(member, address, digest),
+            Command::ClaimTokenWithKey(claim) => self.claim_token_with_key(claim),
+            Command::DistrustAuthority(key) => Ok(self.distrust_authority(*key)),
             Command::Admit {
                 member,
                 digest,

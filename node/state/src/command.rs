@@ -452,6 +452,12 @@ pub enum Command {
     SetSignInEndpoints(Vec<std::net::SocketAddr>),
     /// Changes the records about users: an expiry, or monthly volumes.
     OrderRecords(Box<crate::RecordOrder>),
+    /// Does what [`Command::ClaimToken`] does, and binds the token to the key that the host has
+    /// proved. A token that is bound to another key or role is refused.
+    ClaimTokenWithKey(Box<crate::TokenClaim>),
+    /// Notes that a host which is no member has the private key of this CA. Its certificates no
+    /// longer admit a caller of the API.
+    DistrustAuthority(evergate_model::KeyDigest),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -615,6 +621,9 @@ pub enum Refusal {
     /// The token was made for, or claimed by, the member of this name.
     #[error("the token belongs to the member {0:?}")]
     TokenOfOther(String),
+    /// The token was first used with another key, or for another role.
+    #[error("the token was used already, by a host with another key or role")]
+    TokenOfOtherKey,
     /// Another member's enrolment is in progress.
     #[error("another membership change is in progress: {0} is joining or changing its role")]
     ChangeUnderWay(String),

@@ -240,6 +240,7 @@ impl State {
         }
         all.retain(|_, e| is_live(e));
         all.insert(name.to_owned(), wanted.clone());
+        self.body.host_keys.bound.remove(name);
         Ok(Outcome::Applied)
     }
 
@@ -283,6 +284,7 @@ impl State {
             return Err(Refusal::NotInvited(name.to_owned()));
         }
         self.body.enrolments.pending.remove(name);
+        self.body.host_keys.bound.remove(name);
         Ok(Outcome::Applied)
     }
 
@@ -293,6 +295,7 @@ impl State {
             self.note_member(EventKind::MemberRemoved, name, "was removed");
         }
         self.body.keys.forget(name);
+        self.body.host_keys.bound.remove(name);
         self.choose_key();
         let enrolments = &mut self.body.enrolments;
         enrolments.placements.remove(name);

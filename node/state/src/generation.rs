@@ -36,6 +36,7 @@ impl State {
                 api_revocations: self.body.api_revocations.clone(),
                 bars: self.body.bars.clone(),
                 people,
+                host_keys: self.body.host_keys.inherited(),
                 audit: self.body.audit.clone(),
                 secrets: self.body.secrets.inherited(),
                 format_version: self.body.format_version,

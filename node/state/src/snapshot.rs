@@ -39,7 +39,16 @@ impl State {
         out.extend(self.body.format_version.0.to_be_bytes());
         let body = &self.body;
         let written = match self.body.format_version >= FormatVersion::SECOND {
-            true => postcard::to_extend(&(body, &body.moves, &body.console, &body.people), out),
+            true => postcard::to_extend(
+                &(
+                    body,
+                    &body.moves,
+                    &body.console,
+                    &body.people,
+                    &body.host_keys,
+                ),
+                out,
+            ),
             false => postcard::to_extend(&self.body, out),
         };
         written.expect("plain values into memory")
@@ -75,6 +84,7 @@ impl State {
             (body.moves, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
             (body.console, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
             (body.people, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
+            (body.host_keys, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
         }
         if !rest.is_empty() {
             return Err(SnapshotError::Damaged("there is trailing data"));

@@ -156,6 +156,9 @@ pub(crate) struct Body {
     /// Follows the console's sessions in a snapshot.
     #[serde(skip)]
     pub(crate) people: crate::people::People,
+    /// Follows the people in a snapshot.
+    #[serde(skip)]
+    pub(crate) host_keys: crate::host_keys::HostKeys,
 }
 
 impl State {

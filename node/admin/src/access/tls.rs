@@ -15,7 +15,7 @@ use evergate_ike::{
     certificate::{Certificate, CertificateError},
     identity::{IdPattern, Identity},
 };
-use evergate_interconnect::tls::{is_arbiters, names};
+use evergate_interconnect::tls::{is_arbiters, key_digest, names};
 use evergate_member::running::RunningMember;
 use evergate_state::ApiRole;
 use rustls::{
@@ -205,6 +205,14 @@ impl ApiTls {
         let mut issued = path.iter().filter(|c| !c.is_self_issued() || c.der == *own);
         if issued.any(|c| revocations::is_revoked(node, &self.crls, c)) {
             return Err(refused(CertificateError::Revoked));
+        }
+        let mut keys = path
+            .iter()
+            .filter_map(|c| key_digest(&CertificateDer::from(&c.der[..])));
+        if keys.any(|key| node.replica.read(|state| state.distrusts(key))) {
+            return Err(AdminError::Unauthenticated(
+                "the certificate is refused: a host that was removed from the cluster has the key of its CA. Use a token from `ctl token create` on a member, or another CA".into(),
+            ));
         }
         let certificate = &CertificateDer::from(&own[..]);
         if is_arbiters(certificate) {

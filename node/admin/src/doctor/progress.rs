@@ -209,6 +209,7 @@ mod tests {
     fn a_voter_that_is_reached_must_acknowledge() {
         let said = |acknowledged: Option<u64>, down| {
             let member = MemberStatus {
+                keys: Vec::new(),
                 id: 2,
                 name: "m2".into(),
                 address: "a:1".into(),

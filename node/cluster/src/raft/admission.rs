@@ -1,6 +1,7 @@
 //! Admission of joining members: those that lost their data, and those that present a token.
 
 use super::{
+    claims,
     machine::Raft,
     member_list::{KnownMembers, MemberList},
     types::{Membership, NodeId, RaftNode, change_failure, is_arbiter},
@@ -8,8 +9,8 @@ use super::{
 use crate::context::ReplicaContext;
 use evergate_catalog::log;
 use evergate_interconnect::JoinToken;
-use evergate_model::UnixMillis;
-use evergate_state::{Command, EnrolmentStage, Outcome, Refusal};
+use evergate_model::{MemberKey, UnixMillis};
+use evergate_state::{Command, EnrolmentStage, Outcome, Refusal, TokenClaim};
 use evergate_sync::Mutex;
 use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver as _};
 use std::{
@@ -62,6 +63,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct JoinAdmission {
     pub(crate) known: KnownMembers,
     pub(crate) shared: Arc<ReplicaContext>,
+    /// This member's name.
+    own: String,
     /// Wrong tokens per name: start of the window, and count.
     wrong: Arc<Mutex<BTreeMap<String, (Instant, u32)>>>,
 }
@@ -75,22 +78,23 @@ pub(crate) enum JoinDecision {
 }
 
 impl JoinAdmission {
-    pub(crate) fn new(known: KnownMembers, shared: Arc<ReplicaContext>) -> Self {
+    pub(crate) fn new(known: KnownMembers, shared: Arc<ReplicaContext>, own: String) -> Self {
         Self {
             known,
             shared,
+            own,
             wrong: Arc::default(),
         }
     }
 
-    /// Answers a joiner whose certificate has this name. `hears_leader` indicates whether the
-    /// leader's lease heartbeats arrive here.
+    /// Answers a joiner whose certificate has this name and key. `hears_leader` indicates whether
+    /// the leader's lease heartbeats arrive here.
     ///
     /// # Errors
     /// If the joiner is not admitted: permanently ([`EnrolmentError::Denied`]), or for now.
     pub(crate) async fn join(
         &self,
-        name: &str,
+        (name, key): (&str, MemberKey),
         node: NodeId,
         token: &[u8],
         hears_leader: bool,
@@ -111,8 +115,13 @@ impl JoinAdmission {
             .map(|(id, n)| (*id, n.clone()))
             .collect();
         if let Some(own) = former.values().next() {
-            if former.keys().any(|id| is_arbiter(*id) != is_arbiter(node)) {
-                let why = format!("{name:?} has another role: remove the member, and add it again");
+            let differs = |(id, former): (&NodeId, &RaftNode)| {
+                is_arbiter(*id) != is_arbiter(node) || !former.admits(key)
+            };
+            if former.iter().any(differs) {
+                let why = format!(
+                    "{name:?} has another key or role: remove the member, and add it again"
+                );
                 return Err(self.refuse(name, &why));
             }
             // A clone of the leader never asks the leader, because it has the leader's name itself.
@@ -148,7 +157,11 @@ impl JoinAdmission {
             let why = "an arbiter can neither be a learner nor replace a member that serves";
             return Err(self.refuse(name, why));
         }
-        self.admit(&raft, name, node, &token, member_list).await
+        if token.is_for_arbiter() && !key.is_arbiter {
+            return Err(self.refuse(name, "the token is for an arbiter"));
+        }
+        self.admit(&raft, (name, key), node, &token, member_list)
+            .await
     }
 
     /// Whether an arbiter can take the place to which this name is invited.
@@ -167,7 +180,7 @@ impl JoinAdmission {
     async fn admit(
         &self,
         raft: &Raft,
-        name: &str,
+        (name, key): (&str, MemberKey),
         node: NodeId,
         token: &JoinToken,
         member_list: MemberList,
@@ -206,9 +219,13 @@ impl JoinAdmission {
                 false => state.check_token(name, &digest, UnixMillis(0)),
             }
         });
-        let outcome = match before {
-            Ok(()) => self.commit(command).await?,
+        let bound = match before {
+            Ok(()) => self.bind(name, digest, key).await?,
             Err(refusal) => Outcome::Refused(refusal),
+        };
+        let outcome = match bound {
+            Outcome::Refused(_) => bound,
+            _ => self.commit(command).await?,
         };
         match outcome {
             Outcome::Refused(refusal @ Refusal::ChangeUnderWay(_)) => {
@@ -225,6 +242,36 @@ impl JoinAdmission {
                 Ok(JoinDecision::Admitted(member_list))
             }
         }
+    }
+
+    /// Binds a valid token to the joiner's key, unless the joiner has done so in its enrolment.
+    async fn bind(
+        &self,
+        name: &str,
+        digest: [u8; 32],
+        key: MemberKey,
+    ) -> Result<Outcome, EnrolmentError> {
+        let claim = self.shared.read(|state| {
+            let enrolment = state.enrolment(name)?;
+            let is_due = match state.bound_key(name) {
+                Some(bound) => bound != key,
+                None => matches!(enrolment.stage, EnrolmentStage::Invited { .. }),
+            };
+            is_due.then(|| TokenClaim {
+                member: name.to_owned(),
+                address: enrolment.address.clone(),
+                digest,
+                key,
+            })
+        });
+        let Some(claim) = claim else {
+            return Ok(Outcome::Applied);
+        };
+        let claimed = claims::commit(&self.shared, &self.own, claim);
+        let claimed = tokio::time::timeout(COMMIT_TIMEOUT, claimed).await;
+        claimed
+            .map_err(|_| EnrolmentError::Unavailable("no quorum".into()))?
+            .map_err(|e| EnrolmentError::Unavailable(e.to_string()))
     }
 
     async fn commit(&self, command: Command) -> Result<Outcome, EnrolmentError> {

@@ -214,10 +214,14 @@ async fn request_admission(
     let mut last_logged = String::new();
     loop {
         let seeds = join_config.addresses.iter();
-        let seeds = seeds.map(|a| (a.clone(), peers.by_address(a)));
+        let pins = join_config.token.as_ref().map(|_| &join_config.pins[..]);
+        let seeds = seeds.map(|a| (a.clone(), peers.by_address(a, pins)));
         let met = known.latest().nodes;
-        let met = met.iter().filter(|n| n.name != request.name);
-        let met = met.map(|n| (n.name.clone(), peers.member(n)));
+        let is_arbiter = |node: &RaftNode| node.keys.iter().any(|key| key.is_arbiter);
+        let met = met
+            .iter()
+            .filter(|n| n.name != request.name && !is_arbiter(n));
+        let met = met.map(|n| (n.name.clone(), peers.serving_member(n)));
         let all: Vec<_> = seeds.chain(met).collect();
         for (who, mut peer) in all {
             match peer.join(request.clone()).await {
@@ -444,7 +448,9 @@ async fn lead_alone(
         let own = config.members.iter().find(|n| n.name == config.name);
         let stored = raft.metrics().borrow_watched().membership_config.clone();
         if let Some(own) = own
-            && stored.get_node(&node).is_some_and(|n| n != own)
+            && stored
+                .get_node(&node)
+                .is_some_and(|n| (&n.name, &n.address) != (&own.name, &own.address))
         {
             // The member was renamed.
             let change = ChangeMembers::SetNodes(BTreeMap::from([(node, own.clone())]));

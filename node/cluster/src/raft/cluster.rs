@@ -54,6 +54,8 @@ pub struct MemberStatus {
     pub name: String,
     /// The member's address on each [path](evergate_ownership::paths).
     pub address: String,
+    /// See [`RaftNode::keys`].
+    pub keys: Vec<evergate_model::MemberKey>,
     /// Whether the member is a voter rather than a learner.
     pub voter: bool,
     /// Whether the member is the leader.
@@ -82,6 +84,7 @@ impl MemberStatus {
         RaftNode {
             name: self.name.clone(),
             address: self.address.clone(),
+            keys: self.keys.clone(),
         }
     }
 }
@@ -118,6 +121,7 @@ pub(super) struct ClusterInner {
     pub(super) leader: watch::Receiver<Option<Leader>>,
     pub(super) peers: Option<MemberClients>,
     pub(super) services: Services,
+    pub(super) key_reports: watch::Sender<super::member_keys::KeyReports>,
     pub(super) timing: ElectionTiming,
     pub(super) generation: Generation,
     pub(super) log: LogStore,
@@ -271,7 +275,7 @@ impl Cluster {
     /// in use.
     pub fn renew_credentials(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
         match &self.0.peers {
-            Some(peers) => peers.renew(credentials),
+            Some(peers) => peers.renew(self.name(), credentials),
             None => Ok(()),
         }
     }
@@ -301,6 +305,7 @@ impl Cluster {
                 id: *id,
                 name: node.name.clone(),
                 address: node.address.clone(),
+                keys: node.keys.clone(),
                 voter: voters.contains(id),
                 leader: metrics.current_leader == Some(*id),
                 acknowledged: heard(id),
@@ -505,12 +510,6 @@ impl Cluster {
         self.0.services.enrolments.set(handler);
     }
 
-    /// The SHA-256 by which such hosts know the cluster CA; `None` if there is no such handler.
-    pub fn enrolling_authority(&self) -> Option<[u8; 32]> {
-        self.0.services.enrolments.get()?;
-        Some(self.0.peers.as_ref()?.authority_digest())
-    }
-
     /// Sets the handler for other members' [`Cluster::forward`] calls.
     pub fn on_forward(&self, handler: ForwardHandler) {
         self.0.services.forwarded.set(handler);
@@ -529,10 +528,7 @@ impl Cluster {
     ) -> Result<CallReply, ClusterError> {
         let all = self.serving_members().into_iter();
         let node = all
-            .map(|m| RaftNode {
-                name: m.name,
-                address: m.address,
-            })
+            .map(|m| m.node())
             .find(|node| node.name == member)
             .ok_or_else(|| ClusterError::NoSuchMember(member.to_owned()))?;
         let peers = self.0.peers.clone().ok_or_else(|| failed("no peers"))?;

@@ -54,6 +54,9 @@ pub struct JoinConfig {
     pub addresses: Vec<String>,
     /// The join token. Only an existing member that lost its data may join without one.
     pub token: Option<JoinToken>,
+    /// The keys of the members that the token vouches for. Without any, the certificate of the
+    /// member that is asked first counts alone.
+    pub pins: Vec<evergate_interconnect::enrolment::KeyPin>,
 }
 
 /// Source of connections to other members.
@@ -142,6 +145,7 @@ impl RaftConfig {
             members: vec![RaftNode {
                 name: name.to_owned(),
                 address: String::new(),
+                keys: Vec::new(),
             }],
             arbiters: BTreeSet::new(),
             may_found: true,

@@ -9,11 +9,12 @@ use super::{
     member_list::{KnownMembers, MemberList},
     pacing,
     transport::{MemberClients, decode},
-    types::RaftNode,
+    types::{NodeId, RaftNode},
 };
 use crate::context::ReplicaContext;
 use bytes::Bytes;
 use evergate_catalog::log;
+use evergate_model::MemberKey;
 use evergate_proto::cluster::HelloRequest;
 use evergate_store::KeyRing;
 use futures::future::{join, join_all};
@@ -29,6 +30,9 @@ const WARM: Duration = Duration::from_secs(1);
 
 /// Rounds of greetings that use only one connection on each path, while no connection fails.
 const LIGHT_ROUNDS: u32 = 30;
+
+/// Rounds of greetings after which a key of this member that is not listed is reported.
+const UNLISTED_ROUNDS: u32 = 5;
 
 /// The failure message of a removed member.
 const REMOVED_TEXT: &str = "this member was removed from the cluster: to rejoin, it needs a new token and an empty state_dir";
@@ -76,22 +80,26 @@ impl LinkWarmer {
     async fn run(self) {
         let mut again = time::interval(WARM);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut light_rounds: u32 = 0;
+        let (mut light_rounds, mut unlisted_rounds) = (0_u32, 0);
         loop {
             again.tick().await;
             let own = self.cluster.id();
-            let (others, alone): (Vec<RaftNode>, bool) = {
+            let (ids, others, own_node): (Vec<NodeId>, Vec<RaftNode>, _) = {
                 let metrics = self.cluster.0.raft.server_metrics();
                 let metrics = metrics.borrow_watched();
                 let nodes = metrics.membership_config.nodes();
-                let others: Vec<RaftNode> = nodes
-                    .filter(|(id, _)| **id != own)
-                    .map(|(_, node)| node.clone())
-                    .collect();
-                let there = metrics.membership_config.get_node(&own).is_some();
-                (others, !there)
+                let others = nodes.filter(|(id, _)| **id != own);
+                let (ids, others) = others.map(|(id, node)| (*id, node.clone())).unzip();
+                (
+                    ids,
+                    others,
+                    metrics.membership_config.get_node(&own).cloned(),
+                )
             };
-            if alone && self.shared.read(|s| s.dismissed(own).is_some()) {
+            if let Some(node) = &own_node {
+                self.report_own_keys(node, &mut unlisted_rounds);
+            }
+            if own_node.is_none() && self.shared.read(|s| s.dismissed(own).is_some()) {
                 // Leave time to respond to the caller that requested the removal.
                 time::sleep(WARM * 2).await;
                 return self.removed();
@@ -104,9 +112,8 @@ impl LinkWarmer {
                 generation: self.generation_guard.own.to_proto(),
             };
             let opens_all = light_rounds == 0;
-            let calls = others
-                .iter()
-                .map(|node| self.peers.warm(node, &request, opens_all));
+            let nodes = || ids.iter().copied().zip(&others);
+            let calls = nodes().map(|node| self.peers.warm(node, &request, opens_all));
             let confirming = self.copy_guard.confirm(&others, &self.peers);
             let (answers, ()) = join(join_all(calls), confirming).await;
             light_rounds = light_rounds.checked_sub(1).unwrap_or(LIGHT_ROUNDS);
@@ -116,12 +123,14 @@ impl LinkWarmer {
                     again.reset_immediately();
                 }
             }
-            for answer in answers {
+            for (node, answer) in nodes().zip(answers) {
                 match answer {
                     Ok(reply) => {
                         if let Ok(member_list) = decode::<MemberList>(&reply.members) {
                             self.known.update(member_list);
                         }
+                        self.cluster
+                            .note_keys(node, decode(&reply.keys).unwrap_or_default());
                     }
                     Err(status) if status.is_removal() => {
                         return self.removed();
@@ -140,6 +149,30 @@ impl LinkWarmer {
                 .survey(addresses);
             self.extend_vote_holds().await;
         }
+    }
+
+    /// Notes the keys that this member wants listed, and says once if its latest key stays
+    /// unlisted.
+    fn report_own_keys(&self, node: &RaftNode, unlisted_rounds: &mut u32) {
+        let keys = self.peers.own_keys(&node.name);
+        let is_listed = |key: &MemberKey| self.known.admits(&node.name, *key);
+        *unlisted_rounds = match keys.iter().all(is_listed) {
+            true => 0,
+            false => unlisted_rounds.saturating_add(1),
+        };
+        match keys[..] {
+            _ if *unlisted_rounds != UNLISTED_ROUNDS => {}
+            [key] => log!(
+                MemberKeyUnlisted,
+                key = %key.digest,
+                "the cluster lists another key for this member, and refuses it: put the former key and certificate back, and replace them while the member runs; or remove the member, and add it again"
+            ),
+            _ => log!(
+                MemberKeyUnlisted,
+                "the cluster has not listed this member's new key yet, so the former key stays in use: listing a key needs a majority"
+            ),
+        }
+        self.cluster.note_keys((self.cluster.id(), node), keys);
     }
 
     /// Allows vote holds that are long enough for the most distant member. The next process must

@@ -276,6 +276,7 @@ async fn initialize(
         leader,
         peers,
         services,
+        key_reports: watch::Sender::default(),
         timing: config.timing,
         generation: plan.generation,
         log,
@@ -317,9 +318,11 @@ async fn start_transport(
 ) -> Result<Transport, JoinError> {
     let secured = open_transport(config)?;
     let generation_guard = GenerationGuard::new(identity, log.clone(), shared.failed.clone())?;
+    let (running, is_running) = watch::channel(None);
+    let known = KnownMembers::new(config.members.clone(), is_running);
     let clients = |(tls, interconnect)| {
         MemberClients::new(
-            tls,
+            (tls, known.clone()),
             interconnect,
             &generation_guard.own,
             lease_heartbeats,
@@ -328,27 +331,26 @@ async fn start_transport(
     };
     let peers = secured.clone().map(clients);
     let copy_guard = CopyGuard::new(log, shared, &generation_guard.own, peers.as_ref())?;
-    let (running, is_running) = watch::channel(None);
     let services = Services::default();
-    let known = KnownMembers::new(config.members.clone(), is_running);
     let greeted = watch::Sender::new(false);
-    let handler = RpcHandler {
-        known: known.clone(),
-        admission: JoinAdmission::new(known.clone(), Arc::clone(shared)),
-        opener: Arc::new(Mutex::new(Sealer::new(shared.ring.clone())?)),
-        format_version: shared.format_version,
-        services: services.clone(),
-        generation_guard: generation_guard.clone(),
-        copy_guard: Arc::clone(&copy_guard),
-        founders: config.founders()?,
-        ring: (!config.is_arbiter()).then(|| shared.ring.clone()),
-        pristine: identity.pristine,
-        greeted: greeted.clone(),
-        lease_heartbeats: lease_heartbeats.clone(),
-        relay_runtime: relays.clone(),
-        log: log.clone(),
-    };
     if let Some((tls, interconnect)) = secured {
+        let handler = RpcHandler {
+            known: known.clone(),
+            own: (config.name.clone(), tls.clone()),
+            admission: JoinAdmission::new(known.clone(), Arc::clone(shared), config.name.clone()),
+            opener: Arc::new(Mutex::new(Sealer::new(shared.ring.clone())?)),
+            format_version: shared.format_version,
+            services: services.clone(),
+            generation_guard: generation_guard.clone(),
+            copy_guard: Arc::clone(&copy_guard),
+            founders: config.founders()?,
+            ring: (!config.is_arbiter()).then(|| shared.ring.clone()),
+            pristine: identity.pristine,
+            greeted: greeted.clone(),
+            lease_heartbeats: lease_heartbeats.clone(),
+            relay_runtime: relays.clone(),
+            log: log.clone(),
+        };
         listen(tasks, interconnect, tls, handler);
     }
 
@@ -475,6 +477,7 @@ fn spawn_membership_tasks(
         tasks.spawn(arbiter::supply_snapshots(cluster.clone()));
         tasks.spawn(reconciler::run(cluster.clone(), Arc::clone(shared)));
     }
+    tasks.spawn(known.clone().follow(cluster.0.raft.clone()));
     let shared = Arc::clone(shared);
     liveness::spawn(tasks, cluster, ring, known, shared, guards);
 }

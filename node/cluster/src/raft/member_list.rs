@@ -1,23 +1,66 @@
-//! The members allowed to call this member: Raft's membership or, until that exists, the configured
-//! or reported members.
+//! The members with which this member talks, and their keys (invariant 15): Raft's membership or,
+//! until that exists, the configured or reported members.
 
 use super::{
     machine::Raft,
     types::{Membership, NodeId, RaftNode},
 };
+use evergate_interconnect::{
+    KeyCheck,
+    tls::{member_key, names},
+};
+use evergate_model::{MemberKey, wire::Added};
 use evergate_sync::{Mutex, MutexGuard};
 use openraft::async_runtime::WatchReceiver as _;
+use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 use tokio::sync::watch;
 
+/// The other end of a connection, whose certificate is from the cluster CA.
+#[derive(Clone)]
+pub(crate) struct Peer {
+    certificate: CertificateDer<'static>,
+    /// The certificate's key, and the role that the certificate claims.
+    pub(crate) key: MemberKey,
+}
+
+impl Peer {
+    /// The holder of the first certificate of a chain.
+    pub(crate) fn of(chain: &[CertificateDer<'static>]) -> io::Result<Self> {
+        let peer = chain.first().and_then(|certificate| {
+            let (key, certificate) = (member_key(certificate)?, certificate.clone());
+            Some(Self { certificate, key })
+        });
+        peer.ok_or_else(|| io::Error::other("no certificate"))
+    }
+
+    /// Whether the certificate has this name.
+    pub(crate) fn is_named(&self, name: &str) -> bool {
+        names(&self.certificate, name)
+    }
+
+    /// Whether this is a node's member, in its role.
+    pub(crate) fn is(&self, node: &RaftNode) -> bool {
+        node.admits(self.key) && self.is_named(&node.name)
+    }
+}
+
 /// One member's view of the membership.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberList {
     /// Index of the membership log entry, if there is one.
     at: Option<u64>,
     /// All members.
     pub(crate) nodes: Vec<RaftNode>,
+    /// The term of that entry.
+    term: Added<u64>,
 }
 
 impl MemberList {
@@ -26,7 +69,27 @@ impl MemberList {
         Self {
             at: membership.log_id().as_ref().map(|id| id.index),
             nodes: membership.nodes().map(|(_, node)| node.clone()).collect(),
+            term: Added(membership.log_id().as_ref().map(|id| id.leader_id.term)),
         }
+    }
+
+    /// Whether this list is as recent as another. An entry that a later leader has discarded can
+    /// have the higher index.
+    fn supersedes(&self, other: &Self) -> bool {
+        match self.term.0.zip(other.term.0) {
+            Some((own, its)) => (own, self.at) >= (its, other.at),
+            None => self.at >= other.at,
+        }
+    }
+
+    /// The member that a peer is.
+    pub(crate) fn find(&self, peer: &Peer) -> Option<&RaftNode> {
+        self.nodes.iter().find(|node| peer.is(node))
+    }
+
+    /// Whether the cluster lists keys. If so, a certificate alone admits nobody.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.nodes.iter().any(|node| !node.keys.is_empty())
     }
 }
 
@@ -35,6 +98,8 @@ impl MemberList {
 pub(crate) struct KnownMembers {
     reported: Arc<Mutex<MemberList>>,
     raft: watch::Receiver<Option<Raft>>,
+    /// Counts the changes of the list, for which connections check their keys again.
+    changes: Arc<AtomicU64>,
 }
 
 impl KnownMembers {
@@ -43,10 +108,12 @@ impl KnownMembers {
         let reported = MemberList {
             at: None,
             nodes: configured,
+            term: Added(None),
         };
         Self {
             reported: Arc::new(Mutex::new(reported)),
             raft,
+            changes: Arc::default(),
         }
     }
 
@@ -58,9 +125,52 @@ impl KnownMembers {
     /// new members with which it must elect a leader.
     pub(crate) fn update(&self, member_list: MemberList) {
         let mut reported = self.reported();
-        if !member_list.nodes.is_empty() && member_list.at >= reported.at {
+        let is_news = !member_list.nodes.is_empty() && member_list != *reported;
+        if is_news && member_list.supersedes(&reported) {
             *reported = member_list;
+            self.changes.fetch_add(1, Ordering::Release);
         }
+    }
+
+    /// Notes each change of Raft's membership, until Raft ends.
+    pub(crate) async fn follow(self, raft: Raft) {
+        let mut metrics = raft.server_metrics();
+        loop {
+            self.changes.fetch_add(1, Ordering::Release);
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Makes a check that asks `judge` now, and again whenever the list has changed.
+    pub(crate) fn key_check(
+        &self,
+        mut judge: impl FnMut(&MemberList) -> Result<(), &'static str> + Send + 'static,
+    ) -> KeyCheck {
+        let (known, mut passed) = (self.clone(), None);
+        Box::new(move || {
+            let changes = Some(known.changes.load(Ordering::Acquire));
+            if passed != changes {
+                let refused = |why| io::Error::new(io::ErrorKind::InvalidData, why);
+                judge(&known.latest()).map_err(refused)?;
+                passed = changes;
+            }
+            Ok(())
+        })
+    }
+
+    /// Whether the cluster would accept this key from the member of this name. An entry that lists
+    /// the key must be committed: a leader that is cut off could otherwise lock itself out.
+    pub(crate) fn admits(&self, name: &str, key: MemberKey) -> bool {
+        let committed = self.raft().map(|raft| {
+            let metrics = raft.server_metrics();
+            MemberList::of(&metrics.borrow_watched().committed_membership_config)
+        });
+        committed.into_iter().chain([self.latest()]).all(|list| {
+            let mut own = list.nodes.iter().filter(|n| n.name == name).peekable();
+            own.peek().is_none() || own.any(|node| node.admits(key))
+        })
     }
 
     /// Raft, once it runs.
@@ -95,7 +205,7 @@ impl KnownMembers {
         let own = self.membership().map(|m| MemberList::of(&m));
         let reported = self.reported();
         match own {
-            Some(own) if own.at >= reported.at => own,
+            Some(own) if own.supersedes(&reported) => own,
             _ => reported.clone(),
         }
     }

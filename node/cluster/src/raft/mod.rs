@@ -34,6 +34,7 @@
 mod admission;
 mod arbiter;
 mod bootstrap;
+pub(crate) mod claims;
 mod cluster;
 mod config;
 mod copies;
@@ -52,6 +53,7 @@ mod log;
 #[cfg_attr(not(feature = "testing"), allow(unreachable_pub))]
 mod machine;
 mod member;
+mod member_keys;
 mod member_list;
 mod meta;
 mod pacing;

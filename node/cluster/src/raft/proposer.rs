@@ -182,10 +182,7 @@ impl Forwarder {
                 }
             })
         } else if let Some(peers) = &self.peers {
-            let mut peer = peers.proposals(&RaftNode {
-                name: leader.name.clone(),
-                address: leader.address.clone(),
-            });
+            let mut peer = peers.proposals(&RaftNode::new(&leader.name, &leader.address));
             let (displaced, proposing) = (
                 peer.displaced(),
                 async move { peer.propose(receiver).await },

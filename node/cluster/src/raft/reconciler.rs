@@ -8,7 +8,7 @@
 
 use super::{
     cluster::{Cluster, ClusterError, MemberStatus, is_pair},
-    types::{NodeId, RaftNode},
+    types::{NodeId, RaftNode, is_arbiter},
 };
 use crate::context::ReplicaContext;
 use evergate_catalog::log;
@@ -60,6 +60,8 @@ enum MembershipStep {
     Demote(NodeId),
     /// Enrol a member as a voter again, after its stop.
     Resume(String, Enrolment),
+    /// Replace the keys of these nodes.
+    ListKeys(BTreeMap<NodeId, RaftNode>),
     /// Complete a member's enrolment.
     Settle(String, NodeId),
 }
@@ -191,6 +193,7 @@ impl MembershipView<'_> {
         let wanted = RaftNode {
             name: name.to_owned(),
             address: enrolment.address.clone(),
+            keys: self.state.bound_key(name).into_iter().collect(),
         };
         let Some(there) = self.member(node) else {
             return Some(MembershipStep::Learn(node, wanted));
@@ -248,12 +251,13 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut learners: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let (mut applied, mut server) = (shared.applied.subscribe(), cluster.0.raft.server_metrics());
-    let mut calm_passes = 0;
+    let (mut reports, mut calm_passes) = (cluster.0.key_reports.subscribe(), 0);
     loop {
         if calm_passes >= CALM_PASSES {
             let has_ended = tokio::select! {
                 changed = applied.changed() => changed.is_err(),
                 changed = server.changed() => changed.is_err(),
+                changed = reports.changed() => changed.is_err(),
             };
             if has_ended {
                 return;
@@ -280,6 +284,7 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
             .iter()
             .filter(|(_, since)| since.elapsed() >= MIN_LEARNER_TIME);
         let promotable = long.map(|(id, _)| *id).collect();
+        let rekeyed = Some(cluster.rekeyed()).filter(|nodes| !nodes.is_empty());
         let (step, awaits_member) = shared.read(|state| {
             let view = MembershipView {
                 state,
@@ -287,7 +292,11 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
                 own: cluster.id(),
                 promotable: &promotable,
             };
-            (view.next(), view.awaits_member())
+            let keys = rekeyed.filter(|_| state.lists_member_keys());
+            (
+                view.next().or(keys.map(MembershipStep::ListKeys)),
+                view.awaits_member(),
+            )
         });
         if step.is_some() || awaits_member {
             calm_passes = 0;
@@ -347,6 +356,21 @@ async fn take(
             );
             cluster.add_learner(id, node).await
         }
+        MembershipStep::ListKeys(nodes) => {
+            cluster
+                .change(ChangeMembers::SetNodes(nodes.clone()))
+                .await?;
+            for RaftNode { name, keys, .. } in nodes.into_values() {
+                let keys = Vec::from_iter(keys.iter().map(|key| key.digest.to_string())).join(" ");
+                log!(
+                    MemberKeysListed,
+                    member = name,
+                    keys,
+                    "only these keys count for {name:?}"
+                );
+            }
+            Ok(())
+        }
         MembershipStep::Transfer => cluster.step_down().await,
         MembershipStep::Demote(node) => cluster.demote(node).await,
         MembershipStep::Resume(member, enrolment) => {
@@ -363,7 +387,13 @@ async fn take(
             .await
         }
         MembershipStep::Dismiss(node, member) => {
-            propose(shared, Command::Dismiss { member, node }).await
+            let distrust = shared.read(|state| cluster.distrust_authority(state));
+            let distrust = distrust.filter(|_| !is_arbiter(node));
+            let commands = distrust
+                .into_iter()
+                .chain([Command::Dismiss { member, node }]);
+            shared.propose(commands.collect()).await?;
+            Ok(())
         }
         MembershipStep::Settle(member, node) => {
             log!(

@@ -42,6 +42,7 @@ fn node(id: NodeId) -> RaftNode {
     RaftNode {
         name: format!("m{id}"),
         address: format!("192.0.2.{id}:4510"),
+        keys: Vec::new(),
     }
 }
 

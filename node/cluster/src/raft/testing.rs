@@ -7,11 +7,12 @@ use super::{
     lease_heartbeat::LeaseHeartbeats,
     machine::LocalProposer,
     measurements::Measurements,
+    member_list::KnownMembers,
     transport::MemberClients,
     window::{self, ProposalWindow},
 };
 use crate::{ReplicaConfig, context::ReplicaContext, entry, failure::FailureSignal};
-use evergate_interconnect::{TcpInterconnect, TlsCredentials};
+use evergate_interconnect::{TcpInterconnect, TlsCredentials, enrolment::KeyPin};
 use evergate_model::UnixMillis;
 use evergate_ownership::election::{ElectionTiming, RaftNode};
 use evergate_proto::{
@@ -20,8 +21,11 @@ use evergate_proto::{
 };
 use evergate_store::{ClusterKey, SnapshotStore, Storage, StoreError, seal::Sealer};
 use openraft::async_runtime::WatchReceiver as _;
-use std::{net::TcpListener, sync::Arc, time::Duration};
-use tokio::{runtime::Handle, sync::mpsc};
+use std::{error::Error, net::TcpListener, sync::Arc, time::Duration};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, watch},
+};
 use tonic::Status;
 
 pub use super::{
@@ -112,8 +116,9 @@ impl Caller {
             TcpListener::bind("127.0.0.1:0").and_then(|one| TcpInterconnect::new(vec![one]));
         let interconnect = listener.map_err(|e| JoinError::System("no socket", e))?;
         let tls = credentials.tls(name)?;
+        let known = KnownMembers::new(Vec::new(), watch::channel(None).1);
         Ok(Self(MemberClients::new(
-            tls,
+            (tls, known),
             Arc::new(interconnect),
             &OwnGeneration::default(),
             &LeaseHeartbeats::new(
@@ -132,6 +137,15 @@ impl Caller {
     /// If the member refuses, or is not reached.
     pub async fn hello(&self, member: &RaftNode) -> Result<HelloReply, Status> {
         Ok(self.0.member(member).hello(HelloRequest::default()).await?)
+    }
+
+    /// Whether a request to join, with a token that has these pins, reaches the host at a member's
+    /// address. That host then refuses the request, which is empty.
+    pub async fn shows_token_to(&self, member: &RaftNode, pins: &[KeyPin]) -> bool {
+        let mut host = self.0.by_address(&member.address, Some(pins));
+        let refusal = host.join(Default::default()).await.err().map(Status::from);
+        // Only the status of a connection that was never made has a source.
+        refusal.is_some_and(|status| status.source().is_none())
     }
 
     /// Makes each call that is not needed for voting, and returns the refusals.

@@ -50,6 +50,7 @@ impl Lab {
             .map(|(n, l)| RaftNode {
                 name: format!("m{n}"),
                 address: l.local_addr().unwrap().to_string(),
+                keys: Vec::new(),
             })
             .collect();
         Self {
@@ -140,7 +141,11 @@ impl Lab {
         let addresses = addresses.collect();
         RaftConfig {
             members: Vec::new(),
-            join: Some(JoinConfig { addresses, token }),
+            join: Some(JoinConfig {
+                addresses,
+                token,
+                pins: Vec::new(),
+            }),
             ..self.config(n)
         }
     }

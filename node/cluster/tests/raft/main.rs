@@ -12,6 +12,7 @@ mod failures;
 mod forward;
 mod frozen;
 mod generations;
+mod keys;
 mod kill;
 mod lab;
 mod membership;

@@ -80,7 +80,7 @@ pub(super) async fn settled(replicas: &[&Replica], voters: &[usize], learners: &
     .await;
 }
 
-async fn dismiss(replica: &Replica, n: usize) {
+pub(super) async fn dismiss(replica: &Replica, n: usize) {
     let member = format!("m{n}");
     let all = replica.cluster().members();
     let node = all.iter().find(|m| m.name == member).unwrap().id;

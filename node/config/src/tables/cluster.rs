@@ -213,6 +213,7 @@ impl Validator<'_> {
             .map(|m| RaftNode {
                 name: m.name,
                 address: m.address.0.join(","),
+                keys: Vec::new(),
             })
             .collect();
         // All members must have them in the same order.

@@ -161,12 +161,24 @@ async fn member(
                 moved,
                 withdrawn,
                 warnings,
+                known_secrets,
             } = done.into_inner();
-            let text = match withdrawn {
+            let mut text = match withdrawn {
                 true => format!("the token for {name} was revoked\n"),
                 false => format!("{name} is removed, {moved} gateways moved\n"),
             };
-            let value = json!({ "member": name, "moved": moved, "withdrawn": withdrawn, "warnings": warnings });
+            if !known_secrets.is_empty() {
+                let list = known_secrets.join("\n- ");
+                text += &format!(
+                    "The host still knows:\n- {list}\nRun `evergate reset` there. If you cannot trust it, see \"After a theft\" in the manual.\n"
+                );
+            } else if !withdrawn {
+                text += "The host knows none of the cluster's secrets.\n";
+            }
+            let value = json!({
+                "member": name, "moved": moved, "withdrawn": withdrawn, "warnings": warnings,
+                "known_secrets": known_secrets,
+            });
             let text = with_remarks(arguments, text, &warned(&warnings));
             Ok(either(arguments.json, &value, text))
         }
@@ -229,7 +241,7 @@ async fn members(client: &mut Client, arguments: &CtlArgs) -> Result<String, Sta
         .map(|m| {
             json!({ "name": m.name, "address": m.address, "voter": m.voter, "leader": m.leader, "draining": m.draining,
                     "gateways": m.gateways, "acknowledged_ms": m.acknowledged_ms, "lag": m.lag, "zone": m.zone, "weight": m.weight,
-                    "stage": stage(m.stage()), "arbiter": m.arbiter })
+                    "stage": stage(m.stage()), "arbiter": m.arbiter, "keys": m.keys })
         })
         .collect();
     let rows = all.iter().map(|m| {

@@ -152,6 +152,15 @@ async fn to_server(
             let tcp = TcpStream::connect(&server.address).await?;
             tcp.set_nodelay(true)?;
             let mut stream = tls.connect(server.name, tcp).await?;
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            if chain
+                .first()
+                .is_some_and(evergate_interconnect::tls::is_arbiters)
+            {
+                return Err(io::Error::other(
+                    "the certificate is an arbiter's, which has no API",
+                ));
+            }
             // In TLS 1.3 a refusal of our certificate follows the handshake. Waiting for the
             // member's first bytes reveals the refusal here, with its reason.
             tokio::io::AsyncBufReadExt::fill_buf(&mut stream).await?;

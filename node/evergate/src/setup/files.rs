@@ -3,7 +3,7 @@
 use crate::run::DEFAULT_CONFIG;
 use anyhow::{Context, bail, ensure};
 use evergate_member::founding::PERMIT;
-use evergate_provision::files::write_private;
+use evergate_provision::{files::write_private, pki};
 use nix::unistd::{Group, geteuid};
 use std::{
     fs::{self, File},
@@ -11,6 +11,7 @@ use std::{
     os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::Path,
 };
+use zeroize::Zeroizing;
 
 /// The directory of the configuration.
 pub(super) const DIRECTORY: &str = "/etc/evergate";
@@ -33,6 +34,8 @@ pub(super) const PORTAL_STATE: &str = "/var/lib/evergate-portal";
 /// The request of a command that has not finished.
 pub(super) const PENDING: &str = "/etc/evergate/setup-pending";
 
+/// The key of a host that has asked to join, until it has.
+pub(super) const JOINING_KEY: &str = "/etc/evergate/joining.key";
 /// The user and group of the service.
 const SERVICE_ACCOUNT: &str = "evergate";
 
@@ -99,8 +102,20 @@ impl Pending {
 
     /// Notes that the host is set up.
     pub(super) fn finish(self) -> anyhow::Result<()> {
+        remove(JOINING_KEY)?;
         remove(PENDING)
     }
+}
+
+/// The private key with which this host joins, in PEM, and whether it is new. It is kept before its
+/// first use, because the token is then bound to it, and the command may have to be repeated.
+pub(super) fn joining_key() -> anyhow::Result<(Zeroizing<String>, bool)> {
+    if let Ok(key) = fs::read_to_string(JOINING_KEY) {
+        return Ok((key.into(), false));
+    }
+    let key = pki::generate_key()?;
+    write_private(Path::new(JOINING_KEY), key.as_bytes())?;
+    Ok((key, true))
 }
 
 /// Writes a file of [`CLUSTER`].

@@ -129,7 +129,7 @@ impl Founding {
     /// Makes the CA, the member's key and the permit, and returns the tables for the configuration.
     fn write(&self, name: &str) -> anyhow::Result<String> {
         pki::init(Path::new(CLUSTER))?;
-        files::write_credential(templates::OWN_KEY, pki::generate_key()?.0.as_bytes())?;
+        files::write_credential(templates::OWN_KEY, pki::generate_key()?.as_bytes())?;
         files::permit_founding()?;
         files::enable_forwarding(self.addresses().any(|net| net.addr().is_ipv6()))?;
         let tables = templates::founder(name, self.listen, &self.outer, &self.inner);

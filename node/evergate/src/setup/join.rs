@@ -11,10 +11,11 @@ use crate::{ctl, secrecy::keep_secrets};
 use anyhow::{Context, bail, ensure};
 use evergate_interconnect::{connect, enrolment::Invitation};
 use evergate_proto::cluster::{EnrolReply, EnrolRequest};
-use evergate_provision::{files::write_private, pki};
+use evergate_provision::files::write_private;
 use ipnet::IpNet;
 use prost::{Message, bytes::Bytes};
 use std::{
+    cell::Cell,
     io::{self, Read},
     net::SocketAddr,
     path::Path,
@@ -53,6 +54,8 @@ struct Applicant<'a> {
     name: String,
     is_arbiter: bool,
     host: &'a HostArgs,
+    /// Whether the cluster may have bound the token to this host's key, which must then be kept.
+    may_be_bound: Cell<bool>,
 }
 
 /// Gets this host's files from the cluster, and starts the member.
@@ -64,6 +67,7 @@ pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
         is_arbiter: arguments.arbiter || invitation.token.is_for_arbiter(),
         host: &arguments.host,
         invitation,
+        may_be_bound: Cell::new(false),
     };
     let Applicant {
         name,
@@ -123,7 +127,7 @@ fn read_invitation(argument: &str) -> anyhow::Result<Invitation> {
     // A terminal or a mail may have broken the line, and the command may have been copied whole.
     text.retain(|c| !c.is_whitespace());
     Invitation::parse(text.trim_start_matches("evergatejoin")).context(
-        "this is not a whole token from `evergate init` or `evergate ctl member invite`. Nothing was changed",
+        "this is not a whole token from `evergate init` or `evergate ctl member invite` of this release. Nothing was changed",
     )
 }
 
@@ -166,8 +170,13 @@ fn missing_sibling(name: &str, gateways: &[serde_json::Value], members: usize) -
 
 impl Applicant<'_> {
     fn write_files(&self, pending: &Pending) -> anyhow::Result<()> {
-        let (key, public_key) = pki::generate_key()?;
-        let (listen, reply) = block_on(self.ask_members(&public_key))??;
+        let (key, is_new) = files::joining_key()?;
+        self.may_be_bound.set(!is_new);
+        let asked = block_on(self.ask_members(key.as_bytes()))?;
+        if !self.may_be_bound.get() {
+            files::remove(files::JOINING_KEY)?;
+        }
+        let (listen, reply) = asked?;
         let networks = Networks::of_host()?;
         let mut has_ipv6 = false;
         for address in &reply.gateway_addresses {
@@ -188,10 +197,7 @@ impl Applicant<'_> {
         service::stop()?;
         pending.begin(&WRITTEN)?;
         files::write_credential(templates::OWN_KEY, key.as_bytes())?;
-        files::write_credential(
-            templates::JOIN_TOKEN,
-            self.invitation.token.reveal().as_bytes(),
-        )?;
+        files::write_credential(templates::JOIN_TOKEN, self.invitation.reveal().as_bytes())?;
         files::write_credential("ca.pem", &reply.authority)?;
         let has_crl = !reply.crl.is_empty();
         if has_crl {
@@ -210,10 +216,10 @@ impl Applicant<'_> {
 
     /// Asks the members in turn. Returns the address that this host has given, and the first reply
     /// that is no refusal.
-    async fn ask_members(&self, public_key: &[u8]) -> anyhow::Result<(SocketAddr, EnrolReply)> {
+    async fn ask_members(&self, key: &[u8]) -> anyhow::Result<(SocketAddr, EnrolReply)> {
         let (mut refusal, mut failures) = (None, Vec::new());
         for address in &self.invitation.addresses {
-            let asked = timeout(ANSWER_TIMEOUT, self.ask(address, public_key)).await;
+            let asked = timeout(ANSWER_TIMEOUT, self.ask(address, key)).await;
             match asked.context("no answer").flatten() {
                 Ok((listen, reply)) if reply.refusal.is_empty() => return Ok((listen, reply)),
                 Ok((_, reply)) if reply.may_retry => {
@@ -236,11 +242,7 @@ impl Applicant<'_> {
         }
     }
 
-    async fn ask(
-        &self,
-        address: &str,
-        public_key: &[u8],
-    ) -> anyhow::Result<(SocketAddr, EnrolReply)> {
+    async fn ask(&self, address: &str, key: &[u8]) -> anyhow::Result<(SocketAddr, EnrolReply)> {
         let (host, port) = address.rsplit_once(':').context("no port")?;
         let link = connect(
             (host.trim_matches(['[', ']']), port.parse()?),
@@ -251,23 +253,26 @@ impl Applicant<'_> {
         let own = SocketAddr::new(link.local_addr()?.ip(), CLUSTER_PORT);
         let listen = self.host.listen.unwrap_or(own);
         network::check_listen(listen)?;
-        let arbiter_key = if self.is_arbiter { public_key } else { &[] };
         let request = EnrolRequest {
             token: Bytes::copy_from_slice(self.invitation.token.expose()),
             name: self.name.clone(),
             address: listen.to_string(),
-            arbiter_key: Bytes::copy_from_slice(arbiter_key),
+            arbiter: self.is_arbiter,
+            ..EnrolRequest::default()
         };
-        let reply = match self
-            .invitation
-            .ask(Box::new(link), &request.encode_to_vec())
-            .await
-        {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => bail!(
-                "the token is for another cluster than the one there, or this host's clock is wrong ({error})"
-            ),
+        let was_bound = self.may_be_bound.replace(true);
+        let request = Zeroizing::new(request.encode_to_vec());
+        let reply = match self.invitation.ask(Box::new(link), key, &request).await {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                self.may_be_bound.set(was_bound);
+                bail!(
+                    "the token is for another cluster, or the member there has another key or runs an earlier release ({error})"
+                )
+            }
             reply => reply.context("the member there is starting, or has no ca_key")?,
         };
-        Ok((listen, EnrolReply::decode(Bytes::from_owner(reply))?))
+        let reply = EnrolReply::decode(Bytes::from_owner(reply))?;
+        (self.may_be_bound).set(was_bound || reply.refusal.is_empty() || reply.may_retry);
+        Ok((listen, reply))
     }
 }

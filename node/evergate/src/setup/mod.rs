@@ -58,12 +58,16 @@ fn member_name(given: Option<&str>) -> anyhow::Result<String> {
         None => {
             let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
             let host = host.context("cannot read the host name: give --name")?;
-            host.trim().split('.').next().unwrap_or_default().to_owned()
+            host.trim()
+                .split('.')
+                .next()
+                .unwrap_or_default()
+                .to_lowercase()
         }
     };
     ensure!(
-        is_certifiable_name(&name),
-        "{name:?} cannot be a member's name: give --name, with letters, digits and hyphens"
+        is_certifiable_name(&name) && !name.contains(char::is_uppercase),
+        "{name:?} cannot be a member's name: give --name, with lower-case letters, digits and hyphens"
     );
     Ok(name)
 }

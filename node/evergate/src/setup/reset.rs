@@ -2,8 +2,8 @@
 
 use super::{
     files::{
-        self, CONSOLE_SETTINGS, CONSOLE_STATE, PENDING, PORTAL_SETTINGS, PORTAL_STATE, Pending,
-        STATE, WRITTEN,
+        self, CONSOLE_SETTINGS, CONSOLE_STATE, JOINING_KEY, PENDING, PORTAL_SETTINGS, PORTAL_STATE,
+        Pending, STATE, WRITTEN,
     },
     say, service,
 };
@@ -25,7 +25,7 @@ pub(crate) fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
     let has_state = std::fs::read_dir(STATE).is_ok_and(|mut all| all.next().is_some());
     let written = WRITTEN
         .into_iter()
-        .chain([PENDING, CONSOLE_SETTINGS, CONSOLE_STATE])
+        .chain([PENDING, JOINING_KEY, CONSOLE_SETTINGS, CONSOLE_STATE])
         .chain([PORTAL_SETTINGS, PORTAL_STATE]);
     let written: Vec<&str> = written.filter(|path| Path::new(path).exists()).collect();
     let all = [&written[..], has_state.then_some(STATE).as_slice()].concat();

@@ -42,7 +42,7 @@ use evergate_gateway::clock::ClusterClock;
 use evergate_gateway::{service::GatewayService, takeover::standby::WarmStandby};
 use evergate_host::{boot_time, drift::DriftTracker};
 use evergate_ike::policy::GatewayConfig;
-use evergate_interconnect::{JoinToken, TokenError};
+use evergate_interconnect::{TokenError, enrolment::Invitation};
 use evergate_model::GatewayId;
 use evergate_ownership::lease::{BootTime, LeaseTiming};
 use evergate_state::{Owner, State};
@@ -333,16 +333,18 @@ pub(crate) fn entrance(config: &ClusterConfig) -> anyhow::Result<Option<JoinConf
         return Ok(None);
     }
     let file = config.join_token_file.as_deref();
-    let token = match file.map(JoinToken::from_file).transpose() {
+    let invitation = match file.map(Invitation::from_file).transpose() {
         Err(TokenError::Io { path, source }) if source.kind() == io::ErrorKind::NotFound => {
             log!(JoinTokenAbsent, "there is no {}", path.display());
             None
         }
         read => read?,
     };
+    let (token, pins) = invitation.map(|i| (i.token, i.pins)).unzip();
     Ok(Some(JoinConfig {
         addresses: config.join.clone(),
         token,
+        pins: pins.unwrap_or_default(),
     }))
 }
 

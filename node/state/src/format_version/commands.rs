@@ -61,7 +61,10 @@ impl Command {
             | Self::RevertPolicy { .. }
             | Self::ClaimToken { .. }
             | Self::RenewCertificate { .. } => FormatVersion::FIRST,
-            Self::MoveSas { .. } | Self::SetSignInEndpoints { .. } => FormatVersion::SECOND,
+            Self::MoveSas { .. }
+            | Self::SetSignInEndpoints { .. }
+            | Self::ClaimTokenWithKey { .. }
+            | Self::DistrustAuthority { .. } => FormatVersion::SECOND,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
             Self::SetUser { user, .. } => user.version(),
             Self::AdvanceOrder(_, step) => of_acme(step),

@@ -424,6 +424,8 @@ fn each_command_is_in_a_history() {
         Command::OrderPeople(..) => 58,
         Command::SetSignInEndpoints(_) => 59,
         Command::OrderRecords(_) => 60,
+        Command::ClaimTokenWithKey(_) => 61,
+        Command::DistrustAuthority(_) => 62,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -431,6 +433,7 @@ fn each_command_is_in_a_history() {
         .flat_map(|e| e.commands.iter().map(known))
         .chain([known(&moves::to_sibling()), known(&console::code())])
         .chain(people::commands().iter().map(known))
+        .chain(host_keys::commands().iter().map(known))
         .chain([known(&user_records::expire("alice", None))])
         .collect();
     seen.sort_unstable();

@@ -11,6 +11,7 @@ mod endings;
 mod enrolments;
 mod formats;
 mod generations;
+mod host_keys;
 mod keys;
 mod leases;
 mod load;

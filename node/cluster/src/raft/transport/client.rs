@@ -3,6 +3,7 @@
 use super::{
     GENERATION, MAX_MESSAGE, TO_NODE, attach, attached, decode, encode, ensure_confirmed,
     error::MemberCallError,
+    expected::{Expected, UNKNOWN_NAME},
     refusals::{Attempt, Refusals},
 };
 use crate::raft::{
@@ -10,13 +11,12 @@ use crate::raft::{
     generation_guard::OwnGeneration,
     lease_heartbeat::LeaseHeartbeats,
     measurements::Measurements,
-    types::{Membership, NodeId, ProposalBatch, RaftNode, Vote},
+    member_list::KnownMembers,
+    types::{Membership, NodeId, ProposalBatch, RaftNode, Vote, is_arbiter},
 };
 use bytes::Bytes;
-use evergate_interconnect::{
-    Interconnect, TlsCredentials, TlsError, UntilRevoked,
-    tls::{Tls, TlsConfigs},
-};
+use evergate_interconnect::{Interconnect, TlsCredentials, TlsError, enrolment::KeyPin, tls::Tls};
+use evergate_model::{KeyDigest, MemberKey};
 use evergate_ownership::{Acks, Promise, paths::split};
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, member_client::MemberClient,
@@ -28,7 +28,6 @@ use futures::{
     stream::{self, FuturesUnordered},
 };
 use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, pki_types::ServerName};
 use std::{
     collections::HashMap,
     io,
@@ -40,7 +39,6 @@ use std::{
 };
 use tokio::runtime::Handle;
 use tokio::{sync::mpsc, time};
-use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
     Code, Request, Response, Status,
@@ -75,9 +73,6 @@ const CONNECT: Duration = Duration::from_millis(1000);
 /// Timeout for a join request, which requires a commit on the leader.
 const JOIN: Duration = Duration::from_secs(10);
 
-/// Placeholder for an unknown member name.
-const UNKNOWN_NAME: &str = "member.invalid";
-
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Purpose {
@@ -90,8 +85,10 @@ pub(super) enum Purpose {
     /// Lease heartbeats, leases and other requests to the leader. Both ends serve it from the
     /// thread of lease heartbeats.
     Lease,
-    /// Forwarded operator requests, greetings and requests to join. They can be slow, so they must
-    /// not use up another connection's limit on concurrent calls.
+    /// Greetings, and requests to join that have no token.
+    Greeting,
+    /// Forwarded operator requests, and requests to join that have a token. They can be slow, so
+    /// they must not use up another connection's limit on concurrent calls.
     Forward,
     /// Forwarded captures. Slow readers fill the connection's window, which must not stall calls.
     Capture,
@@ -99,6 +96,14 @@ pub(super) enum Purpose {
     Relay,
     /// State that is replicated outside the log.
     State,
+}
+
+impl Purpose {
+    /// Whether an arbiter may be at the other end. All other connections carry secrets.
+    pub(super) fn suits_arbiter(self) -> bool {
+        use Purpose::{Bulk, Greeting, Heartbeat, Lease, Snapshot};
+        matches!(self, Bulk | Heartbeat | Snapshot | Lease | Greeting)
+    }
 }
 
 /// Connections kept open in advance, so that elections and handovers need no handshakes.
@@ -120,6 +125,7 @@ type Channels = HashMap<(String, String, Purpose), Channel>;
 #[derive(Clone)]
 pub(crate) struct MemberClients {
     tls: Tls,
+    known: KnownMembers,
     interconnect: Arc<dyn Interconnect>,
     channels: Arc<Mutex<Channels>>,
     /// Whether a connection was attempted since [`Self::take_dialled`].
@@ -134,7 +140,7 @@ pub(crate) struct MemberClients {
 
 impl MemberClients {
     pub(crate) fn new(
-        tls: Tls,
+        (tls, known): (Tls, KnownMembers),
         interconnect: Arc<dyn Interconnect>,
         generation: &OwnGeneration,
         lease_heartbeats: &LeaseHeartbeats,
@@ -145,6 +151,7 @@ impl MemberClients {
             lease_heartbeats: lease_heartbeats.clone(),
             relay_runtime: relay_runtime.clone(),
             tls,
+            known,
             interconnect,
             channels: Arc::default(),
             dialled: Arc::default(),
@@ -154,14 +161,22 @@ impl MemberClients {
         }
     }
 
-    /// SHA-256 of the certificate of the cluster CA.
-    pub(crate) fn authority_digest(&self) -> [u8; 32] {
-        self.tls.configs().authority_digest
+    /// The key of the cluster CA.
+    pub(crate) fn authority_key(&self) -> KeyDigest {
+        self.tls.configs().authority_key
     }
 
-    /// Uses these credentials for new connections.
-    pub(crate) fn renew(&self, credentials: &TlsCredentials) -> Result<(), TlsError> {
-        self.tls.renew(credentials)
+    /// Uses these credentials for new connections, once the cluster lists their key for `name`.
+    pub(crate) fn renew(&self, name: &str, credentials: &TlsCredentials) -> Result<(), TlsError> {
+        self.tls.renew(credentials)?;
+        self.own_keys(name);
+        Ok(())
+    }
+
+    /// Chooses among the credentials of this member, and returns the keys that the cluster should
+    /// list for it; see [`Tls::choose`].
+    pub(crate) fn own_keys(&self, name: &str) -> Vec<MemberKey> {
+        self.tls.choose(|key| self.known.admits(name, key))
     }
 
     /// Heartbeat acknowledgements.
@@ -201,13 +216,13 @@ impl MemberClients {
             .or_insert_with(|| match purpose {
                 Purpose::Lease => {
                     let _entered = self.lease_heartbeats.runtime().enter();
-                    connect(to, self, |tls| &tls.lease_client)
+                    self.connect(to, purpose, &[])
                 }
                 Purpose::Relay => {
                     let _entered = self.relay_runtime.enter();
-                    connect(to, self, |tls| &tls.relay_client)
+                    self.connect(to, purpose, &[])
                 }
-                _ => connect(to, self, |tls| &tls.client),
+                _ => self.connect(to, purpose, &[]),
             })
             .clone()
     }
@@ -246,17 +261,23 @@ impl MemberClients {
         }
     }
 
-    /// For calls from member to member that are not Raft's own.
+    /// For greetings, and requests to join that have no token.
     pub(crate) fn member(&self, node: &RaftNode) -> RemoteMember {
+        self.remote(self.choose(node), &node.address, Purpose::Greeting)
+    }
+
+    /// For a request to join that has a token.
+    pub(crate) fn serving_member(&self, node: &RaftNode) -> RemoteMember {
         self.remote(self.choose(node), &node.address, Purpose::Forward)
     }
 
-    /// A client for these addresses that accepts any name certified by the CA. The connection is
-    /// not cached.
-    pub(crate) fn by_address(&self, addresses: &str) -> RemoteMember {
+    /// A client for these addresses that accepts a member of any name. With the pins of a token, it
+    /// accepts no arbiter. The connection is not cached.
+    pub(crate) fn by_address(&self, addresses: &str, token: Option<&[KeyPin]>) -> RemoteMember {
         let measurements = self.lease_heartbeats.measurements().clone();
         let to = (UNKNOWN_NAME, measurements.choose(addresses));
-        let channel = connect(to, self, |tls| &tls.any_member_client);
+        let purpose = token.map_or(Purpose::Greeting, |_| Purpose::Forward);
+        let channel = self.connect(to, purpose, token.unwrap_or_default());
         RemoteMember {
             client: self.client_on(channel),
             address: to.1.to_owned(),
@@ -283,7 +304,7 @@ impl MemberClients {
             let mut request = Request::new(greeting.clone());
             attach(request.metadata_mut(), &inquiry)?;
             let mut client =
-                self.client_on(connect((&node.name, address), self, |tls| &tls.client));
+                self.client_on(self.connect((&node.name, address), Purpose::Greeting, &[]));
             calls.push(async move { within(CONNECT * 2, client.hello(request)).await });
         }
         while let Some(answer) = calls.next().await {
@@ -364,11 +385,12 @@ impl MemberClients {
     /// hello on each connection first opens those that are missing.
     pub(crate) async fn warm(
         &self,
-        node: &RaftNode,
+        (id, node): (NodeId, &RaftNode),
         request: &HelloRequest,
         opens_all: bool,
     ) -> Result<HelloReply, MemberCallError> {
-        let purposes: &[Purpose] = if opens_all { &WARM } else { &[] };
+        let is_due = |purpose: &Purpose| opens_all && (purpose.suits_arbiter() || !is_arbiter(id));
+        let purposes = Vec::from_iter(WARM.into_iter().filter(is_due));
         let hello = |address, purpose| {
             let mut peer = self.remote((&node.name, address), &node.address, purpose);
             async move { (address, purpose, peer.hello(request.clone()).await) }
@@ -401,57 +423,45 @@ impl MemberClients {
         }
         best
     }
-}
 
-fn connect(
-    (name, address): Target<'_>,
-    MemberClients {
-        tls,
-        interconnect,
-        refusals,
-        dialled,
-        ..
-    }: &MemberClients,
-    as_whom: fn(&TlsConfigs) -> &Arc<ClientConfig>,
-) -> Channel {
-    let (address, name, interconnect) = (
-        address.to_owned(),
-        name.to_owned(),
-        Arc::clone(interconnect),
-    );
-    let (tls, refusals, has_dialled) = (tls.clone(), refusals.clone(), Arc::clone(dialled));
-    let dial = service_fn(move |_| {
-        has_dialled.store(true, Ordering::Relaxed);
-        let (dialled, name) = (interconnect.dial(address.clone()), name.clone());
-        let connector = TlsConnector::from(Arc::clone(as_whom(&tls.configs())));
-        let tls = tls.clone();
-        let attempt = Attempt {
-            refusals: refusals.clone(),
-            address: address.clone(),
+    /// A channel that connects when it is used, and again after a failure.
+    fn connect(&self, (name, address): Target<'_>, purpose: Purpose, pins: &[KeyPin]) -> Channel {
+        let expected = Expected {
+            name: name.to_owned(),
+            purpose,
+            pins: pins.to_vec(),
         };
-        async move {
-            let name = ServerName::try_from(name).map_err(io::Error::other)?;
-            let stream = time::timeout(CONNECT, async {
-                connector.connect(name, dialled.await?).await
-            })
-            .await
-            .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
-            .inspect_err(|error| attempt.handshake_failed(error))?;
-            let chain = stream.get_ref().1.peer_certificates();
-            let chain = chain.unwrap_or_default().to_vec();
-            let stream = UntilRevoked::new(stream, chain, &tls)?;
-            io::Result::Ok(TokioIo::new(attempt.decided_by(stream)))
-        }
-    });
-    // The connector picks the address and does TLS; this URI only appears in requests.
-    Endpoint::from_static("http://member.invalid")
-        .initial_stream_window_size(4 << 20)
-        .initial_connection_window_size(8 << 20)
-        .http2_keep_alive_interval(Duration::from_secs(2))
-        .keep_alive_timeout(Duration::from_secs(2))
-        // A failed greeting leads to a call on every connection, and so to a ping.
-        .keep_alive_while_idle(false)
-        .connect_with_connector_lazy(dial)
+        let (tls, known, address) = (self.tls.clone(), self.known.clone(), address.to_owned());
+        let (interconnect, has_dialled) =
+            (Arc::clone(&self.interconnect), Arc::clone(&self.dialled));
+        let refusals = self.refusals.clone();
+        let dial = service_fn(move |_| {
+            has_dialled.store(true, Ordering::Relaxed);
+            let dialled = interconnect.dial(address.clone());
+            let (tls, known, expected) = (tls.clone(), known.clone(), expected.clone());
+            let attempt = Attempt {
+                refusals: refusals.clone(),
+                address: address.clone(),
+            };
+            async move {
+                let secured = async { expected.secure(dialled.await?, &tls, &known).await };
+                let stream = time::timeout(CONNECT, secured)
+                    .await
+                    .map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+                    .inspect_err(|error| attempt.handshake_failed(error))?;
+                io::Result::Ok(TokioIo::new(attempt.decided_by(stream)))
+            }
+        });
+        // The connector picks the address and does TLS; this URI only appears in requests.
+        Endpoint::from_static("http://member.invalid")
+            .initial_stream_window_size(4 << 20)
+            .initial_connection_window_size(8 << 20)
+            .http2_keep_alive_interval(Duration::from_secs(2))
+            .keep_alive_timeout(Duration::from_secs(2))
+            // A failed greeting leads to a call on every connection, and so to a ping.
+            .keep_alive_while_idle(false)
+            .connect_with_connector_lazy(dial)
+    }
 }
 
 /// A client for another member, on one of its paths.

@@ -5,6 +5,7 @@ use super::{
     server::RpcHandler,
     services::Services,
 };
+use crate::raft::member_list::{KnownMembers, MemberList, Peer};
 use evergate_catalog::log;
 use evergate_interconnect::{
     BoxStream as Link, Interconnect, Preamble, UntilRevoked, enrolment,
@@ -12,7 +13,6 @@ use evergate_interconnect::{
     tls::{Tls, is_callers},
 };
 use evergate_ownership::paths::split;
-use rustls::pki_types::CertificateDer;
 use std::{
     io,
     pin::Pin,
@@ -33,10 +33,6 @@ evergate_catalog::limits! {
     const HANDSHAKE: Duration = Duration::from_secs(3);
 }
 
-/// The other end's certificate.
-#[derive(Clone)]
-pub(super) struct PeerCertificate(pub(super) CertificateDer<'static>);
-
 /// Accepts connections until the future is dropped.
 pub(crate) async fn serve(
     interconnect: Arc<dyn Interconnect>,
@@ -51,7 +47,7 @@ pub(crate) async fn serve(
         let addresses = nodes.iter().flat_map(|node| split(&node.address));
         addresses.map(str::to_owned).collect()
     });
-    let services = handler.services.clone();
+    let (services, known) = (handler.services.clone(), handler.known.clone());
     let accept = async move {
         loop {
             let (link, from) = match interconnect.accept().await {
@@ -67,8 +63,8 @@ pub(crate) async fn serve(
                 tracing::debug!(?from, "too many member connections are pending");
                 continue;
             };
-            let (tls, services) = (tls.clone(), services.clone());
-            tokio::spawn(accept_tls(tls, services, link, permit, arrivals.clone()));
+            let (trust, services) = ((tls.clone(), known.clone()), services.clone());
+            tokio::spawn(accept_tls(trust, services, link, permit, arrivals.clone()));
         }
     };
     tokio::select! {
@@ -81,7 +77,7 @@ pub(crate) async fn serve(
 /// no certificate: it delivers a fence proof instead of a handshake. Nor does a host that asks for
 /// enrolment.
 async fn accept_tls(
-    tls: Tls,
+    (tls, known): (Tls, KnownMembers),
     services: Services,
     mut link: Link,
     permit: HandshakePermit,
@@ -90,7 +86,9 @@ async fn accept_tls(
     let least = time::sleep(MIN_HOLD_TIME);
     let opened = async {
         match Preamble::read(&mut link).await? {
-            Preamble::Tls(first) => handshake(&tls, link, first, &arrivals).await.map(Some),
+            Preamble::Tls(first) => handshake((&tls, &known), link, first, &arrivals)
+                .await
+                .map(Some),
             Preamble::Death(proof) => {
                 if let Some(handler) = services.deaths.get() {
                     handler(proof.incarnation());
@@ -101,7 +99,8 @@ async fn accept_tls(
                 let handler = services.enrolments.get();
                 let handler =
                     handler.ok_or_else(|| io::Error::other("this member enrols nobody"))?;
-                let answered = enrolment::answer(&tls, link, |request| handler(request)).await;
+                let answered =
+                    enrolment::answer(&tls, link, |application| handler(application)).await;
                 answered.map(|()| None)
             }
         }
@@ -124,7 +123,7 @@ async fn accept_tls(
 
 /// Accepts TLS on a connection whose `first` byte has been read.
 async fn handshake<'a>(
-    tls: &Tls,
+    (tls, known): (&Tls, &KnownMembers),
     link: Link,
     first: u8,
     arrivals: &'a ServerInboxes,
@@ -134,30 +133,37 @@ async fn handshake<'a>(
     let mut stream = stream.await?;
     let chain = stream.get_ref().1.peer_certificates();
     let chain = chain.unwrap_or_default().to_vec();
-    let certificate = chain.first().cloned();
-    let certificate = certificate.ok_or_else(|| io::Error::other("no certificate"))?;
+    let peer = Peer::of(&chain)?;
     // The same CA certifies operators, who must not occupy the connection slots of members.
-    if is_callers(&certificate) {
+    if chain.first().is_some_and(is_callers) {
         return Err(io::Error::other("the certificate is not a member's"));
     }
     let entrance = arrivals.direct(&mut stream)?;
-    let connection = MemberConnection {
-        stream: UntilRevoked::new(stream, chain, tls)?,
-        certificate: PeerCertificate(certificate),
-    };
+    // A host that is no member may ask to join, and every call checks its caller. But a stream that
+    // a member has opened must end with the member's removal.
+    let (other, mut was_member) = (peer.clone(), false);
+    let check_key = known.key_check(move |list: &MemberList| {
+        let is_member = list.find(&other).is_some();
+        was_member |= is_member;
+        (is_member || !was_member)
+            .then_some(())
+            .ok_or("the key is no longer a member's")
+    });
+    let stream = UntilRevoked::new(stream, chain, tls, check_key)?;
+    let connection = MemberConnection { stream, peer };
     Ok((connection, entrance))
 }
 
 pub(super) struct MemberConnection {
     stream: UntilRevoked<TlsStream<Link>>,
-    certificate: PeerCertificate,
+    peer: Peer,
 }
 
 impl Connected for MemberConnection {
-    type ConnectInfo = PeerCertificate;
+    type ConnectInfo = Peer;
 
-    fn connect_info(&self) -> PeerCertificate {
-        self.certificate.clone()
+    fn connect_info(&self) -> Peer {
+        self.peer.clone()
     }
 }
 

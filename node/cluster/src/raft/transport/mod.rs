@@ -7,6 +7,7 @@
 mod arrivals;
 mod client;
 mod error;
+mod expected;
 mod forward;
 mod lease_heartbeat_stream;
 mod listener;

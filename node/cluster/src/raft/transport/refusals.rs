@@ -47,7 +47,7 @@ impl Attempt {
             log!(
                 MemberCertificateRefused,
                 address = self.address,
-                "the member at {} {what} ({why}): compare `ca`, `crl` and the clock of both",
+                "the member at {} {what} ({why}): compare `ca`, `crl` and the clock of both, and the keys in `ctl members --json`",
                 self.address
             );
         }

@@ -2,7 +2,7 @@
 
 use super::{
     GENERATION, MAX_SNAPSHOT, REMOVED, TO_NODE, attach, attached, decode, electing, encode,
-    ensure_confirmed, listener::PeerCertificate, services::Services, vote_held,
+    ensure_confirmed, services::Services, vote_held,
 };
 use crate::{
     entry,
@@ -18,7 +18,7 @@ use crate::{
         log::LogStore,
         long_work::{self, LARGE_ENTRY},
         machine::Raft,
-        member_list::{KnownMembers, MemberList},
+        member_list::{KnownMembers, MemberList, Peer},
         meta::{candidacy, vote_parts},
         proposer::log_batches,
         releases::RELEASE,
@@ -30,7 +30,7 @@ use crate::{
     },
 };
 use bytes::{Bytes, BytesMut};
-use evergate_interconnect::tls::{is_arbiters, names};
+use evergate_interconnect::tls::Tls;
 use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, ProposeEnd, RelayEnd, SnapshotPart,
     member_server::Member, snapshot_part::Part,
@@ -53,7 +53,6 @@ use openraft::{
         VoteRequest, VoteResponse,
     },
 };
-use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use std::{
     sync::Arc,
@@ -73,6 +72,8 @@ evergate_catalog::limits! {
 pub(crate) struct RpcHandler {
     /// The known members, and Raft once it runs.
     pub(crate) known: KnownMembers,
+    /// This member's name and credentials.
+    pub(crate) own: (String, Tls),
     /// Decides join requests.
     pub(crate) admission: JoinAdmission,
     /// Unseals proposals to validate them before they are logged.
@@ -164,13 +165,16 @@ impl RpcHandler {
 
     /// The caller's name. The caller must be a current or initial member, of any generation.
     fn known_caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        let refused = || Status::permission_denied("the certificate names no member");
-        let certificate = certificate(request)?;
-        let members = self.known.latest().nodes.into_iter().map(|n| n.name);
-        members
-            .into_iter()
-            .find(|name| names(certificate, name))
-            .ok_or_else(refused)
+        let (peer, members) = (peer(request)?, self.known.latest());
+        if let Some(node) = members.find(peer) {
+            return Ok(node.name.clone());
+        }
+        Err(Status::permission_denied(
+            match members.nodes.iter().any(|node| peer.is_named(&node.name)) {
+                true => "the cluster lists another key or role for the member of this name",
+                false => "the certificate names no member",
+            },
+        ))
     }
 
     fn join_reply(
@@ -189,9 +193,11 @@ impl RpcHandler {
     fn refuse_unknown(&self, request: &Request<HelloRequest>, refusal: Status) -> Status {
         let node = request.get_ref().node;
         let dismissed = |state: &State| state.dismissed(node).map(str::to_owned);
-        let removed = self.admission.shared.read(dismissed).is_some_and(|name| {
-            certificate(request).is_ok_and(|certificate| names(certificate, &name))
-        });
+        let removed = self
+            .admission
+            .shared
+            .read(dismissed)
+            .is_some_and(|name| peer(request).is_ok_and(|peer| peer.is_named(&name)));
         let mut refusal = match removed {
             true => Status::permission_denied("this member was removed from the cluster"),
             false => refusal,
@@ -480,7 +486,7 @@ impl Member for RpcHandler {
             let former = theirs.map_or(Ok(()), |g| self.generation_guard.agree(Some(g)));
             return Err(self.refuse_unknown(&request, former.err().map_or(refusal, Status::from)));
         }
-        let from_arbiter = is_arbiters(certificate(&request)?);
+        let from_arbiter = peer(&request)?.key.is_arbiter;
         let (caller, inquiry) = (self.known_caller(&request)?, attached(request.metadata()));
         let HelloRequest {
             key_check,
@@ -503,13 +509,14 @@ impl Member for RpcHandler {
             ));
         }
         let members = encode(&self.known.latest())?;
-        let generation = self.generation_guard.own.to_proto();
+        let (generation, (name, tls)) = (self.generation_guard.own.to_proto(), &self.own);
         let mut reply = Response::new(HelloReply {
             forming,
             members,
             generation,
             release: RELEASE.to_owned(),
             format_version: self.format_version.0.into(),
+            keys: encode(&tls.choose(|key| self.known.admits(name, key)))?,
         });
         if let Some(inquiry) = inquiry {
             let runs = self.raft().is_ok();
@@ -525,15 +532,15 @@ impl Member for RpcHandler {
             return self.join_reply(false, &self.known.latest());
         }
         self.ensure_serving()?;
-        let from_arbiter = is_arbiters(certificate(&request)?);
-        let named = names(certificate(&request)?, &request.get_ref().name);
+        let peer = peer(&request)?.clone();
+        let from_arbiter = peer.key.is_arbiter;
         let JoinRequest {
             id,
             key_check,
             name,
             token,
         } = request.into_inner();
-        if !named {
+        if !peer.is_named(&name) {
             return Err(Status::permission_denied(format!(
                 "the certificate does not name {name:?}"
             )));
@@ -546,7 +553,9 @@ impl Member for RpcHandler {
         self.check_key(&key_check, from_arbiter)?;
         let token = Zeroizing::new(Vec::from(token));
         let hears_leader = self.lease_heartbeats.is_bound();
-        let decision = self.admission.join(&name, id, &token, hears_leader).await;
+        let decision = (self.admission)
+            .join((&name, peer.key), id, &token, hears_leader)
+            .await;
         if matches!(decision, Err(EnrolmentError::StillAnswers(_))) {
             self.log
                 .measurements()
@@ -560,16 +569,15 @@ impl Member for RpcHandler {
     }
 }
 
-/// The certificate of the other end.
-fn certificate<T>(request: &Request<T>) -> Result<&CertificateDer<'static>, Status> {
-    let certificate = request.extensions().get::<PeerCertificate>();
+/// The other end of a request's connection.
+fn peer<T>(request: &Request<T>) -> Result<&Peer, Status> {
     let none = || Status::permission_denied("there is no certificate");
-    certificate.map(|c| &c.0).ok_or_else(none)
+    request.extensions().get().ok_or_else(none)
 }
 
 /// Refuses a call beyond voting if the caller is an arbiter.
 fn ensure_no_arbiter<T>(request: &Request<T>) -> Result<(), Status> {
-    match is_arbiters(certificate(request)?) {
+    match peer(request)?.key.is_arbiter {
         true => Err(Status::permission_denied(
             "an arbiter's certificate permits only voting",
         )),

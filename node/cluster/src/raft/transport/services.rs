@@ -49,8 +49,11 @@ pub type DeathHandler = Arc<dyn Fn(u128) + Send + Sync>;
 
 /// Handles a request for [enrolment](evergate_interconnect::enrolment), which anybody can send.
 /// Receives the request, and returns the reply.
-pub type EnrolmentHandler =
-    Arc<dyn Fn(Zeroizing<Vec<u8>>) -> BoxFuture<'static, Zeroizing<Vec<u8>>> + Send + Sync>;
+pub type EnrolmentHandler = Arc<
+    dyn Fn(evergate_interconnect::enrolment::Application) -> BoxFuture<'static, Zeroizing<Vec<u8>>>
+        + Send
+        + Sync,
+>;
 
 /// A value that is set later and shared between clones.
 pub(crate) struct HandlerSlot<T>(Arc<RwLock<Option<T>>>);
