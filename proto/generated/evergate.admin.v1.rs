@@ -282,6 +282,10 @@ pub struct EndSignInRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndSignInResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetAccountsRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetAccountsResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainAccessRequest {
     /// The user's name.
@@ -2798,6 +2802,9 @@ pub enum Restriction {
     SignInLapsed = 2,
     /// The month's volume is used up.
     VolumeUsedUp = 3,
+    /// No tunnel is allowed before the next sign-in: the provider no longer admits the person, or the
+    /// last sign-in is too long ago.
+    ShutOut = 4,
 }
 impl Restriction {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -2810,6 +2817,7 @@ impl Restriction {
             Self::Barred => "RESTRICTION_BARRED",
             Self::SignInLapsed => "RESTRICTION_SIGN_IN_LAPSED",
             Self::VolumeUsedUp => "RESTRICTION_VOLUME_USED_UP",
+            Self::ShutOut => "RESTRICTION_SHUT_OUT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2819,6 +2827,7 @@ impl Restriction {
             "RESTRICTION_BARRED" => Some(Self::Barred),
             "RESTRICTION_SIGN_IN_LAPSED" => Some(Self::SignInLapsed),
             "RESTRICTION_VOLUME_USED_UP" => Some(Self::VolumeUsedUp),
+            "RESTRICTION_SHUT_OUT" => Some(Self::ShutOut),
             _ => None,
         }
     }
@@ -4416,6 +4425,32 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "EndSignIn"));
             self.inner.unary(req, path, codec).await
         }
+        /// Voids every device, sign-in and invitation of the portal, and the passwords and one-time codes
+        /// of local accounts, as after the theft of a member. The tunnels of all these people end.
+        pub async fn reset_accounts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResetAccountsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResetAccountsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ResetAccounts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ResetAccounts"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Says whether a user reaches a destination, and which access rule decides.
         pub async fn explain_access(
             &mut self,
@@ -5692,6 +5727,15 @@ pub mod admin_server {
             request: tonic::Request<super::EndSignInRequest>,
         ) -> std::result::Result<
             tonic::Response<super::EndSignInResponse>,
+            tonic::Status,
+        >;
+        /// Voids every device, sign-in and invitation of the portal, and the passwords and one-time codes
+        /// of local accounts, as after the theft of a member. The tunnels of all these people end.
+        async fn reset_accounts(
+            &self,
+            request: tonic::Request<super::ResetAccountsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResetAccountsResponse>,
             tonic::Status,
         >;
         /// Says whether a user reaches a destination, and which access rule decides.
@@ -8061,6 +8105,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = EndSignInSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/ResetAccounts" => {
+                    #[allow(non_camel_case_types)]
+                    struct ResetAccountsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ResetAccountsRequest>
+                    for ResetAccountsSvc<T> {
+                        type Response = super::ResetAccountsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ResetAccountsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::reset_accounts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ResetAccountsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

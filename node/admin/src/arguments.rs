@@ -12,7 +12,7 @@ use evergate_proto::admin::{
 };
 use evergate_proto::admin::{
     CreateSignInCodeRequest, EndSignInRequest, InviteUserRequest, RemoveDeviceRequest,
-    RevokeSessionsRequest,
+    ResetAccountsRequest, RevokeSessionsRequest,
 };
 
 /// A request that is audited.
@@ -108,6 +108,7 @@ arguments! {
     InviteUserRequest: name, groups, valid_for_seconds;
     MoveGatewayRequest: gateway, member;
     PromoteMemberRequest: name;
+    ResetAccountsRequest: ;
     RedirectRequest: connection, identity, gateways, percent, to, ikes;
     RekeyRequest: target, reauth;
     ReloadCredentialsRequest: ;

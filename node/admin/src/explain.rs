@@ -11,7 +11,7 @@ use evergate_model::{
     rights::{Payload, Rights, TCP_HEADER_LEN, Way},
     selector::{ICMP, ICMPV6, SelectorTemplate, TrafficSelector, has_port_numbers},
 };
-use evergate_proto::admin::{self, ExplainAccessRequest, ExplainAccessResponse};
+use evergate_proto::admin::{ExplainAccessRequest, ExplainAccessResponse};
 use evergate_state::{Applicant, Restriction, RuleCompiler, State};
 use std::{net::IpAddr, sync::Arc};
 
@@ -126,7 +126,8 @@ fn namesakes<'a>(
         .collect()
 }
 
-/// The principal that a request means. Whether a user signs in at a provider is a fact of the state.
+/// The principal that a request means. Whether a user signs in at a provider is a fact of the
+/// state.
 fn principal(
     state: &State,
     (name, source): (&str, Option<Source>),
@@ -159,6 +160,9 @@ fn explain(
         remarks.push(format!(
             "a namesake of the source {source} is connected, and has other rights"
         ));
+    }
+    if policy.pool_of(to.address).is_some() {
+        remarks.push("the other end is a client too, whose own rules must also allow it".into());
     }
     if own.is_empty() && matches!(user.source, Source::Radius(_)) {
         remarks.push(format!("{user} has no tunnel, so the groups are not known"));
@@ -207,22 +211,19 @@ fn explain(
         (Some(rule), _) if passes => format!("the rule {:?} allows it", rule.name),
         _ if passes => "DNS and what signing in needs are always open".to_owned(),
         (_, Some(Restriction::Barred)) => format!("{user} is disabled, expired or removed"),
+        (_, Some(Restriction::ShutOut)) => {
+            format!("{user} may have no tunnel before the next sign-in")
+        }
         _ if covering.is_empty() => format!("no rule of {user} covers it"),
         _ if !has_current => format!("the rules of {user} that cover it have expired"),
         (_, Some(Restriction::VolumeUsedUp)) => format!("the monthly volume of {user} is used up"),
         _ => format!("the sign-in of {user} has lapsed"),
     };
-    let restriction = match applicant.restriction {
-        None => admin::Restriction::Unspecified,
-        Some(Restriction::Barred) => admin::Restriction::Barred,
-        Some(Restriction::SignInLapsed) => admin::Restriction::SignInLapsed,
-        Some(Restriction::VolumeUsedUp) => admin::Restriction::VolumeUsedUp,
-    };
     ExplainAccessResponse {
         allowed: is_carried && passes,
         rules: covering.iter().map(|rule| rule.name.clone()).collect(),
         reason,
-        restriction: restriction.into(),
+        restriction: crate::people::restriction(applicant.restriction).into(),
         remarks,
     }
 }

@@ -112,6 +112,13 @@ pub(crate) async fn end_sign_in(
     Ok(EndSignInResponse {})
 }
 
+pub(crate) async fn reset_accounts(
+    node: &RunningMember,
+) -> Result<admin::ResetAccountsResponse, AdminError> {
+    commit(node, Command::ResetAccounts).await?;
+    Ok(admin::ResetAccountsResponse {})
+}
+
 pub(crate) fn get(node: &RunningMember, name: &str) -> Result<Person, AdminError> {
     let (name, clock) = (users::name(name)?, &node.gateways.parts.local.clock);
     let person = node.replica.read(|state| shown(state, &name, clock));
@@ -119,16 +126,14 @@ pub(crate) fn get(node: &RunningMember, name: &str) -> Result<Person, AdminError
 }
 
 fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
-    let (groups, now, none) = (&state.user(name)?.groups, clock.now(), Account::default());
+    let (groups, now, none) = (
+        &state.barred_or_entry(name)?.groups,
+        clock.now(),
+        Account::default(),
+    );
     let account = state.account(name).unwrap_or(&none);
     let principal = &state.principal_of_user(name);
     let standing = state.standing(principal, groups, now);
-    let restriction = match standing.restriction {
-        None => admin::Restriction::Unspecified,
-        Some(Restriction::Barred) => admin::Restriction::Barred,
-        Some(Restriction::SignInLapsed) => admin::Restriction::SignInLapsed,
-        Some(Restriction::VolumeUsedUp) => admin::Restriction::VolumeUsedUp,
-    };
     let devices = account.devices.iter().filter_map(|login| {
         let device = state.enrolled_device(login)?;
         Some(Device {
@@ -140,6 +145,11 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         })
     });
     let records = state.tunnels_of_person(name).into_iter();
+    let records = records.filter(|record| {
+        state
+            .principal_of(record)
+            .is_none_or(|own| own == *principal)
+    });
     let tunnels = records.filter_map(|record| tunnel(record, clock));
     let rules = state.policy().access.rules_for(principal, groups);
     let rules = rules.filter(|rule| rule.expires.is_none_or(|at| state.calendar_time(now) < at));
@@ -155,7 +165,7 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         has_account: account.credential.is_some(),
         invited_until_ms: invitation.map(|open| clock.shown(open.until)),
         fresh_until_ms: state.fresh_until(name).map(|until| clock.shown(until)),
-        restriction: restriction.into(),
+        restriction: restriction(standing.restriction).into(),
         devices: devices.collect(),
         tunnels: tunnels.take(MAX_SHOWN_OF_PERSON).collect(),
         volume_used: state.volume_used(standing.quota, principal, now),
@@ -164,6 +174,17 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         destinations: destinations.into_iter().collect(),
         unchecked: grant.is_some_and(|grant| grant.refresh_token.is_none()),
     })
+}
+
+/// A restriction as the API has it.
+pub(crate) fn restriction(restriction: Option<Restriction>) -> admin::Restriction {
+    match restriction {
+        None => admin::Restriction::Unspecified,
+        Some(Restriction::Barred) => admin::Restriction::Barred,
+        Some(Restriction::ShutOut) => admin::Restriction::ShutOut,
+        Some(Restriction::SignInLapsed) => admin::Restriction::SignInLapsed,
+        Some(Restriction::VolumeUsedUp) => admin::Restriction::VolumeUsedUp,
+    }
 }
 
 fn tunnel(record: &Record, clock: &ClusterClock) -> Option<PersonTunnel> {

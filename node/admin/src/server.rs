@@ -67,8 +67,6 @@ pub async fn serve(
     let (socket, tcp) = (listeners.socket, listeners.tcp);
     let (stop, tasks) = (node.stopping.clone(), node.tasks.clone());
     tasks.spawn(events::report::start(Arc::clone(&node)));
-    let alerts = events::alerts::keep(Arc::clone(&node));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
     let trials = crate::config::trial::enforce_deadlines(Arc::clone(&node));
     tasks.spawn(stop.clone().run_until_cancelled_owned(trials));
     let tls = tcp.map(ApiTls::new).transpose();
@@ -85,6 +83,8 @@ pub async fn serve(
     tasks.spawn(stop.clone().run_until_cancelled_owned(sampling));
     let access = Access::new(Arc::clone(&node), tls.clone());
     let providers = Arc::clone(&access.providers);
+    let alerts = events::alerts::keep(Arc::clone(&node), Arc::clone(&providers));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
     tasks.spawn(evergate_oidc::follow(Arc::clone(&node), providers));
     let reloader = Arc::new(Reloader::new(
         Arc::clone(&node),

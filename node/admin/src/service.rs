@@ -536,6 +536,14 @@ impl Admin for AdminService {
             .await
     }
 
+    async fn reset_accounts(
+        &self,
+        request: Request<ResetAccountsRequest>,
+    ) -> Reply<ResetAccountsResponse> {
+        self.audited(request, |node, _| crate::people::reset_accounts(node))
+            .await
+    }
+
     type ListUsersStream = Items<User>;
 
     async fn list_users(&self, request: Request<ListUsersRequest>) -> Reply<Self::ListUsersStream> {

@@ -56,7 +56,7 @@ pub enum LoginFailure {
     #[error("the password is wrong")]
     WrongPassword,
     /// The user may not log in.
-    #[error("the user is disabled, suspended or removed")]
+    #[error("the user is disabled, suspended or removed, or must sign in at the portal first")]
     Disabled,
     /// The method names a different user than the EAP identity.
     #[error("the user name in the EAP method differs from the EAP identity")]

@@ -21,9 +21,23 @@ pub(crate) fn is_at(provider: &OidcProvider, host: &str) -> bool {
     origin(&provider.issuer).is_some_and(|(own, _)| own == host)
 }
 
+/// The reason why claims do not show whether a person is admitted. The text follows the provider's
+/// name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Doubt {
+    /// The person has more groups than the provider puts into a token.
+    #[error(
+        "has left the groups out because they are too many, and must send only those that the VPN uses"
+    )]
+    TooManyGroups,
+    /// The person might be admitted by the domain of the e-mail address.
+    #[error("has not said whether the e-mail address is verified")]
+    NoVerification,
+}
+
 /// A JSON object from a provider. A member of the wrong type counts as absent.
 #[derive(Default)]
-pub(crate) struct Claims(pub(crate) Value);
+pub struct Claims(pub Value);
 
 impl Claims {
     /// The claim with this name, or else at this path of names with dots between them.
@@ -68,8 +82,44 @@ impl Claims {
     pub(crate) fn is_complete(&self, provider: &OidcProvider) -> bool {
         let uses_email = provider.name_claim == "email" || !provider.admission.domains.is_empty();
         let has_email = self.text("email").is_some() && self.is_verified().is_some();
-        let has = |name: &str| self.get(name).is_some();
-        has(&provider.name_claim) && has(&provider.groups_claim) && (has_email || !uses_email)
+        let has_name = self.get(&provider.name_claim).is_some();
+        has_name && self.has_groups(provider) && (has_email || !uses_email)
+    }
+
+    /// Whether the claim for groups is present.
+    pub(crate) fn has_groups(&self, provider: &OidcProvider) -> bool {
+        self.get(&provider.groups_claim).is_some()
+    }
+
+    /// Whether the provider says that the person has groups which it has left out (OpenID Connect
+    /// Core 1.0 §5.6.2; `hasgroups` is Entra ID's).
+    pub(crate) fn omits_groups(&self, provider: &OidcProvider) -> bool {
+        let is_elsewhere = self.0["_claim_names"].get(&provider.groups_claim).is_some();
+        !self.has_groups(provider) && (is_elsewhere || self.get("hasgroups").is_some())
+    }
+
+    /// Whether the person may use the portal.
+    ///
+    /// # Errors
+    /// If the person is not admitted by these claims, but might be by one that is missing.
+    pub fn admission(&self, provider: &OidcProvider) -> Result<bool, Doubt> {
+        let admission = &provider.admission;
+        let has_address = self.text("email").is_some() && self.is_verified().is_some();
+        if self.is_admitted(provider) {
+            Ok(true)
+        } else if !admission.groups.is_empty() && self.omits_groups(provider) {
+            Err(Doubt::TooManyGroups)
+        } else if !admission.domains.is_empty() && !has_address {
+            Err(Doubt::NoVerification)
+        } else {
+            Ok(false)
+        }
+    }
+
+    /// Whether a sign-in can be decided by these claims, if UserInfo fails.
+    pub(crate) fn suffice(&self, provider: &OidcProvider) -> bool {
+        let is_decided = |is_admitted: bool| is_admitted || self.has_groups(provider);
+        self.text(&provider.name_claim).is_some() && self.admission(provider).is_ok_and(is_decided)
     }
 
     /// Whether the claims describe the person. If they do, no claim for groups means no groups:
@@ -81,7 +131,7 @@ impl Claims {
     }
 
     /// Adds the claims that are absent. The verification of one address never counts for another.
-    pub(crate) fn complete_with(&mut self, mut other: Self) {
+    pub fn complete_with(&mut self, mut other: Self) {
         if self
             .text("email")
             .is_some_and(|own| other.text("email") != Some(own))
@@ -94,13 +144,13 @@ impl Claims {
     }
 
     /// The name claim, unless it is an e-mail address that the provider calls unverified.
-    pub(crate) fn name(&self, provider: &OidcProvider) -> Option<String> {
+    pub fn name(&self, provider: &OidcProvider) -> Option<String> {
         let name = self.text(&provider.name_claim)?;
         let is_unverified = provider.name_claim == "email" && self.is_verified() == Some(false);
         (!is_unverified).then(|| name.to_owned())
     }
 
-    /// Whether the person may use the portal. A domain counts only if the provider calls the
+    /// Whether these claims admit the person. A domain counts only if the provider calls the
     /// address verified.
     pub(crate) fn is_admitted(&self, provider: &OidcProvider) -> bool {
         let (admission, groups) = (&provider.admission, self.list(&provider.groups_claim));
@@ -120,7 +170,7 @@ impl Claims {
     }
 
     /// The groups that fit into a user's entry, in an order that does not depend on the provider's.
-    pub(crate) fn groups(&self, provider: &OidcProvider, access: &AccessPolicy) -> Vec<String> {
+    pub fn groups(&self, provider: &OidcProvider, access: &AccessPolicy) -> Vec<String> {
         let mut groups = self.list(&provider.groups_claim);
         groups.retain(|name| {
             let is_plain = !name.contains(char::is_control) && name.trim() == *name;

@@ -86,6 +86,7 @@ struct Attempt {
 #[derive(Default)]
 pub struct Providers {
     entries: Mutex<BTreeMap<CacheKey, Arc<Entry>>>,
+    pub(crate) failures: crate::failures::Failures,
 }
 
 impl Providers {

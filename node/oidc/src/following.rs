@@ -7,6 +7,7 @@
 use crate::{
     OidcError, Providers,
     endpoints::Endpoints,
+    failures::Tally,
     refresh::{Question, Verdict},
 };
 use evergate_catalog::log;
@@ -63,9 +64,12 @@ pub async fn follow(node: Arc<RunningMember>, providers: Arc<Providers>) {
         let working = async {
             if version.is_none() {
                 endpoints = Endpoints::default();
+                providers.failures.clear();
                 return;
             }
             let access = node.replica.read(|state| state.policy().access.clone());
+            node.replica
+                .read(|state| providers.failures.resume(state.alerts()));
             let mut checks = Vec::new();
             for provider in portal_providers(&access) {
                 let checker = Checker {
@@ -159,20 +163,7 @@ struct Held {
     at: UnixMillis,
     subject: String,
     token: Secret,
-}
-
-/// The results of a batch of checks.
-#[derive(Default)]
-struct Tally {
-    answered: usize,
-    unavailable: usize,
-    failure: Option<OidcError>,
-}
-
-impl Tally {
-    fn is_down(&self) -> bool {
-        self.unavailable > self.answered
-    }
+    has_groups_from_userinfo: bool,
 }
 
 /// Checks the sign-ins at one provider.
@@ -186,7 +177,7 @@ struct Checker<'a> {
 
 impl Checker<'_> {
     async fn run(self) {
-        let (name, interval) = (self.provider.name.as_str(), self.provider.check_interval);
+        let interval = self.provider.check_interval;
         let seconds = u32::try_from(interval.as_secs()).unwrap_or(u32::MAX);
         let batches = seconds.clamp(1, MAX_BATCHES);
         let step = (interval / batches).max(Duration::from_secs(1));
@@ -195,7 +186,7 @@ impl Checker<'_> {
         let millis = u64::try_from(step.as_millis()).unwrap_or(u64::MAX);
         let mut batch = now.0 / millis;
         let mut next = Instant::now() + Duration::from_millis(millis - now.0 % millis);
-        let (mut backoff, mut failed) = (Duration::ZERO, None::<Instant>);
+        let mut backoff = Duration::ZERO;
         while self
             .stop
             .run_until_cancelled(sleep_until(next))
@@ -203,23 +194,9 @@ impl Checker<'_> {
             .is_some()
         {
             let tally = self.check_batch(batch, batches.into()).await;
-            if let Some(error) = &tally.failure {
-                if failed.replace(Instant::now()).is_none() {
-                    log!(
-                        ProviderCheckFailed,
-                        provider = name,
-                        "cannot ask {name} about sign-ins, which stay fresh: {error}"
-                    );
-                }
-            } else if tally.answered > 0
-                && failed.take_if(|at| at.elapsed() > interval * 2).is_some()
-            {
-                log!(
-                    ProviderCheckRecovered,
-                    provider = name,
-                    "{name} answers about sign-ins again"
-                );
-            }
+            self.providers
+                .failures
+                .note(self.provider, &tally, Instant::now());
             next = (next + step).max(Instant::now());
             if tally.is_down() {
                 backoff = (backoff * 2).max(step).min(interval.min(MAX_CHECK_BACKOFF));
@@ -274,11 +251,13 @@ impl Checker<'_> {
             state.fresh_until(user).filter(|until| *until > now)?;
             let account = state.account(user)?;
             let (sign_in, subject) = (account.sign_in.as_ref()?, account.subject()?);
-            let token = sign_in.grant.as_ref()?.refresh_token.as_ref()?;
+            let grant = sign_in.grant.as_ref()?;
+            let token = grant.refresh_token.as_ref()?;
             (subject.issuer == self.provider.issuer).then(|| Held {
                 at: sign_in.at,
                 subject: subject.id.clone(),
                 token: token.clone(),
+                has_groups_from_userinfo: grant.has_groups_from_userinfo,
             })
         })
     }
@@ -300,6 +279,7 @@ impl Checker<'_> {
             access: self.access,
             provider: self.provider,
             subject: &held.subject,
+            has_groups_from_userinfo: held.has_groups_from_userinfo,
         };
         let calendar = self.node.gateways.parts.local.clock.calendar();
         let answer = question
@@ -309,6 +289,7 @@ impl Checker<'_> {
             // If the token was replaced meanwhile, a former leader has used it.
             Ok(Verdict::Ended(_)) if self.held(&user).as_ref() != Some(&held) => {}
             Ok(Verdict::Ended(why)) => self.end(&user, held.at, &why).await,
+            Ok(Verdict::NotAdmitted) => self.shut_out(&user, held.at).await,
             Ok(Verdict::Holds(groups)) => self.confirm(&user, held.at, answer.token, groups).await,
             Err(error) => {
                 self.confirm(&user, held.at, answer.token, None).await;
@@ -333,6 +314,17 @@ impl Checker<'_> {
                 SignInEndedByProvider,
                 user,
                 "the sign-in of {user} has ended: {why}"
+            );
+        }
+    }
+
+    async fn shut_out(&self, user: &str, at: UnixMillis) {
+        let outcome = self.order(user, PeopleOrder::ShutOut(Some(at))).await;
+        if matches!(outcome, Some(Outcome::Applied)) {
+            log!(
+                PersonShutOut,
+                user,
+                "{user} is no longer admitted, and loses all groups and tunnels"
             );
         }
     }

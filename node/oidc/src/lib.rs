@@ -8,6 +8,7 @@
 mod claims;
 mod discovery;
 mod endpoints;
+mod failures;
 mod following;
 mod log_events;
 mod logout;
@@ -19,10 +20,13 @@ mod tests;
 mod token;
 mod transaction;
 
+pub use claims::{Claims, Doubt};
 pub use discovery::Providers;
+pub use failures::CHECKS_FAILING;
 pub use following::follow;
 pub use logout::{Logout, end_sign_ins};
 pub use sign_in::{Begun, Purpose, Verified};
+pub use token::Keys;
 
 use evergate_model::UnixMillis;
 

@@ -2,7 +2,7 @@
 //! 1.0 §12).
 
 use crate::{
-    OidcError, Providers,
+    Doubt, OidcError, Providers,
     claims::Claims,
     discovery::Discovered,
     refused,
@@ -18,6 +18,8 @@ pub(crate) enum Verdict {
     Holds(Option<Vec<String>>),
     /// The sign-in has ended, for this reason.
     Ended(String),
+    /// The provider describes a person whom its settings do not admit.
+    NotAdmitted,
 }
 
 /// The result of a refresh.
@@ -33,6 +35,8 @@ pub(crate) struct Question<'a> {
     pub(crate) provider: &'a OidcProvider,
     /// The claim `sub` of the sign-in.
     pub(crate) subject: &'a str,
+    /// See [`evergate_state::ProviderGrant::has_groups_from_userinfo`].
+    pub(crate) has_groups_from_userinfo: bool,
 }
 
 impl Question<'_> {
@@ -71,8 +75,31 @@ impl Question<'_> {
             claims = providers.signed_claims(self.provider, token).await?;
             claims.check_id_token(self.provider, calendar)?;
         }
-        let more = known.userinfo(self.provider, &claims, tokens).await?;
-        self.judge(claims, more)
+        match known.userinfo(self.provider, &claims, tokens).await {
+            Ok(more) => self.judge(claims, more),
+            Err(error) => self.judge_by_token(claims, error),
+        }
+    }
+
+    /// Decides by the ID token alone after this failure of UserInfo, if the token is where the
+    /// provider names the groups. A token that merely lacks them shuts nobody out.
+    pub(crate) fn judge_by_token(
+        &self,
+        claims: Claims,
+        error: OidcError,
+    ) -> Result<Verdict, OidcError> {
+        let has_groups = claims.has_groups(self.provider);
+        let would_name_groups =
+            !self.has_groups_from_userinfo && claims.describes_person(self.provider);
+        if !(has_groups || would_name_groups) || claims.admission(self.provider).is_err() {
+            return Err(error);
+        }
+        Ok(match self.judge(claims, None)? {
+            Verdict::NotAdmitted if !has_groups => {
+                Verdict::Ended("the provider's token no longer names any group".into())
+            }
+            verdict => verdict,
+        })
     }
 
     /// Decides by the claims of the ID token, which are empty if there was none, and of UserInfo.
@@ -91,12 +118,16 @@ impl Question<'_> {
             }
             claims.complete_with(more);
         }
-        Ok(if !claims.describes_person(self.provider) {
-            Verdict::Holds(None)
-        } else if claims.is_admitted(self.provider) {
-            Verdict::Holds(Some(claims.groups(self.provider, self.access)))
-        } else {
-            Verdict::Ended("the person is no longer admitted".into())
+        let (provider, access) = (self.provider, self.access);
+        let uses_groups = !provider.admission.groups.is_empty() || !access.groups().is_empty();
+        if claims.omits_groups(provider) && uses_groups {
+            return Err(refused(format!("the provider {}", Doubt::TooManyGroups)));
+        }
+        Ok(match claims.admission(provider) {
+            _ if !claims.describes_person(provider) => Verdict::Holds(None),
+            Ok(true) => Verdict::Holds(Some(claims.groups(provider, access))),
+            Ok(false) => Verdict::NotAdmitted,
+            Err(doubt) => Verdict::Ended(format!("the provider {doubt}")),
         })
     }
 }

@@ -55,7 +55,7 @@ pub struct Verified {
     /// The groups, as many and as long as a user's entry takes.
     pub groups: Vec<String>,
     /// Whether the provider's settings admit the person to the portal.
-    pub is_admitted: bool,
+    pub is_admitted: Result<bool, crate::Doubt>,
     /// The nonce, which the caller must use up, and its expiry time on the cluster's clock.
     pub nonce: (TokenDigest, UnixMillis),
     /// What is needed to follow the sign-in.
@@ -135,12 +135,20 @@ impl Providers {
         claims.check_answer(provider, &transaction.nonce(), begun)?;
 
         let session = claims.text("sid").map(str::to_owned);
-        if let Some(more) = known.userinfo(provider, &claims, &tokens).await? {
+        let had_groups = claims.has_groups(provider);
+        let more = known.userinfo(provider, &claims, &tokens).await;
+        // AD FS refuses every call of UserInfo once it has claims to put into the token.
+        if let Some(more) = more.or_else(|e| claims.suffice(provider).then_some(None).ok_or(e))? {
             require(
                 more.text("sub") == claims.text("sub"),
                 "the provider has sent the claims of another person",
             )?;
             claims.complete_with(more);
+        }
+        if claims.omits_groups(provider) {
+            let (provider, subject) = (&provider.name, claims.text("sub").map(quoted));
+            let why = crate::Doubt::TooManyGroups;
+            evergate_catalog::log!(ProviderOmitsGroups, provider, subject, "{provider} {why}");
         }
         Ok(Verified {
             provider: provider.name.clone(),
@@ -150,12 +158,13 @@ impl Providers {
             },
             name: claims.name(provider),
             groups: claims.groups(provider, access),
-            is_admitted: claims.is_admitted(provider),
+            is_admitted: claims.admission(provider),
             nonce: (sha256(&transaction.nonce()), transaction.until()),
             grant: ProviderGrant {
                 refresh_token: tokens.refresh,
                 session,
                 issued_at,
+                has_groups_from_userinfo: !had_groups && claims.has_groups(provider),
             },
         })
     }

@@ -180,6 +180,7 @@ fn a_logout_ends_no_later_and_no_other_sign_in() {
         id: "ann".into(),
     };
     let grant = ProviderGrant {
+        has_groups_from_userinfo: false,
         refresh_token: None,
         session: Some("s".into()),
         issued_at: 10,
@@ -229,6 +230,7 @@ fn an_answer_fits_only_its_own_unchanged_transaction() {
 fn a_sign_in_at_the_portal_gives_no_session_of_the_console() {
     let access = AccessPolicy {
         portal: Some(Portal {
+            sign_in_grace: Duration::ZERO,
             url: "https://portal.example".into(),
             title: String::new(),
             connection: String::new(),
@@ -313,6 +315,7 @@ fn a_refresh_takes_groups_away_only_if_the_person_is_described() {
         access: &access,
         provider: &provider,
         subject: "ann",
+        has_groups_from_userinfo: false,
     };
     let judge = |userinfo: Value| {
         let more = Claims(changed(json!({"sub": "ann"}), &userinfo));
@@ -328,4 +331,79 @@ fn a_refresh_takes_groups_away_only_if_the_person_is_described() {
     assert_eq!(omitted, Verdict::Holds(Some(Vec::new())));
     assert!(matches!(judge(json!({"email": "a@b"})), Verdict::Ended(_)));
     assert!(matches!(judge(json!({"sub": "bob"})), Verdict::Ended(_)));
+}
+
+#[test]
+fn only_a_plain_answer_shuts_a_person_out_and_doubt_keeps_no_group_silently() {
+    let (access, mut provider) = (AccessPolicy::default(), provider());
+    provider.admission = Admission {
+        groups: vec!["staff".into()],
+        ..Default::default()
+    };
+    provider.groups_claim = "groups".into();
+    let question = |has_groups_from_userinfo| Question {
+        access: &access,
+        provider: &provider,
+        subject: "ann",
+        has_groups_from_userinfo,
+    };
+    let token = |more: Value| Claims(changed(json!({"sub": "ann", "email": "a@b"}), &more));
+    let alone = |from_userinfo, more| {
+        question(from_userinfo).judge_by_token(token(more), crate::refused("401"))
+    };
+    let (staff, other) = (json!({"groups": ["staff"]}), json!({"groups": ["x"]}));
+    let too_many = json!({"_claim_names": {"groups": "src1"}});
+    assert_eq!(
+        question(false).judge(token(json!({})), None),
+        Ok(Verdict::NotAdmitted)
+    );
+    assert!(
+        question(false)
+            .judge(token(too_many.clone()), None)
+            .is_err()
+    );
+    // UserInfo fails.
+    assert_eq!(
+        alone(true, staff.clone()),
+        Ok(Verdict::Holds(Some(vec!["staff".into()])))
+    );
+    assert_eq!(alone(true, other.clone()), Ok(Verdict::NotAdmitted));
+    assert!(matches!(alone(false, json!({})), Ok(Verdict::Ended(_))));
+    assert!(alone(true, json!({})).is_err() && alone(false, too_many.clone()).is_err());
+    let suffice = [staff, other, json!({}), too_many].map(|more| token(more).suffice(&provider));
+    assert_eq!(suffice, [true, true, false, false]);
+}
+
+#[test]
+fn checks_that_fail_for_an_interval_raise_an_alert_until_all_succeed_again() {
+    use crate::failures::Tally;
+    let (providers, provider) = (crate::Providers::new(), provider());
+    let portal = Portal {
+        url: String::new(),
+        title: String::new(),
+        connection: String::new(),
+        gateway_address: None,
+        sign_in_lifetime: provider.check_interval,
+        sign_in_grace: provider.check_interval,
+        max_devices: 1,
+        profile: Default::default(),
+    };
+    let access = AccessPolicy {
+        portal: Some(portal),
+        providers: vec![provider.clone()],
+        ..AccessPolicy::default()
+    };
+    let begun = tokio::time::Instant::now();
+    let after = |intervals: u32, fails: bool| {
+        let tally = Tally {
+            answered: 1,
+            failure: fails.then(|| crate::refused("invalid_client")),
+            ..Tally::default()
+        };
+        let now = begun + provider.check_interval * intervals;
+        providers.failures.note(&provider, &tally, now);
+        providers.failing_checks(&access).len()
+    };
+    let alerts = [(0, true), (1, true), (2, false), (4, false)].map(|(n, fails)| after(n, fails));
+    assert_eq!(alerts, [0, 1, 1, 0]);
 }

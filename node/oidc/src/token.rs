@@ -73,11 +73,11 @@ impl Key {
 }
 
 /// A provider's keys. Keys that a token brings along or points to are never used.
-pub(crate) struct Keys(Vec<Key>);
+pub struct Keys(Vec<Key>);
 
 impl Keys {
     /// Reads a JWK Set, and skips the keys that cannot be used (RFC 7517 §5).
-    pub(crate) fn of(set: &Value) -> Self {
+    pub fn of(set: &Value) -> Self {
         let all = set["keys"].as_array().into_iter().flatten();
         Self(all.filter_map(Key::of).take(MAX_PROVIDER_KEYS).collect())
     }
@@ -91,7 +91,10 @@ impl Keys {
     }
 
     /// The claims of a token that one of the keys has signed.
-    pub(crate) fn verify(&self, token: &str) -> Result<Claims, OidcError> {
+    ///
+    /// # Errors
+    /// If the token is malformed, or no key has signed it.
+    pub fn verify(&self, token: &str) -> Result<Claims, OidcError> {
         let unsupported = "the token is not signed by RSA, ECDSA or EdDSA, or is malformed";
         let header = decode_header(token).map_err(|_| refused(unsupported))?;
         // The library would read the host's clock, so `Claims` checks the claims.

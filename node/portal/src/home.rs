@@ -36,7 +36,7 @@ impl Home<'_> {
             Restriction::Barred => {
                 Some("Your account is disabled or has expired. Ask your administrator.")
             }
-            Restriction::SignInLapsed => {
+            Restriction::SignInLapsed | Restriction::ShutOut => {
                 Some("Your sign-in has lapsed. Your devices work again as soon as you sign in.")
             }
             Restriction::VolumeUsedUp => Some(

@@ -26,7 +26,8 @@ const LOOK_BACK: usize = 256;
 /// A peer that has a virtual address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressHolder {
-    /// The user's name, or else the name of the peer's identity.
+    /// The user's name, or else the name of the peer's identity. A namesake of one of the
+    /// cluster's own users also has its source: `boss of connection:partners`.
     pub user: String,
     /// The login name of the user's device of the portal.
     pub device: Option<String>,
@@ -168,6 +169,11 @@ impl State {
         let user = login.map_or_else(|| name_of(&e.remote_id), |l| local_user(&l.user));
         let is_own = |name: &&str| self.enrolled_device(name).is_some_and(|d| d.owner == user);
         let device = login.and_then(|l| l.enrolled_device()).filter(is_own);
+        let namesake = self
+            .user_entry(&user)
+            .and_then(|_| self.principal_of(record));
+        let namesake = namesake.filter(|principal| !principal.source.has_entries());
+        let user = namesake.map_or(user, |principal| principal.to_string());
         let holder = AddressHolder {
             device: device.map(str::to_owned),
             user: user.chars().take(MAX_NAME).collect(),

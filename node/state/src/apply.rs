@@ -110,12 +110,8 @@ impl State {
             Command::Evacuate { gateways, to } => Ok(self.evacuate(gateways, to)),
             Command::PutSas { epoch, records } => self.put_sas(*epoch, records),
             Command::MoveSas(order) => self.move_sas(order),
-            Command::Counters {
-                gateway,
-                epoch,
-                counters,
-            } => self.count(*gateway, *epoch, counters),
-            Command::ReportReplayEdges { .. }
+            Command::Counters { .. }
+            | Command::ReportReplayEdges { .. }
             | Command::ReportUsage { .. }
             | Command::ReportIkeUsage { .. } => self.record_traffic(command),
             Command::RemoveSas {
@@ -156,6 +152,7 @@ impl State {
             | Command::LiftBar(_)
             | Command::OrderPeople(..)
             | Command::OrderRecords(_)
+            | Command::ResetAccounts
             | Command::SetSignInEndpoints(_) => self.change_users(command),
             Command::AttemptLogin { attempt, failed } => self.attempt_login(attempt, *failed),
             Command::RefundLogin { attempt, count } => Ok(self.refund_login(attempt, *count)),
@@ -202,6 +199,7 @@ impl State {
             Command::SuspendUser(name) => self.suspend_user(name),
             Command::LiftBar(name) => Ok(self.lift_bar(name)),
             Command::OrderPeople(user, order) => self.order_people(user, order),
+            Command::ResetAccounts => Ok(self.reset_accounts()),
             Command::OrderRecords(order) => self.order_records(order),
             Command::SetSignInEndpoints(all) => Ok(self.set_sign_in_endpoints(all)),
             // The remaining commands do not concern users.
@@ -212,6 +210,11 @@ impl State {
     /// Applies the reports on traffic.
     fn record_traffic(&mut self, command: &Command) -> Result<Outcome, Refusal> {
         match command {
+            Command::Counters {
+                gateway,
+                epoch,
+                counters,
+            } => self.count(*gateway, *epoch, counters),
             Command::ReportReplayEdges {
                 gateway,
                 epoch,

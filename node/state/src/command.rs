@@ -458,6 +458,9 @@ pub enum Command {
     /// Notes that a host which is no member has the private key of this CA. Its certificates no
     /// longer admit a caller of the API.
     DistrustAuthority(evergate_model::KeyDigest),
+    /// Voids all that people have from the portal: devices, sign-ins, invitations, and the
+    /// passwords and one-time codes of local accounts.
+    ResetAccounts,
 }
 
 /// Message IDs advanced by exchanges that changed no state.

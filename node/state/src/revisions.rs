@@ -179,6 +179,7 @@ impl State {
         self.body.leases.change_policy(&current.policy, policy);
         former.push_front(std::mem::replace(current, new));
         former.truncate(MAX_REVISIONS - 1);
+        self.find_next_expiry();
         self.prune_evacuations();
         self.adopt_sessions();
         self.adopt_acme();

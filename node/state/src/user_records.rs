@@ -52,7 +52,7 @@ pub(crate) struct UserRecords {
     calendar_offset: i64,
     /// For users who have an entry.
     expiries: BTreeMap<String, UnixMillis>,
-    /// No user expires between the latest entry and this time.
+    /// No user expires or is shut out between the latest entry and this time.
     next_expiry: Option<UnixMillis>,
     /// For users who have an entry.
     last_logins: BTreeMap<String, UnixMillis>,
@@ -193,15 +193,21 @@ impl State {
     }
 
     fn set_expiry(&mut self, name: &str, at: Option<UnixMillis>) {
-        let now = self.calendar_time(self.clock());
         let records = &mut self.body.people.records;
         match at {
             Some(at) => records.expiries.insert(name.to_owned(), at),
             None => records.expiries.remove(name),
         };
+        self.expect_expiry(at);
+        self.body.user_changes += 1;
+    }
+
+    /// Notes a calendar time at which a user expires or is shut out.
+    pub(crate) fn expect_expiry(&mut self, at: Option<UnixMillis>) {
+        let now = self.calendar_time(self.clock());
+        let records = &mut self.body.people.records;
         let ahead = [records.next_expiry, at.filter(|at| *at > now)];
         records.next_expiry = ahead.into_iter().flatten().min();
-        self.body.user_changes += 1;
     }
 
     /// Follows the clock: whoever watches the users learns that one has expired.
@@ -212,11 +218,15 @@ impl State {
     }
 
     fn review_expiries(&mut self) {
-        let now = self.calendar_time(self.clock());
-        let records = &mut self.body.people.records;
-        let all = records.expiries.values().copied();
-        records.next_expiry = all.filter(|at| *at > now).min();
+        self.find_next_expiry();
         self.body.user_changes += 1;
+    }
+
+    pub(crate) fn find_next_expiry(&mut self) {
+        let now = self.calendar_time(self.clock());
+        let all = (self.records().expiries.values().copied()).chain(self.shut_out_times());
+        let next = all.filter(|at| *at > now).min();
+        self.body.people.records.next_expiry = next;
     }
 
     fn add_volumes(&mut self, volumes: &[(Bucket, u64)]) {
@@ -263,6 +273,12 @@ impl State {
         let Some(user) = names.into_iter().find(|n| self.user_entry(n).is_some()) else {
             return;
         };
+        if self
+            .principal_of(record)
+            .is_some_and(|p| !p.source.has_entries())
+        {
+            return;
+        }
         let date = self.calendar_time(at);
         let people = &mut self.body.people;
         let device = login.and_then(|login| people.devices.get_mut(login.enrolled_device()?));

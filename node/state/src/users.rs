@@ -74,8 +74,17 @@ impl Bars {
 }
 
 impl State {
-    /// The user of this name, as logins see it: disabled if it has a [`Bar`] or has expired.
+    /// The user of this name, as logins see it: disabled if it has a [`Bar`], has expired or is
+    /// [shut out](Self::is_shut_out).
     pub fn user(&self, name: &str) -> Option<&User> {
+        match self.is_shut_out(name, self.clock()) {
+            true => Some(&REMOVED),
+            false => self.barred_or_entry(name),
+        }
+    }
+
+    /// The user of this name, as a sign-in sees it: disabled if it has a [`Bar`] or has expired.
+    pub fn barred_or_entry(&self, name: &str) -> Option<&User> {
         if self.has_expired(name) {
             return Some(&REMOVED);
         }

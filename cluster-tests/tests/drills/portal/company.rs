@@ -290,6 +290,9 @@ fn the_subject_is_the_identity(company: &Company, login: &str) -> Result<()> {
 fn a_provider_that_is_down_ends_nothing(company: &Company) -> Result<()> {
     company.provider.set_down(true)?;
     company.provider.sees(3, "dropped")?;
+    until(secs(60), "the failing checks raise an alert", || {
+        Ok(ctl(company.member(), "alerts")?.contains("provider-check-failing"))
+    })?;
     company.alice_reaches(&[WIKI], &[])?;
     company.provider.set_down(false)?;
     company.provider.sees(2, "refreshed")?;
@@ -326,6 +329,21 @@ fn only_a_genuine_logout_token_stops_her(company: &Company) -> Result<()> {
     let took = company.reach().closes(WIKI, AT_ONCE)?;
     eprintln!("from a back-channel logout to the last packet: {took:.1?}");
     is_confined_until_she_signs_in(company)
+}
+
+fn losing_her_last_group_ends_her_tunnel(company: &Company, laptop: &Laptop) -> Result<()> {
+    company
+        .provider
+        .set_account(SUBJECT, json!({ "groups": [] }))?;
+    company.reach().closes(RESOLVER, CHECKED)?;
+    laptop.loses_its_tunnel()?;
+    ensure!(laptop.connect().is_err(), "her device has logged in");
+    company
+        .provider
+        .set_account(SUBJECT, json!({ "groups": ["staff"] }))?;
+    company.sign_in()?;
+    laptop.connect()?;
+    company.reach().opens(WIKI, AT_ONCE).map(drop)
 }
 
 fn a_removed_device_is_out(company: &Company, laptop: &Laptop, login: &str) -> Result<()> {
@@ -371,6 +389,7 @@ fn a_person_signs_in_with_a_company_account_and_reaches_what_the_rules_allow() -
     disabling_at_the_provider_stops_her(&company).context("disabling")?;
     only_a_genuine_logout_token_stops_her(&company).context("logout")?;
     Spis::of(&laptop.charon.sas()?).are_still(&tunnel)?;
+    losing_her_last_group_ends_her_tunnel(&company, &laptop).context("no group")?;
     a_removed_device_is_out(&company, &laptop, &login).context("removal")?;
     groups_give_roles_at_the_console(&company).context("the console")?;
     company.trio.lab.passed();

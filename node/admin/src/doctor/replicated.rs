@@ -1,5 +1,5 @@
 //! Checks of the replicated state: exhausted pools, addresses that both a peer and a member have,
-//! and a policy that awaits its confirmation.
+//! a policy that awaits its confirmation, and providers that cannot be asked about sign-ins.
 
 use crate::{pools, subject::Subject};
 use evergate_member::running::RunningMember;
@@ -11,14 +11,20 @@ pub(super) async fn failures(node: &RunningMember) -> Vec<(Subject, String)> {
     let mut of_pools = Vec::from_iter(pools::list(node).await.iter().filter_map(scarce));
     of_pools.extend(node.replica.read(contested));
     let of_pools = of_pools.into_iter();
-    let of_policy = node
-        .replica
-        .read(unconfirmed)
-        .map(|text| (Subject::Policy, text));
+    let mut of_policy = Vec::from_iter(node.replica.read(unconfirmed));
+    of_policy.extend(node.replica.read(unchecked));
+    let of_policy = of_policy.into_iter().map(|text| (Subject::Policy, text));
     of_pools
         .map(|text| (Subject::Pool, text))
         .chain(of_policy)
         .collect()
+}
+
+/// The leader's alerts about providers.
+fn unchecked(state: &State) -> Vec<String> {
+    let alerts = state.alerts().iter();
+    let failing = alerts.filter(|alert| alert.name == evergate_oidc::CHECKS_FAILING);
+    failing.map(|alert| alert.text.clone()).collect()
 }
 
 /// Describes the rollback that is pending.

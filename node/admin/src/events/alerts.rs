@@ -8,6 +8,7 @@ use evergate_gateway::clock::calendar;
 use evergate_host::until_tick;
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
+use evergate_oidc::{CHECKS_FAILING, Providers};
 use evergate_proto::admin::{self, ListAlertsResponse};
 use evergate_state::{Alert, Command, MAX_ALERTS, State};
 use std::{sync::Arc, time::Duration};
@@ -19,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const SILENCE: Duration = Duration::from_secs(3);
 
 /// Checks forever, whenever this member leads.
-pub(crate) async fn keep(node: Arc<RunningMember>) {
+pub(crate) async fn keep(node: Arc<RunningMember>, providers: Arc<Providers>) {
     let (mut suspected, mut known) = (Vec::<Alert>::new(), ((0, 0), Vec::new()));
     loop {
         tokio::time::sleep(until_tick(CHECK_INTERVAL)).await;
@@ -40,9 +41,16 @@ pub(crate) async fn keep(node: Arc<RunningMember>) {
         let radius = node
             .replica
             .read(|s| super::radius::failures(s, &unreachable, now));
+        let unchecked = node
+            .replica
+            .read(|s| providers.failing_checks(&s.policy().access));
+        let unchecked = unchecked
+            .into_iter()
+            .map(|(name, text)| (CHECKS_FAILING, name, text));
         let found = [
             unreachable,
             radius,
+            unchecked.collect(),
             node.replica.read(unowned),
             scarce,
             expiring(&known.1, calendar().0),

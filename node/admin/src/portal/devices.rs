@@ -178,7 +178,9 @@ impl PortalApi {
         let (settings, hash) = (self.settings()?, nt_hash(&credential.password));
         let found = self.find(|state, now| {
             let device = state.enrolled_device(&credential.login)?;
-            let is_valid = device.nt_hash == hash && state.may_sign_in(&device.owner, now);
+            let is_admitted =
+                state.may_sign_in(&device.owner, now) && !state.is_shut_out(&device.owner, now);
+            let is_valid = device.nt_hash == hash && is_admitted;
             is_valid.then(|| device.clone())
         });
         let unknown = || AdminError::Denied("this device is unknown, or was removed".into());

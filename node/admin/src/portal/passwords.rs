@@ -43,7 +43,8 @@ pub(super) async fn hash(
     let turn = TURN.acquire().await;
     let done = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        match stored {
+        // The reset of an account leaves an empty hash.
+        match stored.filter(|stored| !stored.expose().is_empty()) {
             Some(stored) => derive(&password, stored.expose()),
             None => {
                 let new = [&COST[..], &random::<SALT_LEN>(), &[0; KEY_LEN]].concat();
@@ -92,5 +93,11 @@ mod tests {
     fn length_counts_in_characters() {
         let fits = [9, 10, 256, 257].map(|length| check_new(&"é".repeat(length)).is_ok());
         assert_eq!(fits, [false, true, true, false]);
+    }
+
+    #[tokio::test]
+    async fn an_account_that_was_reset_looks_like_an_unknown_one() {
+        let hashed = hash(String::new().into(), Some(Secret::default())).await;
+        assert_ne!(hashed.unwrap(), Secret::default());
     }
 }

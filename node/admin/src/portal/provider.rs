@@ -72,14 +72,19 @@ impl PortalApi {
         from: SocketAddr,
     ) -> Result<SignInResponse, AdminError> {
         let _slot = self.with_session.take()?;
-        if !person.is_admitted {
-            let signed_in = self.node.replica.read(|state| {
+        let is_admitted = person.is_admitted.map_err(|doubt| {
+            let provider = &person.provider;
+            AdminError::Denied(format!("{provider} {doubt}: ask your administrator"))
+        })?;
+        if !is_admitted {
+            let now = self.clock().now();
+            let admitted = self.node.replica.read(|state| {
                 let user = state.user_of_subject(&person.subject)?;
-                let has_sign_in = state.account(user)?.sign_in.is_some();
-                has_sign_in.then(|| user.clone())
+                state.account(user)?;
+                (!state.is_shut_out(user, now)).then(|| user.clone())
             });
-            if let Some(user) = signed_in {
-                self.order(&user, PeopleOrder::EndSignIn(None)).await?;
+            if let Some(user) = admitted {
+                self.order(&user, PeopleOrder::ShutOut(None)).await?;
             }
             return Err(AdminError::Denied(format!(
                 "your account at {} is not admitted to this VPN: ask your administrator",

@@ -43,6 +43,11 @@ table! {
         #[default(Tracked::unset(Duration::from_secs(12 * 3600)))]
         #[range(durations(Duration::from_secs(5)..=Duration::from_secs(366 * 86_400)))]
         sign_in_lifetime: Tracked<Duration>,
+        /// The time after a sign-in has lapsed for which the person's devices may still connect,
+        /// and reach what signing in needs. Then they are refused until the next sign-in.
+        #[default(Portal::SIGN_IN_GRACE)]
+        #[range(durations(Duration::ZERO..=Duration::from_secs(366 * 86_400)))]
+        sign_in_grace: Duration,
         /// The number of devices that one person may have.
         #[default(5)]
         #[range(numbers(1..=100))]
@@ -109,6 +114,7 @@ impl Validator<'_> {
             connection: table.connection,
             gateway_address: table.gateway_address.map(String::from),
             sign_in_lifetime: table.sign_in_lifetime.value,
+            sign_in_grace: table.sign_in_grace,
             max_devices: table.max_devices,
             profile: ProfileSettings {
                 connect: table.connect,
@@ -165,6 +171,7 @@ impl Exporter<'_> {
             connection,
             gateway_address,
             sign_in_lifetime,
+            sign_in_grace,
             max_devices,
             profile:
                 ProfileSettings {
@@ -179,6 +186,7 @@ impl Exporter<'_> {
             connection,
             gateway_address: gateway_address.map(Host),
             sign_in_lifetime: Tracked::set(sign_in_lifetime),
+            sign_in_grace,
             max_devices,
             connect,
             trusted_ssids: typed(trusted_ssids, Ssid),

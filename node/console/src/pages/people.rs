@@ -63,6 +63,7 @@ fn state(user: &User) -> show::Badge {
 fn sign_in_state(account: &admin::Person) -> show::Badge {
     let (text, tone) = match account.restriction() {
         Restriction::Barred => ("Barred", "bad"),
+        Restriction::ShutOut => ("Shut out until the next sign-in", "bad"),
         _ if !account.has_account => ("Never signed in", "plain"),
         Restriction::SignInLapsed => ("Lapsed", "warn"),
         Restriction::VolumeUsedUp => ("Volume used up", "warn"),

@@ -93,7 +93,8 @@ pub(super) async fn run(
 }
 
 fn sign_in(person: &Person) -> String {
-    let has_lapsed = person.restriction() == Restriction::SignInLapsed;
+    let has_lapsed =
+        [Restriction::SignInLapsed, Restriction::ShutOut].contains(&person.restriction());
     match person.fresh_until_ms.map(moment) {
         _ if !person.has_account && person.invited_until_ms.is_some() => "none yet".to_owned(),
         _ if !person.has_account => "not needed: the user has no account at the portal".to_owned(),
@@ -110,6 +111,9 @@ fn text(person: &Person) -> String {
     let access = match person.restriction() {
         Restriction::Unspecified => "as the rules allow",
         Restriction::Barred => "none: the user is disabled, has expired or was removed",
+        Restriction::ShutOut => {
+            "none until the next sign-in: the last is too long ago or was reset, or the provider no longer admits the person"
+        }
         Restriction::SignInLapsed => "only what signing in needs: the sign-in is not fresh",
         Restriction::VolumeUsedUp => "only what signing in needs: the volume is used up",
     };
@@ -170,6 +174,7 @@ fn object(person: &Person) -> Value {
     let restriction = match person.restriction() {
         Restriction::Unspecified => None,
         Restriction::Barred => Some("barred"),
+        Restriction::ShutOut => Some("shut-out"),
         Restriction::SignInLapsed => Some("sign-in-lapsed"),
         Restriction::VolumeUsedUp => Some("volume-used-up"),
     };

@@ -2,6 +2,7 @@
 
 use super::{Client, CtlArgs, draft::Draft, error::CtlError, tables::either, warned, with_remarks};
 use evergate_config::{PolicyTable, https_origin};
+use evergate_proto::admin::ResetAccountsRequest;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use toml::{Table, Value, toml};
@@ -13,6 +14,12 @@ const RULE: &str = "everybody";
 pub(super) enum PortalCommand {
     /// Let people sign in and add their own devices, and switch on access rules for them
     Enable(Box<EnableArgs>),
+    /// Voids every device, sign-in and local account of the portal, as after the theft of a member.
+    Reset {
+        /// Confirm that everybody loses their tunnels, and has to add their devices again
+        #[arg(long, required = true)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -64,7 +71,24 @@ pub(super) struct EnableArgs {
 pub(super) async fn run(
     client: &mut Client,
     arguments: &CtlArgs,
-    PortalCommand::Enable(wanted): &PortalCommand,
+    command: &PortalCommand,
+) -> Result<String, CtlError> {
+    match command {
+        PortalCommand::Enable(wanted) => enable(client, arguments, wanted).await,
+        PortalCommand::Reset { yes: _ } => {
+            let request = super::timed(arguments, ResetAccountsRequest {});
+            let done = client.reset_accounts(request).await;
+            done.map_err(|status| super::error_message(arguments, &status))?;
+            let text = "All devices are removed. People sign in and add them again; those with local accounts need `ctl user invite` first.\n";
+            Ok(either(arguments.json, &json!({}), text.to_owned()))
+        }
+    }
+}
+
+async fn enable(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    wanted: &EnableArgs,
 ) -> Result<String, CtlError> {
     let (url, host) = https_origin(&wanted.url).ok_or(CtlError::Usage(
         "--url must be https://HOST or https://HOST:PORT, without a path",

@@ -17,6 +17,8 @@ pub struct Portal {
     pub gateway_address: Option<String>,
     /// The time for which a sign-in is fresh.
     pub sign_in_lifetime: Duration,
+    /// The time after that for which devices may still connect, so that the person can sign in.
+    pub sign_in_grace: Duration,
     /// The number of devices that one person may have.
     pub max_devices: u16,
     /// The settings of the profiles.
@@ -98,4 +100,9 @@ pub struct ConsoleGroups {
     pub operators: Vec<String>,
     /// The groups of administrators.
     pub administrators: Vec<String>,
+}
+
+impl Portal {
+    /// The default of [`Self::sign_in_grace`].
+    pub const SIGN_IN_GRACE: Duration = Duration::from_secs(30 * 86_400);
 }

@@ -61,7 +61,9 @@ pub enum Withdrawal {
     Certificate(CertificateError),
     /// A user matching one of the peer's names is barred, or no longer has the password used for
     /// the login.
-    #[error("the user was removed, disabled or suspended, or has no password any more")]
+    #[error(
+        "the user was removed, disabled or suspended, has no password any more, or must sign in at the portal"
+    )]
     User,
     /// The device of the portal that has logged in was removed.
     #[error("the device was removed")]

@@ -64,7 +64,8 @@ impl Command {
             Self::MoveSas { .. }
             | Self::SetSignInEndpoints { .. }
             | Self::ClaimTokenWithKey { .. }
-            | Self::DistrustAuthority { .. } => FormatVersion::SECOND,
+            | Self::DistrustAuthority { .. }
+            | Self::ResetAccounts => FormatVersion::SECOND,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
             Self::SetUser { user, .. } => user.version(),
             Self::AdvanceOrder(_, step) => of_acme(step),
@@ -102,6 +103,7 @@ fn of_people(order: &PeopleOrder) -> FormatVersion {
         | PeopleOrder::SignIn { .. }
         | PeopleOrder::SignOut { .. }
         | PeopleOrder::EndSignIn { .. }
+        | PeopleOrder::ShutOut { .. }
         | PeopleOrder::Confirm { .. }
         | PeopleOrder::Link { .. }
         | PeopleOrder::AddDevice { .. }

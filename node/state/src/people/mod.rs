@@ -16,7 +16,7 @@ use crate::{
     limits::{MAX_WRONG_CODES, WRONG_CODE_INTERVAL},
     state::State,
 };
-use evergate_ike::policy::AccessPolicy;
+use evergate_ike::policy::{AccessPolicy, Portal};
 use evergate_ike::{policy::user_identity, record::Record};
 use evergate_model::{Secret, UnixMillis};
 use serde::{Deserialize, Serialize};
@@ -86,6 +86,8 @@ pub struct ProviderGrant {
     pub session: Option<String>,
     /// The claim `iat` of the first ID token, in seconds on the provider's clock.
     pub issued_at: u64,
+    /// Whether only UserInfo has named the groups. Otherwise an ID token without groups means none.
+    pub has_groups_from_userinfo: bool,
 }
 
 /// A browser in which a person is signed in.
@@ -136,6 +138,9 @@ pub struct Account {
     pub invitation: Option<Invitation>,
     /// The latest sign-in, unless it was ended. Its age decides whether it is fresh.
     pub sign_in: Option<SignIn>,
+    /// The calendar time of the latest sign-in, ended or not. `None` if the provider has said since
+    /// that the person is not admitted, or if the accounts were reset.
+    pub admitted_at: Option<UnixMillis>,
     /// The sessions, oldest first. Expired ones stay until the next one is added.
     pub sessions: Vec<PortalSession>,
     /// The person's latest link for a device.
@@ -230,6 +235,17 @@ impl Account {
         self.sessions.clear();
     }
 
+    /// The calendar time from which the person is [shut out](State::is_shut_out) under a policy;
+    /// `None` for a user who has never signed in.
+    fn shut_out_at(&self, access: &AccessPolicy) -> Option<UnixMillis> {
+        self.credential.as_ref()?;
+        let portal = access.portal.as_ref();
+        let time = portal.map_or(Portal::SIGN_IN_GRACE, |p| {
+            p.sign_in_lifetime + p.sign_in_grace
+        });
+        Some(self.admitted_at.map_or(UnixMillis(0), |at| at + time))
+    }
+
     /// Whether a policy has the portal, and the person's provider if there is one.
     fn counts_under(&self, access: &AccessPolicy) -> bool {
         let is_known = |subject: &Subject| {
@@ -280,8 +296,53 @@ impl State {
 
     /// Whether a user has an entry, and is not disabled, suspended or expired.
     pub fn may_sign_in(&self, user: &str, now: UnixMillis) -> bool {
-        let is_enabled = self.user(user).is_some_and(|user| !user.disabled);
+        let is_enabled = self
+            .barred_or_entry(user)
+            .is_some_and(|user| !user.disabled);
         is_enabled && self.expiry_of(user).is_none_or(|at| at > now)
+    }
+
+    /// Whether a person may have no tunnel before the next sign-in, at `now` on the cluster's
+    /// clock: the provider no longer admits the person, or the last sign-in is too long ago.
+    pub fn is_shut_out(&self, user: &str, now: UnixMillis) -> bool {
+        (self.shut_out_at(user)).is_some_and(|at| at <= self.calendar_time(now))
+    }
+
+    /// The calendar time from which a person is shut out.
+    pub(crate) fn shut_out_at(&self, user: &str) -> Option<UnixMillis> {
+        self.account(user)?.shut_out_at(&self.policy().access)
+    }
+
+    /// That time for each person.
+    pub(crate) fn shut_out_times(&self) -> impl Iterator<Item = UnixMillis> {
+        let accounts = self.body.people.accounts.values();
+        accounts.filter_map(|account| account.shut_out_at(&self.policy().access))
+    }
+
+    /// Applies [`Command::ResetAccounts`](crate::Command::ResetAccounts). No code is later than the
+    /// last step, so a local account needs a new invitation.
+    pub(crate) fn reset_accounts(&mut self) -> crate::Outcome {
+        let people = &mut self.body.people;
+        for account in people.accounts.values_mut() {
+            let credential = account
+                .credential
+                .take()
+                .map(|credential| match credential {
+                    Credential::Local { .. } => Credential::Local {
+                        password: Secret::default(),
+                        totp: Secret::default(),
+                        last_step: u64::MAX,
+                    },
+                    at_provider @ Credential::Provider(_) => at_provider,
+                });
+            *account = Account {
+                credential,
+                ..Account::default()
+            };
+        }
+        people.devices.clear();
+        self.body.user_changes += 1;
+        crate::Outcome::Applied
     }
 
     /// Whether a user's sign-in is fresh.

@@ -60,6 +60,9 @@ pub enum PeopleOrder {
     SignOut(TokenDigest),
     /// Ends the sign-in of this time, or else any, with all sessions and the link.
     EndSignIn(Option<UnixMillis>),
+    /// Likewise, because the provider no longer admits the person. The person loses all groups, and
+    /// is [shut out](State::is_shut_out).
+    ShutOut(Option<UnixMillis>),
     /// Records what the provider has answered about a sign-in that still holds.
     Confirm {
         /// The time of the sign-in.
@@ -146,6 +149,8 @@ impl State {
                 let at = now.max(UnixMillis(at.map_or(0, |at| at.0.saturating_add(1))));
                 let date = self.calendar_time(at);
                 account.sign_in = Some(SignIn { at, date, grant });
+                account.admitted_at = Some(date);
+                self.expect_expiry(account.shut_out_at(&self.policy().access));
                 // A session that has lapsed with the former sign-in must not return with this one.
                 let was_fresh = self.is_signed_in(user, now);
                 account.sessions.retain(|s| was_fresh && s.until > now);
@@ -160,6 +165,14 @@ impl State {
                 require(meant.is_none() || *meant == at, SignInRefusal::Spent)?;
                 account.end_sign_in();
                 self.body.people.changes += 1;
+            }
+            PeopleOrder::ShutOut(meant) => {
+                require(meant.is_none() || *meant == at, SignInRefusal::Spent)?;
+                account.end_sign_in();
+                account.admitted_at = None;
+                // Nothing may prevent this order, and without a sign-in no group has any effect.
+                let _ = self.set_groups(user, &[]);
+                self.body.user_changes += 1;
             }
             PeopleOrder::Confirm {
                 at,
@@ -214,7 +227,7 @@ impl State {
         proving: &Proving,
     ) -> Result<Option<ProviderGrant>, Refusal> {
         let now = self.clock();
-        let is_new = self.user(user).is_none();
+        let is_new = self.barred_or_entry(user).is_none();
         require(is_new || self.may_sign_in(user, now), SignInRefusal::Barred)?;
         let takes_codes = account.codes_wait(now).is_zero();
         match proving {

@@ -13,7 +13,7 @@ use evergate_model::{
     selector::TrafficSelector,
 };
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
 };
@@ -21,7 +21,7 @@ use std::{
 const DNS: u16 = 53;
 
 /// What the principals that share a list have in common.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Sharers {
     /// They are of this source, have this part in it, and are restricted or not.
     Audience(Source, Part, bool),
@@ -30,7 +30,7 @@ enum Sharers {
 }
 
 /// Some or all principals of a source.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Everybody,
     Group(String),
@@ -49,10 +49,10 @@ pub struct RuleCompiler {
     /// The calendar time at which the next rule expires.
     next_expiry: Option<UnixMillis>,
     /// The users and groups that any rule names. No other has a list.
-    named: HashSet<Part>,
-    lists: HashMap<Sharers, Option<Arc<RuleList>>>,
+    named: BTreeSet<Part>,
+    lists: BTreeMap<Sharers, Option<Arc<RuleList>>>,
     /// Each list once, also those of earlier policies: an unchanged list keeps its identity.
-    known: HashSet<Arc<RuleList>>,
+    known: BTreeSet<Arc<RuleList>>,
 }
 
 impl RuleCompiler {
@@ -97,7 +97,7 @@ impl RuleCompiler {
             principal: format!("{} {}", principal.source, principal.name).into(),
             ..Rights::default()
         };
-        if applicant.restriction == Some(Restriction::Barred) {
+        if let Some(Restriction::Barred | Restriction::ShutOut) = applicant.restriction {
             return rights;
         }
         let groups = applicant.groups.iter().cloned().map(Part::Group);

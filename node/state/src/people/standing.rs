@@ -14,6 +14,8 @@ use std::net::IpAddr;
 pub enum Restriction {
     /// The user is disabled, has expired or was removed, or the device was. Nothing is reached.
     Barred,
+    /// The person is [shut out](State::is_shut_out). Nothing is reached.
+    ShutOut,
     /// The user has an account whose sign-in is not fresh. Only what signing in needs is reached.
     SignInLapsed,
     /// The month's volume is used up. Only what signing in needs is reached.
@@ -101,19 +103,40 @@ impl State {
         let account = self.account(user).filter(|_| who.source.has_entries());
         let needs_sign_in = account.is_some_and(|account| account.credential.is_some());
         let fresh_until = (self.fresh_until(user)).filter(|until| needs_sign_in && *until > now);
-        let restriction = if self.is_barred(user) || expires.is_some_and(|at| at <= now) {
+        let is_barred = self.barred_or_entry(user).is_some_and(|user| user.disabled);
+        let shut_out_at = self
+            .shut_out_at(user)
+            .map(|at| self.records().on_cluster_clock(at));
+        let restriction = if is_barred || expires.is_some_and(|at| at <= now) {
             Some(Restriction::Barred)
+        } else if self.is_shut_out(user, now) {
+            Some(Restriction::ShutOut)
         } else if needs_sign_in && fresh_until.is_none() {
             Some(Restriction::SignInLapsed)
         } else {
             renews.map(|_| Restriction::VolumeUsedUp)
         };
-        let times = [expires, fresh_until, renews].into_iter().flatten();
+        let times = [expires, shut_out_at, fresh_until, renews]
+            .into_iter()
+            .flatten();
         Standing {
             restriction,
             until: times.filter(|at| *at > now).min(),
             quota,
         }
+    }
+
+    /// The principal of an established SA; `None` if its connection has no `access_rules`.
+    pub fn principal_of(&self, record: &Record) -> Option<Principal> {
+        let established = record.phase.established()?;
+        let connection = self.policy().connection(&record.connection);
+        let connection = connection.filter(|connection| connection.access_rules)?;
+        let login = established.login.as_deref();
+        let principal = Principal::of(connection, login, &established.remote_id);
+        Some(match principal.source {
+            Source::Local => self.principal_of_user(&principal.name),
+            _ => principal,
+        })
     }
 
     /// The user of an established SA and the limits on the user's access; `None` if the SA is not
@@ -123,10 +146,7 @@ impl State {
         let connection = self.policy().connection(&record.connection);
         let connection = connection.filter(|connection| connection.access_rules)?;
         let login = established.login.as_deref();
-        let mut principal = Principal::of(connection, login, &established.remote_id);
-        if principal.source == Source::Local {
-            principal = self.principal_of_user(&principal.name);
-        }
+        let principal = self.principal_of(record)?;
         let groups = match login.filter(|login| login.radius.is_some()) {
             Some(login) => &login.grant.groups[..],
             None => self.groups_of(&principal),

@@ -426,6 +426,7 @@ fn each_command_is_in_a_history() {
         Command::OrderRecords(_) => 60,
         Command::ClaimTokenWithKey(_) => 61,
         Command::DistrustAuthority(_) => 62,
+        Command::ResetAccounts => 63,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -434,11 +435,12 @@ fn each_command_is_in_a_history() {
         .chain([known(&moves::to_sibling()), known(&console::code())])
         .chain(people::commands().iter().map(known))
         .chain(host_keys::commands().iter().map(known))
+        .chain([known(&Command::ResetAccounts)])
         .chain([known(&user_records::expire("alice", None))])
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..61).collect::<Vec<_>>());
+    assert_eq!(seen, (0..64).collect::<Vec<_>>());
 }
 
 #[test]

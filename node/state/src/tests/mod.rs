@@ -20,6 +20,7 @@ mod moves;
 mod ownership;
 mod people;
 mod properties;
+mod rights;
 mod rules;
 mod secrets;
 mod sessions;

@@ -12,8 +12,10 @@ use evergate_ike::policy::{Policy, Portal, ProfileSettings, User};
 use evergate_model::{Secret, UnixMillis};
 use std::{sync::Arc, time::Duration};
 
-/// The lifetime of a sign-in, and the end of links and nonces, in milliseconds.
+/// The lifetime of a sign-in, the time that follows it, and the end of links and nonces, in
+/// milliseconds.
 const FRESH: u64 = 10_000;
+const GRACE: u64 = 1_000_000_000;
 const LINKS_END: u64 = 5_000;
 
 /// The tokens of alice's invitation, her first session and her link.
@@ -148,6 +150,7 @@ fn invited() -> State {
         connection: "people".into(),
         gateway_address: None,
         sign_in_lifetime: Duration::from_millis(FRESH),
+        sign_in_grace: Duration::from_millis(GRACE),
         max_devices: 2,
         profile: ProfileSettings::default(),
     });
@@ -375,4 +378,44 @@ fn people_are_in_snapshots_but_sign_in_again_in_the_next_generation() {
     assert_eq!(restriction(&next, 0), Some(Restriction::SignInLapsed));
     assert!(next.enrolled_device("a").is_some() && !has_session(&next, SESSION));
     assert_eq!(next.account("alice").unwrap().invitation, None);
+}
+
+#[test]
+fn a_person_is_shut_out_some_time_after_the_last_sign_in_and_until_the_next() {
+    let state = &mut signed_in();
+    let end = FRESH + GRACE;
+    assert_eq!(state.next_expiry(), Some(UnixMillis(end)));
+    assert_eq!(restriction(state, end - 1), Some(Restriction::SignInLapsed));
+    assert_eq!(restriction(state, end), Some(Restriction::ShutOut));
+    let version = state.users_version();
+    apply_at(state, end, Command::SetAlerts(Vec::new()));
+    assert!(state.is_barred("alice") && state.users_version() != version);
+    alice(state, end, code(1)).unwrap();
+    assert!(!state.is_barred("alice") && restriction(state, end).is_none());
+}
+
+#[test]
+fn a_person_who_is_no_longer_admitted_loses_groups_and_logins_at_once() {
+    let state = &mut invited();
+    order(state, 0, "bob", by_provider("b", 1)).unwrap();
+    let (version, cursor) = (state.users_version(), state.access_changes());
+    order(state, 0, "bob", PeopleOrder::ShutOut(None)).unwrap();
+    assert!(state.is_barred("bob") && state.users_version() != version);
+    assert!(state.user_entry("bob").unwrap().groups.is_empty());
+    // No other user's rights are looked at.
+    assert!(state.access_changed_since(cursor).unwrap().eq(["bob"]));
+    order(state, 0, "bob", by_provider("b", 2)).unwrap();
+    assert!(!state.is_barred("bob"));
+}
+
+#[test]
+fn after_a_reset_nothing_that_a_thief_has_read_works() {
+    let state = &mut signed_in();
+    alice(state, 0, add(SESSION, "device-a")).unwrap();
+    apply(state, Command::ResetAccounts);
+    assert!(state.enrolled_device("device-a").is_none() && !has_session(state, SESSION));
+    assert!(state.is_barred("alice"));
+    assert_eq!(alice(state, 0, code(1)), Err(Spent));
+    alice(state, 0, invite()).unwrap();
+    alice(state, 0, accept(INVITATION, 2)).unwrap();
 }

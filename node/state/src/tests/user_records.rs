@@ -157,6 +157,25 @@ fn a_holding_lasts_across_the_sas_of_one_peer() {
 }
 
 #[test]
+fn the_records_tell_a_namesake_from_the_user() {
+    let mut state = upgraded();
+    let mut policy = Policy::clone(state.policy());
+    let mut partners = samples::connection();
+    (partners.name, partners.access_rules) = (of_peer(1, "alice", 0).connection, true);
+    let namesake = format!("alice of connection:{}", partners.name);
+    policy.connections = vec![partners];
+    let command = Command::SetPolicy {
+        author: String::new(),
+        expected: state.policy_version(),
+        policy: Arc::new(policy),
+    };
+    assert_eq!(apply(&mut state, command), Outcome::Applied);
+    apply_at(&mut state, 1000, tunnel(1, "alice", 1000));
+    assert_eq!(holdings(&state), [(&namesake[..], 1000, None)]);
+    assert_eq!(state.last_login("alice"), None);
+}
+
+#[test]
 fn the_history_begins_with_the_second_format() {
     let mut state = taken();
     set_pools(&mut state, vec![]);

@@ -1,0 +1,133 @@
+//! The rights that access rules give a principal (invariant 14).
+
+use super::{apply, ip};
+use crate::{Applicant, Command, FormatVersion, Outcome, Restriction, RuleCompiler, State};
+use evergate_ike::{
+    policy::{AccessRule, Audience, Policy, Principal, Source, User},
+    samples,
+};
+use evergate_model::{
+    UnixMillis,
+    rights::{Payload, Rights, UDP, Way},
+    selector::TrafficSelector,
+};
+use std::sync::Arc;
+
+/// Rule `n` opens the network 10.n.0.0/16. The DNS server is at 10.0.0.1.
+fn state() -> State {
+    let texts = |list: &str| list.split_whitespace().map(str::to_owned).collect();
+    let rule = |n: u8, users, groups, sources: &str| AccessRule {
+        name: n.to_string(),
+        audience: Audience {
+            users: texts(users),
+            groups: texts(groups),
+            everybody: users == groups,
+            sources: sources
+                .split_whitespace()
+                .map(|s| s.parse().unwrap())
+                .collect(),
+        },
+        to: vec![TrafficSelector::network(
+            format!("10.{n}.0.0/16").parse().unwrap(),
+        )],
+        before_sign_in: n == 2,
+        ..AccessRule::default()
+    };
+    let mut policy = Policy::default();
+    policy.access.rules = vec![
+        rule(1, "", "", ""),
+        rule(2, "", "admins", ""),
+        rule(3, "boss", "", ""),
+        rule(4, "boss", "admins", "radius:corp connection:partners"),
+        rule(5, "", "", "oidc:company"),
+    ];
+    policy.access.rules[0].expires = Some(UnixMillis(1000));
+    policy.connections.push(samples::connection());
+    let groups = texts("admins");
+    policy.users.insert(
+        "boss".into(),
+        User {
+            groups,
+            ..User::default()
+        },
+    );
+    let (mut state, policy) = (State::new(), Arc::new(policy));
+    for command in [
+        Command::RaiseFormatVersion(FormatVersion::SECOND),
+        Command::SetPolicy {
+            author: String::new(),
+            expected: 0,
+            policy,
+        },
+    ] {
+        assert_eq!(apply(&mut state, command), Outcome::Applied);
+    }
+    state
+}
+
+fn applicant(state: &State, source: &str, name: &str) -> Applicant {
+    let principal = Principal::new(source.parse().unwrap(), name);
+    Applicant {
+        groups: state.groups_of(&principal).to_vec(),
+        principal,
+        restriction: None,
+        connection: samples::connection().name,
+        leased_dns: vec![ip("10.0.0.1")],
+    }
+}
+
+/// The numbers of the rules that hold, and 0 for the DNS server.
+fn opened(rights: &Rights) -> Vec<u8> {
+    let query = Payload::Start(&[4, 0, 0, 53]);
+    let is_open = |n: &u8| rights.allow(Way::FromClient, ip(&format!("10.{n}.0.1")), UDP, query);
+    (0..=5).filter(is_open).collect()
+}
+
+#[test]
+fn a_namesake_of_another_source_gets_only_the_rules_for_that_source() {
+    let (state, mut compiler) = (state(), RuleCompiler::default());
+    compiler.follow(&state, UnixMillis(0));
+    for (source, name, expected) in [
+        ("local", "CORP\\Boss", &[0, 1, 2, 3][..]),
+        ("oidc:company", "boss", &[0, 1, 2, 3, 5]),
+        ("connection:partners", "boss", &[0, 1, 4]),
+        ("connection:others", "boss", &[0, 1]),
+        ("radius:corp", "Boss", &[0, 1, 4]),
+        ("radius:corp", "PARTNER\\boss", &[0, 1]),
+        ("radius:guests", "boss", &[0, 1]),
+    ] {
+        let rights = compiler.rights(&applicant(&state, source, name));
+        assert_eq!(opened(&rights), expected, "{name} of {source}");
+    }
+}
+
+#[test]
+fn a_bar_holds_for_namesakes_and_a_volume_does_not() {
+    let mut state = state();
+    let namesake = Principal::new(Source::Radius("corp".into()), "PARTNER\\boss");
+    assert_ne!(
+        namesake.counted_as(),
+        state.principal_of_user("boss").counted_as()
+    );
+    apply(&mut state, Command::SuspendUser("boss".into()));
+    let standing = state.standing(&namesake, &[], UnixMillis(0));
+    assert_eq!(standing.restriction, Some(Restriction::Barred));
+}
+
+#[test]
+fn restrictions_and_expiry_take_rules_away() {
+    let (state, mut compiler) = (state(), RuleCompiler::default());
+    let mut boss = applicant(&state, "local", "boss");
+    for (at, restriction, expected) in [
+        (999, None, &[0, 1, 2, 3][..]),
+        (1000, None, &[0, 2, 3]),
+        (1000, Some(Restriction::SignInLapsed), &[0, 2]),
+        (1000, Some(Restriction::VolumeUsedUp), &[0, 2]),
+        (1000, Some(Restriction::ShutOut), &[]),
+        (1000, Some(Restriction::Barred), &[]),
+    ] {
+        compiler.follow(&state, UnixMillis(at));
+        boss.restriction = restriction;
+        assert_eq!(opened(&compiler.rights(&boss)), expected);
+    }
+}
