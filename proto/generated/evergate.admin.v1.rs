@@ -1725,6 +1725,9 @@ pub struct ConsoleCertificate {
     /// The private key, as PKCS #8 in DER.
     #[prost(bytes = "vec", tag = "2")]
     pub key: ::prost::alloc::vec::Vec<u8>,
+    /// The member's `shared_addresses`, to which the server's limits for one source do not apply.
+    #[prost(string, repeated, tag = "3")]
+    pub shared_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuditEntriesRequest {

@@ -24,7 +24,12 @@ pub(crate) fn watch(
         };
         let seen = Some((Arc::clone(&policy), Arc::clone(&acme)));
         let certificate = blocking(move || select(&policy, &acme, name)).await.ok()?;
-        Some((certificate.unwrap_or_default(), (node, applied, seen)))
+        let shared = node.gateways.parts.admission.shared_addresses();
+        let certificate = ConsoleCertificate {
+            shared_addresses: shared.iter().map(ToString::to_string).collect(),
+            ..certificate.unwrap_or_default()
+        };
+        Some((certificate, (node, applied, seen)))
     });
     let mut sent = None;
     after_changes.filter(move |new: &ConsoleCertificate| {
@@ -50,5 +55,6 @@ fn select(policy: &Policy, acme: &Acme, name: &str) -> Option<ConsoleCertificate
         .then(|| ConsoleCertificate {
             chain: issued.chain.clone(),
             key: issued.key.expose().to_vec(),
+            shared_addresses: Vec::new(),
         })
 }

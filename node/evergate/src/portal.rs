@@ -40,6 +40,15 @@ pub(crate) struct PortalArgs {
     /// The private key of that certificate in PEM
     #[arg(long, value_name = "FILE", env = "EVERGATE_PORTAL_KEY")]
     key: Option<PathBuf>,
+    /// Networks of load balancers, such as 192.0.2.7/32, which must name each client by the PROXY
+    /// protocol
+    #[arg(
+        long,
+        value_name = "NETWORK",
+        env = "EVERGATE_PORTAL_PROXY_FROM",
+        value_delimiter = ','
+    )]
+    proxy_from: Vec<ipnet::IpNet>,
     /// Log format
     #[arg(long, value_enum, default_value_t = LogFormat::Human)]
     log_format: LogFormat,
@@ -59,6 +68,11 @@ pub(crate) fn run(arguments: &PortalArgs) -> ExitCode {
         log: &arguments.log,
     };
     web_server::run(&settings, |listener, tls| {
-        evergate_portal::serve(listener, arguments.socket.clone(), tls)
+        evergate_portal::serve(
+            listener,
+            arguments.socket.clone(),
+            tls,
+            arguments.proxy_from.clone(),
+        )
     })
 }

@@ -66,7 +66,7 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; img
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// Serves the portal for the member at `socket` until the future is dropped. The first poll either
-/// fails or leaves the portal ready for clients.
+/// fails or leaves the portal ready for clients. Connections from `proxies` use the PROXY protocol.
 ///
 /// # Errors
 /// If the listener or the certificate cannot be used. No member need run.
@@ -74,6 +74,7 @@ pub async fn serve(
     listener: TcpListener,
     socket: PathBuf,
     tls: CertificateSource,
+    proxies: Vec<ipnet::IpNet>,
 ) -> Result<(), ServerError> {
     let member = Member::new(vec![socket]);
     let service = Service {
@@ -81,6 +82,8 @@ pub async fn serve(
         routes: routes(member.clone()),
         limits: LIMITS,
         content_security_policy: CONTENT_SECURITY_POLICY,
+        has_hsts: true,
+        proxies,
         is_attempt,
         too_many: |_, text| Failure::too_many(&text).into_response(),
         watch_certificate,

@@ -5,7 +5,7 @@ use crate::AdminError;
 use evergate_model::UnixMillis;
 use evergate_state::LoginScope;
 use evergate_sync::Mutex;
-use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 evergate_catalog::limits! {
@@ -71,14 +71,17 @@ impl Pace {
     }
 
     /// Counts an attempt against its source, an IPv4 address or a /56, unless it succeeds. One
-    /// source can therefore neither fill the slots nor keep a provider busy.
+    /// source can therefore neither fill the slots nor keep a provider busy. Without a source,
+    /// nothing is counted.
     pub(super) async fn attempt<T>(
         &self,
-        from: SocketAddr,
+        from: Option<IpAddr>,
         now: UnixMillis,
         attempt: impl Future<Output = Result<T, AdminError>>,
     ) -> Result<T, AdminError> {
-        let source = LoginScope::source_of(from.ip()).to_string();
+        let Some(source) = from.map(|from| LoginScope::source_of(from).to_string()) else {
+            return attempt.await;
+        };
         self.pass(&source, now)?;
         let done = attempt.await?;
         if let Some(empty_at) = self.0.lock().get_mut(&source) {
@@ -113,7 +116,13 @@ mod tests {
                         .then_some(())
                         .ok_or(AdminError::Denied(String::new()))
                 };
-                let _ = pace.attempt(from.parse().unwrap(), now, attempt).await;
+                let _ = pace
+                    .attempt(
+                        from.parse().ok().map(|at: std::net::SocketAddr| at.ip()),
+                        now,
+                        attempt,
+                    )
+                    .await;
             }
             made
         };

@@ -14,7 +14,10 @@ use evergate_proto::{
     portal::{AcceptInvitationRequest, Invitation, SignInRequest},
 };
 use evergate_state::{Command, Credential, LoginAttempt, PeopleOrder, Proving, Refusal, State};
-use std::{net::SocketAddr, time::Instant};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Instant,
+};
 use zeroize::Zeroizing;
 
 /// The one answer to every failed sign-in, so that it confirms neither a name nor a password.
@@ -23,15 +26,22 @@ fn wrong() -> AdminError {
     AdminError::Denied(text.into())
 }
 
-fn attempt(user: &str, from: SocketAddr) -> LoginAttempt {
-    LoginAttempt {
-        user: user.to_owned(),
-        address: (from != UNKNOWN_CLIENT).then_some(from.ip()),
-        hides_name: false,
-    }
-}
-
 impl PortalApi {
+    /// The address against which a client's failures count, unless many people share it.
+    pub(super) fn source(&self, from: SocketAddr) -> Option<IpAddr> {
+        let mut shared = self.node.gateways.parts.admission.shared_addresses().iter();
+        let is_shared = shared.any(|net| net.contains(&from.ip().to_canonical()));
+        (from != UNKNOWN_CLIENT && !is_shared).then_some(from.ip())
+    }
+
+    fn attempt(&self, user: &str, from: SocketAddr) -> LoginAttempt {
+        LoginAttempt {
+            user: user.to_owned(),
+            address: self.source(from),
+            hides_name: false,
+        }
+    }
+
     pub(super) async fn invitation(&self, link: &ShownToken) -> Result<Invitation, AdminError> {
         let title = self.settings()?.title;
         let key = self.key_of_invitation(link).await?;
@@ -138,7 +148,7 @@ impl PortalApi {
 
     /// Counts an attempt as a failure. An attempt that is known to be too early costs no commit.
     async fn charge(&self, user: &str, from: SocketAddr) -> Result<(), AdminError> {
-        let (attempt, now) = (attempt(user, from), self.clock().now());
+        let (attempt, now) = (self.attempt(user, from), self.clock().now());
         if self.node.replica.read(|s| s.is_throttled(&attempt, now)) {
             return Err(refused(&Refusal::Throttled));
         }
@@ -147,7 +157,7 @@ impl PortalApi {
     }
 
     fn refund(&self, user: &str, from: SocketAddr) {
-        let (attempt, count) = (attempt(user, from), 1);
+        let (attempt, count) = (self.attempt(user, from), 1);
         // If this is lost, the failure drains like any other.
         let _ = (self.node.replica).propose_lazy(vec![Command::RefundLogin { attempt, count }]);
     }

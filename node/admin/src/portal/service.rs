@@ -175,7 +175,11 @@ impl Portal for PortalApi {
         let from = client(&request);
         let verified = self.verify(request.get_ref());
         let now = self.clock().now();
-        let person = match self.callbacks.attempt(from, now, verified).await {
+        let person = match self
+            .callbacks
+            .attempt(self.source(from), now, verified)
+            .await
+        {
             Ok(person) => person,
             Err(error) => return self.answer("", from, Err(error)),
         };
@@ -189,7 +193,10 @@ impl Portal for PortalApi {
             client(&request),
             self.log_out(&request.get_ref().logout_token),
         );
-        let ended = self.logouts.attempt(from, self.clock().now(), ending).await;
+        let ended = self
+            .logouts
+            .attempt(self.source(from), self.clock().now(), ending)
+            .await;
         self.answer("", from, ended.map(|()| Done {}))
     }
 

@@ -87,6 +87,9 @@ pub struct Options {
 pub async fn serve(listener: TcpListener, options: Options) -> Result<(), ConsoleError> {
     let member = Member::new(options.sockets);
     let service = Service {
+        // It would also hold for other services of the host, whose certificates may be self-signed.
+        has_hsts: false,
+        proxies: Vec::new(),
         name: "console",
         routes: pages::routes(member.clone(), options.demo).merge(json::routes(member.clone())),
         limits: LIMITS,

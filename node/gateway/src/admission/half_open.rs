@@ -162,6 +162,11 @@ impl HalfOpenLimits {
         shared.any(|net| net.contains(&address.to_canonical()))
     }
 
+    /// The networks for which [`Self::is_shared`] holds.
+    pub(super) fn shared_addresses(&self) -> &[IpNet] {
+        &self.limits.shared_addresses
+    }
+
     /// Returns the sources that are charged for an SA from this address.
     fn counted(&self, address: IpAddr) -> impl Iterator<Item = Source> {
         let own = (!self.is_shared(address)).then(|| sources(address));

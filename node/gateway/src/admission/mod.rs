@@ -52,6 +52,11 @@ pub struct AdmissionControl {
 }
 
 impl AdmissionControl {
+    /// The networks whose addresses many people share, so that no limit for one source applies.
+    pub fn shared_addresses(&self) -> &[IpNet] {
+        self.half_open.shared_addresses()
+    }
+
     /// Creates the initial state.
     pub fn new(limits: HalfOpenConfig, cookies: CookieSecrets) -> Self {
         Self {

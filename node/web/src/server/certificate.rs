@@ -1,7 +1,7 @@
 //! Chooses the certificate for a TLS handshake: the one from ACME if the client asks for one of its
 //! names, else the one in the server's files.
 
-use super::{CertificateCall, CertificateSource, ServerError, self_signed};
+use super::{CertificateCall, CertificateSource, ServerError, self_signed, sources::Sources};
 use crate::member::Member;
 use aws_lc_rs::digest::{SHA256, digest};
 use evergate_catalog::log;
@@ -199,15 +199,17 @@ impl Certificates {
         Arc::clone(&loaded.certified)
     }
 
-    /// Follows the member's ACME certificate. The last one stays in use while the member is away.
+    /// Follows the member's ACME certificate, and its shared addresses. The last ones stay in use
+    /// while the member is away.
     pub(super) async fn follow(
         self: Arc<Self>,
         member: Member,
         ask: fn(Member) -> CertificateCall,
+        sources: Arc<Sources>,
     ) {
         let mut pause = FIRST_PAUSE;
         loop {
-            let ended = self.watch(ask(member.clone()), &mut pause).await;
+            let ended = self.watch(ask(member.clone()), &sources, &mut pause).await;
             // The first failure may be a restart of the member.
             if let (Err(status), true) = (ended, pause == FIRST_PAUSE * 2) {
                 log!(
@@ -221,10 +223,22 @@ impl Certificates {
         }
     }
 
-    async fn watch(&self, call: CertificateCall, pause: &mut Duration) -> Result<(), Status> {
+    async fn watch(
+        &self,
+        call: CertificateCall,
+        sources: &Sources,
+        pause: &mut Duration,
+    ) -> Result<(), Status> {
         let mut changes = call.await?.into_inner();
         while let Some(issued) = changes.message().await? {
             *pause = FIRST_PAUSE;
+            sources.set_shared(
+                issued
+                    .shared_addresses
+                    .iter()
+                    .filter_map(|net| net.parse().ok())
+                    .collect(),
+            );
             self.set_acme(issued);
         }
         Ok(())
@@ -277,6 +291,7 @@ mod tests {
         fs::write(directory.join("certificate.pem"), signed.pem()).unwrap();
         fs::write(directory.join("key.pem"), key.serialize_pem()).unwrap();
         ConsoleCertificate {
+            shared_addresses: Vec::new(),
             chain: vec![signed.der().to_vec()],
             key: key.serialize_der(),
         }

@@ -1,6 +1,9 @@
 //! One connection: the TLS handshake, HTTP/1.1 or HTTP/2, and the time that each may take.
 
-use super::{Service, request, sources::ConnectionSlot};
+use super::{
+    Service, proxy, request,
+    sources::{ConnectionSlot, Sources},
+};
 use axum::Router;
 use futures::FutureExt;
 use hyper::{Request, body::Incoming, service::service_fn};
@@ -9,7 +12,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use socket2::{SockRef, TcpKeepalive};
-use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -49,6 +52,33 @@ pub(super) struct Server {
 }
 
 impl Server {
+    /// Whether a connection comes from a load balancer.
+    pub(super) fn is_proxy(&self, from: SocketAddr) -> bool {
+        let mut proxies = self.service.proxies.iter();
+        proxies.any(|net| net.contains(&from.ip().to_canonical()))
+    }
+
+    /// Serves a load balancer's connection, within the limits of the client that it names.
+    pub(super) async fn serve_proxied(
+        self: Arc<Self>,
+        mut stream: TcpStream,
+        proxy: SocketAddr,
+        sources: Arc<Sources>,
+    ) {
+        match timeout(HANDSHAKE_TIME, proxy::client(&mut stream)).await {
+            Ok(Ok(client)) => {
+                if let Some(slot) = sources.connect(client.unwrap_or(proxy)) {
+                    self.serve(stream, slot).await;
+                }
+            }
+            Ok(Err(error)) if error.kind() == io::ErrorKind::Other => {
+                sources.report(proxy, &error.to_string());
+            }
+            // A health check may connect and send nothing.
+            _ => {}
+        }
+    }
+
     /// Serves a connection until it ends.
     pub(super) async fn serve(self: Arc<Self>, stream: TcpStream, slot: Arc<ConnectionSlot>) {
         let client = slot.client;

@@ -3,6 +3,7 @@
 mod certificate;
 mod connection;
 mod listener;
+mod proxy;
 mod request;
 mod self_signed;
 mod sources;
@@ -56,6 +57,11 @@ pub struct Service {
     pub limits: Limits,
     /// The value of `Content-Security-Policy` in every response.
     pub content_security_policy: &'static str,
+    /// Whether browsers are told to use only HTTPS with a valid certificate for this host, on all
+    /// its ports (RFC 6797). They ignore that while the certificate is not valid (§8.1).
+    pub has_hsts: bool,
+    /// Load balancers, whose connections must begin with a header of the PROXY protocol.
+    pub proxies: Vec<ipnet::IpNet>,
     /// Whether a request presents a credential. The status 401 then counts as a wrong one.
     pub is_attempt: fn(&Parts) -> bool,
     /// The response to a request that exceeds a limit, with this explanation.
@@ -98,11 +104,20 @@ pub async fn serve(
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
     let name = service.name;
+    let mut limits = service.limits;
+    let (files, _) = getrlimit(Resource::RLIMIT_NOFILE).map_err(io::Error::from)?;
+    let room = usize::try_from(files.saturating_sub(SPARE_FILES)).unwrap_or(usize::MAX);
+    limits.connections = limits.connections.min(room);
+    let sources = Arc::new(sources::Sources::new(limits));
     let mut tasks = JoinSet::new();
     let tls = match tls {
         Some(source) => {
             let certificates = Arc::new(Certificates::open(source, address.ip())?);
-            tasks.spawn(Arc::clone(&certificates).follow(member, service.watch_certificate));
+            tasks.spawn(Arc::clone(&certificates).follow(
+                member,
+                service.watch_certificate,
+                Arc::clone(&sources),
+            ));
             Some(certificates.acceptor())
         }
         None if address.ip().is_loopback() => None,
@@ -110,15 +125,16 @@ pub async fn serve(
     };
     let scheme = if tls.is_some() { "https" } else { "http" };
     log!(WebListening, "the {name} is at {scheme}://{address}/");
-    let mut limits = service.limits;
-    let (files, _) = getrlimit(Resource::RLIMIT_NOFILE).map_err(io::Error::from)?;
-    let room = usize::try_from(files.saturating_sub(SPARE_FILES)).unwrap_or(usize::MAX);
-    limits.connections = limits.connections.min(room);
-    let sources = Arc::new(sources::Sources::new(limits));
     let server = Arc::new(Server { tls, service });
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
+                Ok((stream, proxy)) if server.is_proxy(proxy) => {
+                    if tasks.len() < limits.connections {
+                        let sources = Arc::clone(&sources);
+                        tasks.spawn(Arc::clone(&server).serve_proxied(stream, proxy, sources));
+                    }
+                }
                 Ok((stream, client)) => {
                     if let Some(slot) = sources.connect(client) {
                         tasks.spawn(Arc::clone(&server).serve(stream, slot));

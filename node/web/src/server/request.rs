@@ -13,19 +13,27 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use bytes::Bytes;
-use http_body_util::BodyExt;
-use hyper::body::{Frame, Incoming, SizeHint};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use std::{
     io,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
 };
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, timeout_at};
 use tower::ServiceExt;
 
-/// The headers of every response. There is no HSTS, under which browsers would not let anybody
-/// accept a self-signed certificate.
+evergate_catalog::limits! {
+    /// Bytes of a request's body that a web server discards, if it has answered without them. Forms
+    /// and calls are shorter.
+    const MAX_UNREAD: usize = 64 << 10;
+}
+
+/// The value of `Strict-Transport-Security`: half a year.
+const HSTS: &str = "max-age=15552000";
+
+/// The headers of every response.
 const SECURITY_HEADERS: [(&str, &str); 4] = [
     ("x-content-type-options", "nosniff"),
     // Under `no-referrer`, browsers would send `Origin: null` with our own forms.
@@ -43,7 +51,11 @@ pub(super) async fn answer(
     busy: Busy,
 ) -> Response {
     let service = &server.service;
-    let (head, body) = request.into_parts();
+    let body = |body| TimedBody {
+        body: Some(body),
+        deadline: Box::pin(sleep(service.limits.body_time)),
+    };
+    let (head, body) = request.map(body).into_parts();
     let is_attempt = (service.is_attempt)(&head);
     let counted = match slot.request(is_attempt) {
         Ok(counted) => counted,
@@ -56,8 +68,6 @@ pub(super) async fn answer(
     if let Some(host) = host.and_then(|host| HeaderValue::from_str(host).ok()) {
         request.headers_mut().insert(header::HOST, host);
     }
-    let deadline = Box::pin(sleep(service.limits.body_time));
-    let request = request.map(|body| TimedBody { body, deadline });
     let response = routes.oneshot(request).await.into_response();
     if is_attempt && response.status() == StatusCode::UNAUTHORIZED {
         slot.count_failure();
@@ -76,6 +86,12 @@ fn secured(service: &Service, mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in SECURITY_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
+    }
+    if service.has_hsts {
+        headers.insert(
+            header::STRICT_TRANSPORT_SECURITY,
+            HeaderValue::from_static(HSTS),
+        );
     }
     let policy = HeaderValue::from_static(service.content_security_policy);
     headers.insert(header::CONTENT_SECURITY_POLICY, policy);
@@ -113,8 +129,22 @@ pub(super) async fn to_https(request: Request<Body>) -> Response {
 
 /// The body of a request, which fails if it is not complete in time.
 struct TimedBody {
-    body: Incoming,
+    /// `None` once it has ended.
+    body: Option<Incoming>,
     deadline: Pin<Box<Sleep>>,
+}
+
+impl Drop for TimedBody {
+    /// Receives the rest of a short body. HTTP/2 would otherwise reset the stream, as RFC 9113 §8.1
+    /// allows, and curl 7.88 reports that in place of the response.
+    fn drop(&mut self) {
+        let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) else {
+            return;
+        };
+        let mut rest = Limited::new(body, MAX_UNREAD);
+        let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
+        tokio::spawn(timeout_at(self.deadline.deadline(), discard));
+    }
 }
 
 impl hyper::body::Body for TimedBody {
@@ -128,15 +158,19 @@ impl hyper::body::Body for TimedBody {
         if self.deadline.as_mut().poll(context).is_ready() {
             return Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())));
         }
-        let frame = Pin::new(&mut self.body).poll_frame(context);
-        frame.map_err(io::Error::other)
+        let Some(body) = &mut self.body else {
+            return Poll::Ready(None);
+        };
+        let frame = ready!(Pin::new(body).poll_frame(context));
+        self.body.take_if(|_| frame.is_none());
+        Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        (self.body.as_ref()).map_or(SizeHint::with_exact(0), Incoming::size_hint)
     }
 }

@@ -2,6 +2,7 @@
 
 use evergate_catalog::log;
 use evergate_sync::Mutex;
+use ipnet::IpNet;
 use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
@@ -89,19 +90,30 @@ struct Source {
 struct Table {
     connections: usize,
     sources: HashMap<IpAddr, Source>,
+    /// Addresses that many people share, one of whom must not use up the limits of all.
+    shared: Vec<IpNet>,
 }
 
 impl Table {
+    fn is_shared(&self, key: IpAddr) -> bool {
+        self.shared.iter().any(|net| net.contains(&key))
+    }
+
     fn connect(&mut self, limits: &Limits, key: IpAddr, now: Instant) -> bool {
+        let is_shared = self.is_shared(key);
         if self.sources.len() >= limits.sources {
             self.sources.retain(|_, source| source.connections > 0);
         }
         let allowed = match self.connections {
             all if all >= limits.connections => 0,
+            _ if is_shared => limits.connections / 2,
             all if all >= limits.connections / 2 => limits.crowded_connections,
             _ => limits.source_connections,
         };
         let source = self.sources.entry(key).or_default();
+        if is_shared {
+            source.rate = Bucket::default();
+        }
         if source.connections >= allowed || source.rate.check(limits.requests(), now).is_err() {
             return false;
         }
@@ -128,10 +140,16 @@ impl Sources {
         }
     }
 
+    /// Sets the addresses whose only limit is half of all connections.
+    pub(super) fn set_shared(&self, shared: Vec<IpNet>) {
+        self.table.lock().shared = shared;
+    }
+
     /// Counts a new connection, unless it exceeds a limit.
     pub(super) fn connect(self: &Arc<Self>, client: SocketAddr) -> Option<Arc<ConnectionSlot>> {
         let client = SocketAddr::new(client.ip().to_canonical(), client.port());
         let key = match client.ip() {
+            shared if self.table.lock().is_shared(shared) => shared,
             IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) & (u128::MAX << 64)).into()),
             v4 @ IpAddr::V4(_) => v4,
         };
@@ -185,7 +203,12 @@ impl ConnectionSlot {
                 retry_after,
             }
         };
+        let is_shared = self.sources.table.lock().is_shared(self.key);
         let admitted = self.with_source(|source| {
+            if is_shared {
+                source.requests += 1;
+                return Ok(());
+            }
             source
                 .rate
                 .check(limits.requests(), now)
@@ -277,6 +300,19 @@ mod tests {
         assert!(connect(20, 1).is_some());
         drop(held);
         assert_eq!(flood(19).len(), LIMITS.source_connections);
+    }
+
+    #[test]
+    fn one_client_does_not_use_up_the_limits_of_a_shared_address() {
+        let client = SocketAddr::from(([192, 0, 2, 1], 1));
+        for (network, is_shared) in [("192.0.2.0/24", true), ("192.0.2.2/32", false)] {
+            let sources = Arc::new(Sources::new(LIMITS));
+            sources.set_shared(vec![network.parse().unwrap()]);
+            let held = Vec::from_iter((0..1000).filter_map(|_| sources.connect(client)));
+            assert_eq!(held.len() == LIMITS.connections / 2, is_shared);
+            (0..1000).for_each(|_| held[0].count_failure());
+            assert_eq!(held[1].request(true).is_ok(), is_shared);
+        }
     }
 
     #[test]
