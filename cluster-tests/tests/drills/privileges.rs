@@ -101,6 +101,26 @@ fn every_thread_of_a_member_that_root_starts_keeps_only_what_it_needs() -> Resul
     Ok(())
 }
 
+#[drill(quick)]
+fn a_member_that_starts_without_a_hook_has_no_thread_that_can_run_a_program() -> Result<()> {
+    let mut lab = Lab::new(1500)?;
+    let mut member = Member::start(&lab, "gw", &[Setup::new(V4).gateway], &[])?;
+    let has_launcher = |member: &mut Member| {
+        let filters = of_threads(member.process()?.pid(), "Seccomp_filters:")?;
+        anyhow::Ok(filters.iter().min() != filters.iter().max())
+    };
+    until(secs(30), "all threads have the last filter", || {
+        Ok(!has_launcher(&mut member)?)
+    })?;
+    member.stop()?;
+    member.reconfigure("[member]\n", "[member]\nhooks = 'confined'\n")?;
+    member.start_again(&[])?;
+    ensure!(has_launcher(&mut member)?);
+    member.stop()?;
+    lab.passed();
+    Ok(())
+}
+
 #[drill]
 fn a_hook_reaches_no_secret_unless_it_is_trusted_and_can_be_switched_off() -> Result<()> {
     let own = tempfile::tempdir()?;

@@ -21,7 +21,7 @@ type Order = Box<dyn FnOnce() + Send>;
 /// Starts programs on a thread that keeps the limits which its creator had when the launcher was
 /// created.
 #[derive(Clone, Debug)]
-pub struct Launcher(mpsc::Sender<Order>);
+pub struct Launcher(mpsc::Sender<Option<Order>>);
 
 impl Launcher {
     /// Starts the thread, which first runs `prepare`. The thread ends when the last clone is
@@ -30,13 +30,22 @@ impl Launcher {
     /// # Errors
     /// If no thread can be started.
     pub fn start(prepare: impl FnOnce() + Send + 'static) -> io::Result<Self> {
-        let (sender, orders) = mpsc::channel::<Order>();
+        let (sender, orders) = mpsc::channel::<Option<Order>>();
         let builder = thread::Builder::new().name("launcher".to_owned());
         builder.spawn(move || {
             prepare();
-            orders.into_iter().for_each(|order| order());
+            orders
+                .into_iter()
+                .map_while(|order| order)
+                .for_each(|order| order());
         })?;
         Ok(Self(sender))
+    }
+
+    /// Ends the thread, for all clones. No program can be started any more.
+    pub fn close(&self) {
+        // The thread may have ended already.
+        let _ = self.0.send(None);
     }
 
     /// Starts a program.
@@ -61,7 +70,7 @@ impl Launcher {
         // Rules cannot be lifted, so each program has a thread to itself for a moment.
         let order = move || drop(thread::Builder::new().spawn(spawn));
         // Whatever fails on the way drops `answer`.
-        let _ = self.0.send(Box::new(order));
+        let _ = self.0.send(Some(Box::new(order)));
         let lost = |_| io::Error::other("there is no thread to start the program");
         answered.await.map_err(lost)?
     }

@@ -33,7 +33,8 @@ impl MemberHooks {
         events: Subscription,
     ) -> Self {
         let none = || HookLauncher::Refused("this machine runs no programs".to_owned());
-        let launcher = machine.privileges().map_or_else(none, |p| p.hooks.clone());
+        let policy = gateways.parts.log.read(|state| Arc::clone(state.policy()));
+        let launcher = (machine.privileges()).map_or_else(none, |p| p.settle_hooks(&policy));
         let settings = Settings {
             launcher: launcher.clone(),
             member: Some(member.name.clone()),

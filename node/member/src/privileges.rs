@@ -14,13 +14,14 @@ use evergate_confinement::{
     files,
 };
 use evergate_dataplane::FastPathPrograms;
+use evergate_ike::policy::Policy;
 use nix::unistd::geteuid;
 use std::{
     fs::{self, DirBuilder, File},
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{self, Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 /// The capabilities of every member. A new policy may need any of them at any time.
@@ -47,7 +48,9 @@ pub struct Needs {
 #[derive(Debug)]
 pub struct Privileges {
     /// The way in which `updown` programs are started.
-    pub(crate) hooks: HookLauncher,
+    hooks: HookLauncher,
+    /// With `hooks = "auto"`: whether the policy had a hook at the start, once that is known.
+    had_hooks: Option<OnceLock<bool>>,
     /// Starts the programs of this host's resolver, if it has any.
     pub(crate) resolver: Option<Launcher>,
     /// Other programs that had the IKE ports. A confined process cannot see them.
@@ -114,6 +117,7 @@ impl Privileges {
         let lack = landlock.as_ref().and(seccomp.as_ref()).err();
         Ok(Self {
             hooks: hooks(member.hooks, launcher.clone(), rules, lack),
+            had_hooks: (member.hooks == HookMode::Auto).then(OnceLock::new),
             resolver: launcher.filter(|_| has_tools),
             port_holders,
             fast_path,
@@ -142,6 +146,7 @@ impl Privileges {
         let wanted = without_overrides(|| for_files(&read, &changed))?;
         Ok(Self {
             hooks: HookLauncher::Refused("this member is an arbiter".to_owned()),
+            had_hooks: None,
             resolver: None,
             port_holders: Vec::new(),
             fast_path: Arc::new(FastPathPrograms::load(0)),
@@ -156,6 +161,7 @@ impl Privileges {
         let names: Vec<String> = self.capabilities.iter().map(ToString::to_string).collect();
         let hooks = match self.hooks {
             HookLauncher::Refused(_) => "off",
+            HookLauncher::Confined(..) if self.had_hooks.is_some() => "auto",
             HookLauncher::Confined(..) => "confined",
             HookLauncher::Trusted(_) => "trusted",
         };
@@ -189,8 +195,25 @@ impl Privileges {
     pub fn hook_refusal(&self) -> Option<&str> {
         match &self.hooks {
             HookLauncher::Refused(why) => Some(why),
-            _ => None,
+            _ => (self.had_hooks.as_ref()?.get() == Some(&false)).then_some(
+                "the policy had no hook when this member started: restart the member, or set hooks = \"confined\" in [member]",
+            ),
         }
+    }
+
+    /// Returns the way in which hooks are started, given the policy at the start. If neither a hook
+    /// nor the resolver needs a program, no thread of the process can run one from now on.
+    pub(crate) fn settle_hooks(&self, policy: &Policy) -> HookLauncher {
+        if let Some(had_hooks) = &self.had_hooks {
+            had_hooks.get_or_init(|| policy.has_hooks());
+        }
+        let Some(why) = self.hook_refusal() else {
+            return self.hooks.clone();
+        };
+        if let (HookLauncher::Confined(launcher, _), None) = (&self.hooks, &self.resolver) {
+            launcher.close();
+        }
+        HookLauncher::Refused(why.to_owned())
     }
 }
 
@@ -286,7 +309,7 @@ fn launcher(mode: HookMode, rules: &HookRules, has_tools: bool) -> io::Result<Op
     match mode {
         HookMode::Off if !has_tools => Ok(None),
         // Without Landlock, the launcher is not used for hooks.
-        HookMode::Confined if !has_tools => {
+        HookMode::Auto | HookMode::Confined if !has_tools => {
             Launcher::start(move || drop(files::write_only(&reach, &[]))).map(Some)
         }
         _ => Launcher::start(|| ()).map(Some),
@@ -306,10 +329,10 @@ fn hooks(
             HookLauncher::Refused("[member] has hooks = \"off\"".to_owned())
         }
         (HookMode::Trusted, Some(launcher), _) => HookLauncher::Trusted(launcher),
-        (HookMode::Confined, Some(launcher), None) => {
+        (HookMode::Auto | HookMode::Confined, Some(launcher), None) => {
             HookLauncher::Confined(launcher, Arc::new(rules))
         }
-        (HookMode::Confined, _, Some(lack)) => HookLauncher::Refused(format!(
+        (HookMode::Auto | HookMode::Confined, _, Some(lack)) => HookLauncher::Refused(format!(
             "programs cannot be kept from the member's keys ({lack}); hooks = \"trusted\" in [member] runs them all the same"
         )),
     }

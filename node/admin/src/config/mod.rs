@@ -171,6 +171,10 @@ impl PolicyCall<'_> {
             let members = reach::known_members(&self.node.coordinator.cluster);
             let said = here.reached_otherwise(whole, &members).into_iter();
             warnings.extend(said.map(|text| format!("warning: {text}")));
+            let gets_hooks = whole.has_hooks() && !current(self.node).has_hooks();
+            if let Some(why) = here.privileges.hook_refusal().filter(|_| gets_hooks) {
+                warnings.push(format!("warning: {} runs no hook: {why}", self.node.name));
+            }
         }
         Ok(warnings)
     }

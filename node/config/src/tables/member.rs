@@ -71,8 +71,9 @@ table! {
         #[default(ResolverKind::Auto)]
         resolver: ResolverKind,
         /// Whether this member runs the policy's `updown` programs and route hooks, and [what they
-        /// may do](../how-to/running.md#what-a-script-may-do).
-        #[default(HookMode::Confined)]
+        /// may do](../how-to/running.md#what-a-script-may-do). `"auto"` is `"confined"` if the
+        /// policy names any when the member starts, and `"off"` otherwise.
+        #[default(HookMode::Auto)]
         hooks: HookMode,
         /// Directories that confined hooks may write to, beside the temporary ones and `/var/log`.
         hook_dirs: Vec<PathBuf>,
@@ -119,6 +120,9 @@ keywords!(ResolverKind, "a resolver":
 /// The way in which a member runs `updown` programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HookMode {
+    /// As [`Self::Confined`] if the policy has a hook when the member starts, or else as
+    /// [`Self::Off`].
+    Auto,
     /// The member runs no programs.
     Off,
     /// The programs cannot reach the member's secrets. If the kernel cannot enforce that, the
@@ -129,7 +133,7 @@ pub enum HookMode {
 }
 
 keywords!(HookMode, "a mode for updown programs":
-    "off" => Off, "confined" => Confined, "trusted" => Trusted);
+    "auto" => Auto, "off" => Off, "confined" => Confined, "trusted" => Trusted);
 
 /// The checks of a member's links. Each level includes the levels before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
