@@ -37,7 +37,8 @@ macro_rules! replays {
 }
 
 replays! {
-    certificates configuration eap esp import ipseckey message ocsp payloads radius replicated sa
+    certificates configuration dhcp eap enrolment esp import ipseckey message ocsp oidc payloads
+    radius replicated sa
 }
 
 /// Fails unless an input of the target `sa` shows a planted bug, by this finding.

@@ -31,6 +31,9 @@ pub fn write(root: &Path) -> io::Result<()> {
     put(root, "radius", access::radius())?;
     put(root, "eap", access::eap())?;
     put(root, "ipseckey", access::ipseckey())?;
+    put(root, "dhcp", crate::dhcp::seeds())?;
+    put(root, "enrolment", crate::enrolment::seeds())?;
+    put(root, "oidc", crate::oidc::seeds())?;
     put(root, "import", sources::all(root)?)?;
     put(root, "replicated", replicated(records))
 }

@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-const TARGETS: [&str; 12] = [
+const TARGETS: [&str; 15] = [
     "message",
     "payloads",
     "certificates",
@@ -21,6 +21,9 @@ const TARGETS: [&str; 12] = [
     "eap",
     "import",
     "ipseckey",
+    "dhcp",
+    "enrolment",
+    "oidc",
 ];
 
 /// The program that writes the first inputs of all targets.

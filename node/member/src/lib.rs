@@ -35,7 +35,7 @@ mod own_addresses;
 mod own_certificate;
 pub mod policy;
 pub mod policy_file;
-mod pools;
+pub mod pools;
 pub mod ports;
 pub mod privileges;
 mod process;

@@ -2,11 +2,13 @@
 //! ARP and neighbour discovery on its links, requests to DHCP servers, and answers to DHCPINFORM in
 //! their tunnels.
 
+mod answer;
 mod dhcp;
 mod inform;
 mod neighbours;
 mod relay;
 
+pub use answer::DhcpAnswer;
 pub(crate) use relay::DhcpRelay;
 
 use crate::{gateways::Gateways, running::RunningMember};

@@ -1,11 +1,14 @@
 //! Exchanges with DHCP servers on behalf of peers, as a relay agent (RFC 2131 §3.1, §4.1). Servers
 //! answer to port 67 of the relay address, which is open only while an exchange is under way.
 
-use super::dhcp::{FIXED, SHORTEST, option};
+use super::{
+    answer::{DhcpAnswer, READ},
+    dhcp::SHORTEST,
+};
 use aws_lc_rs::{digest, rand};
 use dhcproto::{
-    Decodable, Encodable,
-    v4::{DhcpOption, Message, MessageType, Opcode, OptionCode},
+    Encodable,
+    v4::{DhcpOption, Message, MessageType, OptionCode},
 };
 use evergate_gateway::dhcp::query::{DhcpError, DhcpGrant, DhcpQuery};
 use evergate_model::rights::DHCP_SERVER_PORT;
@@ -35,14 +38,6 @@ const OFFERS: usize = 4;
 /// The number of answers that an exchange may lag behind. If the exchange misses its own answer, it
 /// retransmits.
 const BACKLOG: usize = 256;
-
-evergate_catalog::limits! {
-    /// DNS servers of a DHCP lease. They are replicated.
-    const MAX_DNS: usize = 8;
-}
-
-/// The options of an answer that are read: the wanted ones, the type, the server and its message.
-const READ: [u8; 6] = [6, 51, 58, 53, 54, 56];
 
 /// The open ports of this process, by relay address.
 #[derive(Default)]
@@ -79,7 +74,7 @@ impl DhcpRelay {
             }
         };
         (request.opts_mut()).insert(DhcpOption::MessageType(MessageType::Request));
-        let verdict = |answer: &Message| verdict(answer, address, server);
+        let verdict = |answer: &DhcpAnswer| answer.verdict(address, server);
         port.exchange(&request, servers, verdict).await?
     }
 
@@ -125,12 +120,10 @@ impl Port {
         discover: &mut Message,
         query: &DhcpQuery,
     ) -> Result<(Ipv4Addr, Ipv4Addr), DhcpError> {
-        let is_offer = |answer: &Message| kind(answer) == Some(MessageType::Offer);
-        let offer = |a: &Message| Some((a.yiaddr(), server_of(a)?)).filter(|_| is_offer(a));
         let mut result = Err(DhcpError::Silent);
         for _ in 0..OFFERS {
             let (address, server) = self
-                .exchange(discover, &query.servers.addresses, offer)
+                .exchange(discover, &query.servers.addresses, DhcpAnswer::offer)
                 .await?;
             let following = (address.to_bits()..=u32::MAX).map(Ipv4Addr::from_bits);
             match following
@@ -156,7 +149,7 @@ impl Port {
         &self,
         request: &Message,
         servers: &[Ipv4Addr],
-        take: impl Fn(&Message) -> Option<T>,
+        take: impl Fn(&DhcpAnswer) -> Option<T>,
     ) -> Result<T, DhcpError> {
         let failed = |error| DhcpError::Socket(request.giaddr(), error);
         let mut bytes = request.to_vec().map_err(|e| failed(io::Error::other(e)))?;
@@ -180,7 +173,7 @@ impl Port {
             let answered = async {
                 loop {
                     let answer = answers.recv().await.ok();
-                    let answer = answer.and_then(|bytes| read(&bytes, request.xid()));
+                    let answer = answer.and_then(|bytes| DhcpAnswer::read(&bytes, request.xid()));
                     if let Some(taken) = answer.as_ref().and_then(&take) {
                         return taken;
                     }
@@ -225,116 +218,4 @@ fn request(client: &str, relay: Ipv4Addr) -> Message {
     options.insert(DhcpOption::ClientIdentifier([&[0], name].concat()));
     options.insert(DhcpOption::ParameterRequestList(wanted));
     message
-}
-
-/// Decodes an answer in this transaction. The library drops all options behind one that it cannot
-/// decode, so it is given only the options that are needed.
-fn read(bytes: &[u8], xid: u32) -> Option<Message> {
-    let (fixed, options) = bytes.split_at_checked(FIXED + 4)?;
-    if fixed[4..8] != xid.to_be_bytes() {
-        return None;
-    }
-    let mut plain = fixed.to_vec();
-    for (code, value) in READ
-        .iter()
-        .filter_map(|code| Some((*code, option(options, *code)?)))
-    {
-        plain.extend([code, value.len().try_into().ok()?]);
-        plain.extend(value);
-    }
-    plain.push(u8::MAX);
-    (Message::from_bytes(&plain).ok()).filter(|answer| answer.opcode() == Opcode::BootReply)
-}
-
-fn kind(answer: &Message) -> Option<MessageType> {
-    answer.opts().msg_type()
-}
-
-fn server_of(answer: &Message) -> Option<Ipv4Addr> {
-    match answer.opts().get(OptionCode::ServerIdentifier)? {
-        DhcpOption::ServerIdentifier(server) => Some(*server),
-        _ => None,
-    }
-}
-
-/// The meaning of an answer to a DHCPREQUEST. Any server may extend a lease, as the failover
-/// partner of a failed server does, but only the server that has leased the address may refuse.
-fn verdict(
-    answer: &Message,
-    address: Ipv4Addr,
-    asked: Ipv4Addr,
-) -> Option<Result<DhcpGrant, DhcpError>> {
-    let (server, mut dns, mut text) = (server_of(answer)?, Vec::new(), "");
-    let (mut lifetime, mut renewal) = (None, None);
-    for (_, option) in answer.opts().iter() {
-        match option {
-            DhcpOption::DomainNameServer(all) => dns.extend(all.iter().take(MAX_DNS)),
-            DhcpOption::AddressLeaseTime(s) => lifetime = Some(Duration::from_secs((*s).into())),
-            DhcpOption::Renewal(s) => renewal = Some(Duration::from_secs((*s).into())),
-            DhcpOption::Message(message) => text = message,
-            _ => {}
-        }
-    }
-    match kind(answer)? {
-        MessageType::Nak if server == asked => Some(Err(DhcpError::Refused(text.to_owned()))),
-        MessageType::Ack if answer.yiaddr() == address => {
-            let lifetime = lifetime?;
-            Some(Ok(DhcpGrant {
-                address,
-                server,
-                dns,
-                renewal: renewal.unwrap_or(lifetime).min(lifetime / 2),
-                lifetime,
-            }))
-        }
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LEASED: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 77);
-    const SERVER: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 2);
-
-    /// An answer of this type from the server, with a domain name that is not UTF-8 in front.
-    fn answer(kind: u8) -> Vec<u8> {
-        let mut bytes = vec![0; FIXED];
-        (bytes[0], bytes[7]) = (2, 9);
-        bytes[16..20].copy_from_slice(&LEASED.octets());
-        bytes.extend([
-            99, 130, 83, 99, 15, 1, 0xfc, 53, 1, kind, 54, 4, 10, 1, 0, 2,
-        ]);
-        bytes.extend([51, 4, 0, 0, 0, 120, 6, 4, 10, 1, 0, 53, 255]);
-        bytes
-    }
-
-    #[test]
-    fn only_answers_about_this_lease_count() {
-        let ack = read(&answer(5), 9).unwrap();
-        let grant = verdict(&ack, LEASED, LEASED).unwrap().unwrap();
-        assert_eq!(
-            (grant.server, grant.renewal.as_secs(), grant.dns.len()),
-            (SERVER, 60, 1)
-        );
-        assert!(verdict(&ack, SERVER, SERVER).is_none(), "another address");
-        assert!(read(&answer(5), 8).is_none(), "another transaction");
-        let nak = read(&answer(6), 9).unwrap();
-        assert!(verdict(&nak, LEASED, SERVER).unwrap().is_err());
-        assert!(verdict(&nak, LEASED, LEASED).is_none(), "another server");
-    }
-
-    #[test]
-    fn a_damaged_answer_is_read_without_a_panic() {
-        let whole = answer(5);
-        for at in 0..whole.len() {
-            read(&whole[..at], 9);
-            for value in [0, 1, 3, 255] {
-                let mut damaged = whole.clone();
-                damaged[at] = value;
-                read(&damaged, 9).map(|answer| verdict(&answer, LEASED, SERVER));
-            }
-        }
-    }
 }
