@@ -1,10 +1,11 @@
-//! Measures what access rules cost a member for each packet.
+//! Measures what access rules cost a member for each packet, under saturation, and for each login.
 //!
-//! The time is that of the member's process. It includes nftables, because the kernel forwards a
-//! packet, and here also its echo, within the call that writes the packet to the TUN device.
+//! The time is that of the member's process. It includes the kernel's share, because the kernel
+//! forwards a packet, and here also its echo, within the call that writes the packet to the TUN
+//! device.
 
-use super::results::{Results, Target};
-use crate::binaries;
+use super::results::{Results, Target, Turn};
+use crate::{binaries, project::absolute};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::crowd::Bench;
 use evergate_cluster_tests::lab::{Lab, PROTECTED};
@@ -14,13 +15,20 @@ use evergate_cluster_tests::{Result, process, secs};
 use evergate_testkit::usage::Usage;
 use std::fmt::Write;
 use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const PASSWORD: &str = "the-password-of-all";
 
 /// The number of rules that name each group. A user is in two such groups.
 const RULES_PER_GROUP: u32 = 5;
+
+/// The number of further users, who log in and out in each turn.
+const VISITORS: u32 = 500;
+
+const PER_PACKET: &str = "CPU µs per packet";
+const PER_LOGIN: &str = "CPU ms per login and logout";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -36,9 +44,12 @@ pub(super) struct Args {
     /// Duration of a turn
     #[arg(long, default_value_t = 3)]
     seconds: u64,
-    /// Milliseconds between two echo requests of a user
-    #[arg(long, value_name = "MS", default_value_t = 1000)]
+    /// Milliseconds between two echo requests of a user; the default saturates the member
+    #[arg(long, value_name = "MS", default_value_t = 1)]
     interval: u32,
+    /// Another evergate binary, which is measured in the same rounds
+    #[arg(long, value_name = "FILE", value_parser = absolute)]
+    beside: Option<PathBuf>,
     #[command(flatten)]
     binaries: binaries::Both,
 }
@@ -58,7 +69,7 @@ fn configuration(args: &Args, certificate: &Certificate, has_rules: bool) -> Res
          children.net.local_ts = ['10.0.0.0/9']\n"
     );
     let groups = args.rules / RULES_PER_GROUP;
-    for n in 0..args.users {
+    for n in 0..args.users + VISITORS {
         writeln!(text, "[users.'client-{n}.test']\npassword = '{PASSWORD}'")?;
         if has_rules {
             // Few users have the same pair of groups, and so the same rules.
@@ -86,34 +97,51 @@ fn configuration(args: &Args, certificate: &Certificate, has_rules: bool) -> Res
 /// A member in a network of its own, with all users logged in. Fields are in drop order.
 struct Gateway {
     users: Bench,
+    visitors: Command,
     member: Member,
     lab: Lab,
 }
 
 impl Gateway {
-    fn start(args: &Args, certificate: &Certificate, has_rules: bool) -> Result<Self> {
+    fn start(args: &Args, program: &Path, own: &Certificate, has_rules: bool) -> Result<Self> {
         let mut lab = Lab::new(1500)?;
         let host = lab.add_peer(1)?;
-        let text = configuration(args, certificate, has_rules)?;
-        let mut member = Member::with_config(&lab, "gw", &text)?;
+        let mut member = Member::with_config(&lab, "gw", &configuration(args, own, has_rules)?)?;
         let key = member.dir().join("key").display().to_string();
         process::run(&[&binary()?, "keygen", "--out", &key])?;
+        member.use_program(&program.display().to_string());
         member.start_again(&[])?;
-        let options = format!(
-            "traffic --against 192.0.2.2 --vip --remote-ts 10.0.0.0/9 --sockets 8 --timeout 600 \
-             --password {PASSWORD} --to {} --count {} --interval {} --close 0 --patience 10",
-            PROTECTED[0], args.users, args.interval
-        );
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "--", "ip", "netns", "exec"]);
-        command.args([lab.namespace(&host), bench_binary()?]);
-        command.args(options.split(' '));
-        command.arg("--cacert").arg(&certificate.root);
-        let mut users = Bench::start(command.stderr(File::create(lab.dir().join("bench.log"))?))?;
+        let bench = |options: String| {
+            let options = format!(
+                "{options} --against 192.0.2.2 --vip --remote-ts 10.0.0.0/9 --timeout 600 \
+                 --password {PASSWORD}"
+            );
+            let mut command = Command::new("setpriv");
+            command.args(["--pdeathsig", "KILL", "--", "ip", "netns", "exec"]);
+            command.args([lab.namespace(&host), bench_binary()?]);
+            command.args(options.split(' '));
+            command.arg("--cacert").arg(&own.root);
+            anyhow::Ok(command)
+        };
+        let (count, interval) = (args.users, args.interval);
+        let visitors = bench(format!(
+            "handshake --json --first {count} --count {VISITORS}"
+        ))?;
+        let mut users = bench(format!(
+            "traffic --sockets 8 --to {} --count {count} --interval {interval} --close 0 \
+             --patience 10",
+            PROTECTED[0]
+        ))?;
+        let mut users = Bench::start(users.stderr(File::create(lab.dir().join("bench.log"))?))?;
         let up = users.line(secs(700))?;
-        ensure!(up["sas"] == args.users, "not all users logged in: {up}");
+        ensure!(up["sas"] == count, "not all users logged in: {up}");
         users.say("pause")?;
-        Ok(Self { users, member, lab })
+        Ok(Self {
+            users,
+            visitors,
+            member,
+            lab,
+        })
     }
 
     /// The member's CPU time, and the packets on its inner interface.
@@ -125,15 +153,27 @@ impl Gateway {
         Ok((Usage::of(&[self.member.process()?.pid()])?.cpu, packets))
     }
 
-    /// Has the users send for a time, and returns the CPU time per packet in microseconds.
-    fn turn(&mut self, time: Duration) -> Result<f64> {
+    /// Has the users send for a time.
+    fn packets(&mut self, time: Duration, turn: &mut Turn<'_>) -> Result<()> {
         let resumed = self.users.ask("resume")?;
         ensure!(resumed["missing"] == 0, "not all are answered: {resumed}");
-        let before = self.counters()?;
+        let (before, began) = (self.counters()?, Instant::now());
         std::thread::sleep(time);
-        let after = self.counters()?;
+        let (after, took) = (self.counters()?, began.elapsed());
         self.users.say("pause")?;
-        Ok((after.0 - before.0).as_secs_f64() * 1e6 / (after.1 - before.1) as f64)
+        let (cpu, packets) = (after.0 - before.0, (after.1 - before.1) as f64);
+        turn.add("packets per second", packets / took.as_secs_f64())?;
+        turn.add("busy CPUs", cpu.div_duration_f64(took))?;
+        turn.add(PER_PACKET, cpu.as_secs_f64() * 1e6 / packets)
+    }
+
+    /// Has the visitors log in and out.
+    fn logins(&mut self, turn: &mut Turn<'_>) -> Result<()> {
+        let before = self.counters()?.0;
+        let report: serde_json::Value = serde_json::from_slice(&self.visitors.output()?.stdout)?;
+        ensure!(report["established"] == VISITORS, "logins failed: {report}");
+        let cpu = self.counters()?.0 - before;
+        turn.add(PER_LOGIN, cpu.as_secs_f64() * 1e3 / f64::from(VISITORS))
     }
 
     /// Checks that the rules were in force: without `echo`, no user is answered.
@@ -148,21 +188,32 @@ impl Gateway {
 }
 
 pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
-    args.binaries.release()?;
+    let mut programs = vec![("", args.binaries.release()?.0)];
+    programs.extend(args.beside.clone().map(|other| ("other binary, ", other)));
     let pki = Pki::new("root", Key::P256)?;
     let certificate = pki.issue("gw.test", Key::P256)?;
-    let mut gateways = [
-        Gateway::start(args, &certificate, false).context("without rules")?,
-        Gateway::start(args, &certificate, true).context("with rules")?,
-    ];
-    let cases = ["no rules".to_owned(), format!("{} rules", args.rules)];
+    let (mut cases, mut gateways) = (Vec::new(), Vec::new());
+    for (prefix, program) in &programs {
+        for rules in [0, args.rules] {
+            let case = format!("{prefix}{rules} rules");
+            let gateway = Gateway::start(args, program, &certificate, rules > 0);
+            gateways.push(gateway.context(case.clone())?);
+            cases.push(case);
+        }
+    }
     results.rounds(args.rounds, &cases, |turn| {
-        let cost = gateways[turn.case].turn(secs(args.seconds))?;
-        turn.add("CPU µs per packet", cost)
+        gateways[turn.case].logins(turn)?;
+        gateways[turn.case].packets(secs(args.seconds), turn)
     });
-    let mut lines = results.lines(&cases[1], Some(&cases[0]));
-    for line in &mut lines {
-        line.target = Some(Target::AtMost(1.1));
+    let pairs = cases.as_chunks().0.iter();
+    let lines = pairs.flat_map(|[without, with]| results.lines(with, Some(without)));
+    let mut lines = Vec::from_iter(lines);
+    for line in lines.iter_mut().filter(|line| line.own.case == cases[1]) {
+        line.target = match line.own.figure.as_str() {
+            PER_PACKET => Some(Target::AtMost(1.05)),
+            PER_LOGIN => Some(Target::AtMost(1.1)),
+            _ => None,
+        };
     }
     results.print(&lines)?;
     gateways[1].depends_on_the_rules(args.users)?;
