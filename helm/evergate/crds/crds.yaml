@@ -38,7 +38,7 @@ spec:
               tunnels carry.
             properties:
               accessRules:
-                description: "Peers reach only what the access rules allow them, within their quotas. Only such a connection admits the devices of the portal. It needs `pools`, and tunnels without fixed `remote_ts`, `interface`, NAT or `start_action`. Default: false."
+                description: "Peers reach only what the access rules allow them, within their quotas. Only such a connection admits the devices of the portal. It needs `pools`, and tunnels without fixed `remote_ts` or `start_action`. Default: false."
                 type: boolean
               accounting:
                 description: >-
@@ -382,6 +382,9 @@ spec:
                 items:
                   type: string
                 type: array
+              localUsers:
+                description: "With `access_rules`, the names in the peers' certificates or keys are those of the cluster's own users, and get their groups. Otherwise the connection is a source of its own, unless it takes these users' passwords. Default: false."
+                type: boolean
               maxDevices:
                 description: "IKE SAs that one user or identity may initiate, counted over all virtual gateways and all connections that have a limit and the same credentials. A further one displaces the oldest. 0: any number, as a load test under one name needs. Default: 10 with EAP, or with `pools` unless `unique = \"never\"`; otherwise 0."
                 maximum: 65535.0
