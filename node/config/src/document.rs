@@ -238,7 +238,7 @@ impl Validator<'_> {
             gateways,
             users,
             access: AccessPolicy {
-                rules: self.access_rules(file.access),
+                rules: self.access_rules(file.access).into(),
                 quotas: self.quotas(file.quotas),
                 portal: file.portal.and_then(|table| self.portal(table)),
                 providers: self.providers(file.oidc),

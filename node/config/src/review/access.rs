@@ -47,7 +47,7 @@ pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
             warn(kind, name, text);
         }
     } else {
-        for rule in &access.rules {
+        for rule in access.rules.iter() {
             if let Some(to) = uncarried(rule, &ruled) {
                 let name = &rule.name;
                 let text = format!(

@@ -4,15 +4,18 @@
 use super::{OidcProvider, Policy, Portal, Principal, Source};
 use evergate_model::{UnixMillis, selector::TrafficSelector};
 use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use serde::{Deserialize, Serialize, Serializer};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Deref,
+};
 
 /// The parts of the policy that are about people.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AccessPolicy {
     /// The access rules.
-    pub rules: Vec<AccessRule>,
+    pub rules: AccessRules,
     /// The limits on rate and volume.
     pub quotas: Vec<Quota>,
     /// The portal, if people may sign in.
@@ -64,6 +67,27 @@ pub struct AccessRule {
     pub expires: Option<UnixMillis>,
     /// Whether the rule also holds while the user's sign-in has lapsed or the volume is used up.
     pub before_sign_in: bool,
+}
+
+/// A list of access rules with an index, so that no login searches the list. Only the list is
+/// stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "Vec<AccessRule>")]
+pub struct AccessRules {
+    list: Vec<AccessRule>,
+    /// The positions of the rules whose audience has a part.
+    positions: BTreeMap<AudiencePart, Vec<usize>>,
+}
+
+/// Some or all principals of a source, as an [`Audience`] names them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AudiencePart {
+    /// All principals.
+    Everybody,
+    /// Those with this group.
+    Group(String),
+    /// The one of this name.
+    User(String),
 }
 
 /// Limits on the traffic of some users.
@@ -124,6 +148,54 @@ impl Audience {
     }
 }
 
+impl AudiencePart {
+    /// The parts to which a principal with these groups belongs.
+    pub fn of(principal: &Principal, groups: &[String]) -> impl Iterator<Item = Self> {
+        let groups = groups.iter().cloned().map(Self::Group);
+        groups.chain([Self::Everybody, Self::User(principal.name.clone())])
+    }
+}
+
+impl AccessRules {
+    /// The rules whose audience has this part, for any source.
+    pub fn naming(&self, part: &AudiencePart) -> impl Iterator<Item = &AccessRule> {
+        self.positions(part).iter().filter_map(|at| self.get(*at))
+    }
+
+    fn positions(&self, part: &AudiencePart) -> &[usize] {
+        self.positions.get(part).map_or(&[], Vec::as_slice)
+    }
+}
+
+impl From<Vec<AccessRule>> for AccessRules {
+    fn from(list: Vec<AccessRule>) -> Self {
+        let mut positions = BTreeMap::<_, Vec<_>>::new();
+        for (at, AccessRule { audience, .. }) in list.iter().enumerate() {
+            let users = audience.users.iter().cloned().map(AudiencePart::User);
+            let groups = audience.groups.iter().cloned().map(AudiencePart::Group);
+            let everybody = audience.everybody.then_some(AudiencePart::Everybody);
+            for part in users.chain(groups).chain(everybody) {
+                positions.entry(part).or_default().push(at);
+            }
+        }
+        Self { list, positions }
+    }
+}
+
+impl Deref for AccessRules {
+    type Target = [AccessRule];
+
+    fn deref(&self) -> &[AccessRule] {
+        &self.list
+    }
+}
+
+impl Serialize for AccessRules {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.list.serialize(serializer)
+    }
+}
+
 impl Quota {
     /// The bucket in which this quota counts a user's traffic.
     pub fn bucket(&self, principal: &Principal) -> Bucket {
@@ -140,13 +212,15 @@ impl AccessPolicy {
         *self == Self::default()
     }
 
-    /// The rules that include a principal, whether or not they hold now.
+    /// The rules that include a principal, in order, whether or not they hold now.
     pub fn rules_for<'a>(
         &'a self,
         principal: &'a Principal,
         groups: &'a [String],
     ) -> impl Iterator<Item = &'a AccessRule> {
-        let rules = self.rules.iter();
+        let parts = AudiencePart::of(principal, groups);
+        let positions = BTreeSet::from_iter(parts.flat_map(|part| self.rules.positions(&part)));
+        let rules = positions.into_iter().filter_map(|at| self.rules.get(*at));
         rules.filter(move |rule| rule.audience.includes(principal, groups).is_some())
     }
 

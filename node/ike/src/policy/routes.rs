@@ -1,7 +1,7 @@
 //! The networks that a client is told to send into its tunnel. Routes grant nothing: the data
 //! plane enforces the access rules.
 
-use super::{AccessRule, Connection, Policy, Principal, Source};
+use super::{Connection, Policy, Principal, Source};
 use evergate_model::selector::{SelectorTemplate, TrafficSelector};
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -54,10 +54,7 @@ impl Policy {
             name: principal.name.clone(),
         });
         let principals = Vec::from_iter(at_providers.chain([principal.clone()]));
-        let applies = |rule: &&AccessRule| {
-            (principals.iter()).any(|one| rule.audience.includes(one, groups).is_some())
-        };
-        let rules = self.access.rules.iter().filter(applies);
+        let rules = (principals.iter()).flat_map(|one| self.access.rules_for(one, groups));
         let named = rules.flat_map(|rule| rule.to.iter().chain(&rule.from));
         let mut wanted: Vec<IpNet> = named.flat_map(TrafficSelector::networks).collect();
         for pool in connection.pools.iter().filter_map(|name| self.pool(name)) {
@@ -118,7 +115,7 @@ fn covering(one: &IpNet, other: &IpNet) -> Option<IpNet> {
 mod tests {
     use super::*;
     use crate::{
-        policy::{Audience, Pool},
+        policy::{AccessRule, Audience, Pool},
         samples,
     };
 
@@ -134,7 +131,7 @@ mod tests {
             ..Policy::default()
         };
         let network = |text: &str| TrafficSelector::network(text.parse().unwrap());
-        policy.access.rules.push(AccessRule {
+        let rule = AccessRule {
             name: "r".into(),
             audience: Audience {
                 groups: vec!["staff".into()],
@@ -142,7 +139,8 @@ mod tests {
             },
             to: to.split(' ').map(network).collect(),
             ..AccessRule::default()
-        });
+        };
+        policy.access.rules = vec![rule].into();
         let (carol, groups) = (Principal::new(Source::Local, "carol"), [group.to_owned()]);
         assert_eq!(policy.routes(&connection, &carol, &groups), None);
         connection.access_rules = true;

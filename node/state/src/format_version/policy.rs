@@ -194,6 +194,12 @@ structs! {
     ConsoleGroups { readers operators administrators };
 }
 
+impl Versioned for AccessRules {
+    fn needs(&self) -> Need {
+        self.iter().filter_map(Versioned::needs).max()
+    }
+}
+
 enums! {
     CrashDetection { No Yes Always }
     EnableTcp { No Fallback Yes }

@@ -4,7 +4,7 @@
 use super::{Applicant, Restriction};
 use crate::state::State;
 use evergate_ike::{
-    policy::{AccessRule, Connection, Policy, Source},
+    policy::{AccessRule, AudiencePart, Connection, Policy, Source},
     wire::EncryptedResolver,
 };
 use evergate_model::{
@@ -24,17 +24,9 @@ const DNS: u16 = 53;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Sharers {
     /// They are of this source, have this part in it, and are restricted or not.
-    Audience(Source, Part, bool),
+    Audience(Source, AudiencePart, bool),
     /// They have this connection, and these DNS servers from DHCP.
     Connection(String, Vec<IpAddr>),
-}
-
-/// Some or all principals of a source.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
-    Everybody,
-    Group(String),
-    User(String),
 }
 
 /// The lists of one policy at one time. A list is compiled when it is first needed, so the rights
@@ -48,8 +40,6 @@ pub struct RuleCompiler {
     date: UnixMillis,
     /// The calendar time at which the next rule expires.
     next_expiry: Option<UnixMillis>,
-    /// The users and groups that any rule names. No other has a list.
-    named: BTreeSet<Part>,
     lists: BTreeMap<Sharers, Option<Arc<RuleList>>>,
     /// Each list once, also those of earlier policies: an unchanged list keeps its identity.
     known: BTreeSet<Arc<RuleList>>,
@@ -71,10 +61,6 @@ impl RuleCompiler {
         let rules = &self.policy.access.rules;
         let expiries = rules.iter().filter_map(|rule| rule.expires);
         self.next_expiry = expiries.filter(|at| date < *at).min();
-        let users = rules.iter().flat_map(|rule| &rule.audience.users);
-        let groups = rules.iter().flat_map(|rule| &rule.audience.groups);
-        let named = (users.cloned().map(Part::User)).chain(groups.cloned().map(Part::Group));
-        self.named = named.chain([Part::Everybody]).collect();
         self.lists.clear();
         self.known.retain(|list| Arc::strong_count(list) > 1);
         true
@@ -100,10 +86,11 @@ impl RuleCompiler {
         if let Some(Restriction::Barred | Restriction::ShutOut) = applicant.restriction {
             return rights;
         }
-        let groups = applicant.groups.iter().cloned().map(Part::Group);
-        let parts = groups.chain([Part::Everybody, Part::User(principal.name.clone())]);
+        let parts = AudiencePart::of(principal, &applicant.groups);
         let is_restricted = applicant.restriction.is_some();
-        let audiences = (parts.filter(|part| self.named.contains(part)))
+        let rules = &self.policy.access.rules;
+        // A part that no rule names gets no entry in `lists`, which would grow with the users.
+        let audiences = (parts.filter(|part| rules.naming(part).next().is_some()))
             .map(|part| Sharers::Audience(principal.source.clone(), part, is_restricted));
         let own = Sharers::Connection(applicant.connection.clone(), applicant.leased_dns.clone());
         let all = Vec::from_iter(audiences.chain([own]));
@@ -129,13 +116,12 @@ impl RuleCompiler {
         }
         let list = match &sharers {
             Sharers::Audience(source, part, is_restricted) => {
-                let rules = self.policy.access.rules.iter();
+                let rules = self.policy.access.rules.naming(part);
                 Self::compile(rules.filter(|rule| {
                     let audience = &rule.audience;
                     let applies = match part {
-                        Part::Everybody => audience.has_all_of(source),
-                        Part::Group(g) => audience.trusts(source) && audience.groups.contains(g),
-                        Part::User(u) => audience.trusts(source) && audience.users.contains(u),
+                        AudiencePart::Everybody => audience.has_all_of(source),
+                        AudiencePart::Group(_) | AudiencePart::User(_) => audience.trusts(source),
                     };
                     applies && (rule.before_sign_in || !is_restricted) && !self.has_expired(rule)
                 }))

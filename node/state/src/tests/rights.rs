@@ -33,15 +33,16 @@ fn state() -> State {
         before_sign_in: n == 2,
         ..AccessRule::default()
     };
-    let mut policy = Policy::default();
-    policy.access.rules = vec![
+    let mut rules = vec![
         rule(1, "", "", ""),
         rule(2, "", "admins", ""),
         rule(3, "boss", "", ""),
         rule(4, "boss", "admins", "radius:corp connection:partners"),
         rule(5, "", "", "oidc:company"),
     ];
-    policy.access.rules[0].expires = Some(UnixMillis(1000));
+    rules[0].expires = Some(UnixMillis(1000));
+    let mut policy = Policy::default();
+    policy.access.rules = rules.into();
     policy.connections.push(samples::connection());
     let groups = texts("admins");
     policy.users.insert(

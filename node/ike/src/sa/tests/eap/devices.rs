@@ -102,7 +102,7 @@ fn rules_narrow_a_new_child_sa_and_no_rekey() {
     let local = connection.children[0].local_ts[0].fixed_networks()[0];
     let host = local.hosts().nth(5).unwrap();
     let route = TrafficSelector::addresses(host, host);
-    pair.b.policy.access.rules.push(AccessRule {
+    let rule = AccessRule {
         name: "ssh".into(),
         audience: Audience {
             groups: vec!["staff".into()],
@@ -113,10 +113,11 @@ fn rules_narrow_a_new_child_sa_and_no_rekey() {
             ..route
         }],
         ..AccessRule::default()
-    });
+    };
+    pair.b.policy.access.rules = vec![rule].into();
     pair.connect();
     assert_eq!(pair.b.children()[0].local_ts.to_vec(), [route]);
-    pair.b.policy.access.rules.clear();
+    pair.b.policy.access.rules = Vec::new().into();
     for by_gateway in [false, true] {
         let before = pair.b.children()[0].spi_in;
         let spi = pair.end(by_gateway).children()[0].spi_in;
