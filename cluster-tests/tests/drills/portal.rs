@@ -2,7 +2,7 @@
 
 mod company;
 mod invited;
-mod kernel;
+mod planes;
 mod reach;
 
 use anyhow::{Context, ensure};
