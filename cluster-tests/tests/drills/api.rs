@@ -4,9 +4,10 @@ use crate::addresses::{Crowd, flow_of, pools, roaming};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::connection::Connection;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
-use evergate_cluster_tests::lab::{Family::V4, GATEWAY};
-use evergate_cluster_tests::member::Member;
+use evergate_cluster_tests::lab::{Family::V4, GATEWAY, Lab};
+use evergate_cluster_tests::member::{Member, binary};
 use evergate_cluster_tests::pki::{Certificate, Key, Pki};
+use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::remote::{Operator, PORT, events};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, millis, secs, until};
@@ -129,6 +130,37 @@ fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
     let written = member.log()? + &member.ctl(&["audit"])?;
     ensure!(written.contains("name=robot") && !written.contains(token.trim()));
     office.crowd.finish()
+}
+
+#[drill]
+fn ctl_shows_its_token_to_no_server_with_the_certificate_of_an_arbiter() -> Result<()> {
+    let mut lab = Lab::new(1500)?;
+    let (program, ca) = (binary()?, lab.dir().join("ca"));
+    let directory = ca.display().to_string();
+    run(&[&program, "pki", "init", &directory])?;
+    run(&[
+        &program,
+        "pki",
+        "issue",
+        "--arbiter",
+        "--name",
+        "m1",
+        &directory,
+    ])?;
+    let mut gateway = Connection::peer(1, V4).mirrored();
+    gateway.admin = format!(
+        "listen = '127.0.0.1:{PORT}'\nca = '{directory}/ca.pem'\n\
+         cert = '{directory}/m1.pem'\nkey = '{directory}/m1.key'"
+    );
+    let mut server = Member::start(&lab, "gw", &[gateway], &[])?;
+    let token = server.ctl(&["token", "create", "robot", "--role", "reader"])?;
+    let address = format!("m1=127.0.0.1:{PORT}");
+    Operator::on(&lab, "gw", &address, &ca.join("ca.pem"))?
+        .bearing(&token, lab.dir().join("token"))?
+        .is_told(&["status"], "an arbiter's, which has no API")?;
+    server.stop()?;
+    lab.passed();
+    Ok(())
 }
 
 #[drill]

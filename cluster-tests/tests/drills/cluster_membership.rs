@@ -50,7 +50,15 @@ fn a_member_is_replaced_and_no_packet_is_lost() -> Result<()> {
     ensure!(old == 0, "who was there first has the gateway");
     let flow = trio.traffic(V4, 5)?;
     flow.runs(50, secs(10))?;
-    trio.join(3, 1, &["replace", "m1", "m4", &address(3)])?;
+    let replace = ["member", "replace", "m1", "m4", &address(3), "--json"];
+    let said: serde_json::Value = serde_json::from_str(&trio.members[1].ctl(&replace)?)?;
+    let warnings = said["warnings"].to_string();
+    ensure!(
+        warnings.contains("m1 still knows the cluster key"),
+        "{said}"
+    );
+    trio.give_token(3, said["token"].as_str().context("no token")?)?;
+    trio.members[3].start_again(&[])?;
     trio.has_voters(1, &["m2", "m3", "m4"])?;
     flow.runs(50, secs(10))?;
     flow.stop().is_lossless()?;

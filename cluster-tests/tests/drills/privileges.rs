@@ -112,6 +112,15 @@ fn a_member_that_starts_without_a_hook_has_no_thread_that_can_run_a_program() ->
     until(secs(30), "all threads have the last filter", || {
         Ok(!has_launcher(&mut member)?)
     })?;
+    let file = member.dir().join("evergate.toml").display().to_string();
+    let hook = "\nupdown = '/bin/true'\nlocal_ts";
+    member.reconfigure("\nlocal_ts", hook)?;
+    let said = member.ctl(&["config", "apply", "--dry-run", "--json", &file])?;
+    ensure!(
+        said.contains("runs no hook: the policy had no hook"),
+        "{said}"
+    );
+    member.reconfigure(hook, "\nlocal_ts")?;
     member.stop()?;
     member.reconfigure("[member]\n", "[member]\nhooks = 'confined'\n")?;
     member.start_again(&[])?;

@@ -28,11 +28,13 @@ struct Office {
 }
 
 impl Office {
-    fn start() -> Result<Self> {
+    /// Starts a member with these lines of `[limits]`, and its portal.
+    fn start(limits: &str) -> Result<Self> {
         let mut lab = Lab::new(1500)?;
         let flows = lab.dir().join(FLOWS);
         let connection = Connection {
             tables: format!("[telemetry]\nflow_log = '{}'\n", flows.display()),
+            limits: limits.to_owned(),
             ..Connection::peer(1, Family::V4).mirrored()
         };
         let member = Member::start_with(&lab, "gw", &[connection], &[], &[WITH_PORTAL])?;
@@ -246,7 +248,7 @@ fn guessing_is_slowed(office: &Office, key: &str) -> Result<()> {
 
 #[drill(quick)]
 fn an_invited_person_signs_in_with_a_password_and_a_code() -> Result<()> {
-    let mut office = Office::start()?;
+    let mut office = Office::start("")?;
     let (bob, key) = an_invitation_and_its_code_work_once(&office).context("the invitation")?;
     forms_of_other_sites_do_nothing(&bob).context("CSRF")?;
     let laptop = a_link_adds_one_device(&office, &bob).context("the link")?;
@@ -259,6 +261,17 @@ fn an_invited_person_signs_in_with_a_password_and_a_code() -> Result<()> {
     an_expired_user_is_out(&office, &laptop).context("expiry")?;
     a_sign_in_lapses(&office, &laptop, &key).context("the lapse")?;
     guessing_is_slowed(&office, &key)?;
+    office.lab.passed();
+    Ok(())
+}
+
+#[drill]
+fn a_stranger_behind_a_shared_address_does_not_use_up_its_attempts() -> Result<()> {
+    let mut office = Office::start("shared_addresses = ['10.10.2.0/24']")?;
+    // From any other address, only five attempts at a name are checked.
+    for _ in 0..8 {
+        is_refusal(&office.sign_in("guessed", "123456")?, "a guess")?;
+    }
     office.lab.passed();
     Ok(())
 }
