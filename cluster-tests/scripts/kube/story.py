@@ -1,6 +1,7 @@
 """One tunnel, and everything that happens to the release that serves it."""
 
 import contextlib
+import json
 import os
 import signal
 import time
@@ -103,9 +104,28 @@ def volume(release, _):
     release.ctl(owner, "move", release.gateway()["name"], owner)
 
 
-STEPS = {s.__name__: s for s in [test, kill, delete, cut, api, drain, scale, upgrade, volume]}
+def key(release, _):
+    """the active member gets another key, as the manual says"""
+    owner = release.owner()
+    other = next(pod for pod in release.pods() if pod != owner)
+
+    def keys():
+        return {m["name"]: m["keys"] for m in release.ctl(other, "members")}.get(owner, [])
+
+    before = set(keys())
+    removal = json.dumps([{"op": "remove", "path": f"/data/{owner}.key"}])
+    kubectl("patch", "secret", f"{NAME}-members", "--type=json", "--patch", removal)
+    release.helm("upgrade")
+    kubectl("delete", "pod", owner)
+    release.ctl(other, "member", "remove", owner)
+    release.settle()
+    ensure(keys() and not before & set(keys()), f"{owner} has the keys {keys()}")
+    release.ctl(owner, "move", release.gateway()["name"], owner)
+
+
+STEPS = {s.__name__: s for s in [test, kill, delete, cut, api, drain, scale, upgrade, volume, key]}
 # Steps in which a member with the host's network hands its gateway over, which loses nothing.
-LOSSLESS = {"test", "delete", "drain", "scale", "upgrade", "volume"}
+LOSSLESS = {"test", "delete", "drain", "scale", "upgrade", "volume", "key"}
 
 
 def containers(release):

@@ -33,8 +33,8 @@ pub(crate) struct Args {
 }
 
 /// The steps in `cluster-tests/scripts/kube/story.py`.
-const STEPS: [&str; 9] = [
-    "test", "kill", "delete", "cut", "api", "drain", "scale", "upgrade", "volume",
+const STEPS: [&str; 10] = [
+    "test", "kill", "delete", "cut", "api", "drain", "scale", "upgrade", "volume", "key",
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
