@@ -57,6 +57,7 @@ fn a_member_is_replaced_and_no_packet_is_lost() -> Result<()> {
         warnings.contains("m1 still knows the cluster key"),
         "{said}"
     );
+    ensure!(warnings.contains("the key of the users' CA"), "{said}");
     trio.give_token(3, said["token"].as_str().context("no token")?)?;
     trio.members[3].start_again(&[])?;
     trio.has_voters(1, &["m2", "m3", "m4"])?;

@@ -107,6 +107,7 @@ fn known_secrets(node: &RunningMember) -> Vec<String> {
         "the cluster key, which opens backups and the disks of members",
         "all secrets of the policy, of users and of devices, and the keys of the present SAs",
         "any token that was made or used there: see `ctl token list`, and `invited` in `ctl members`",
+        "the key of the users' CA, if that CA is there (/etc/evergate/users-ca). The key can certify any user, and `evergate reset` keeps it: move the directory to another host",
     ];
     if node.coordinator.cluster.enrols() {
         known.push(match node.replica.read(State::lists_member_keys) {
