@@ -154,7 +154,7 @@ fn explain(
     let user = principal(state, who, connected.or(ruled.first().map(|c| c.source())));
     let (own, others): (Vec<_>, Vec<_>) = namesakes.iter().partition(|(_, a)| a.principal == user);
     let tunnels = Vec::from_iter(own.iter().map(|(record, _)| *record));
-    let mut remarks = routing_remarks(&ruled, &tunnels, to);
+    let mut remarks = Vec::new();
     if let Some((_, Applicant { principal, .. })) = others.first() {
         let source = &principal.source;
         remarks.push(format!(
@@ -203,6 +203,9 @@ fn explain(
         to.passes(&compiler.rights(&applicant)),
         is_carried(&ruled, to),
     );
+    // A client that connects again gets no route to what the rules deny.
+    let routed = if passes { &tunnels[..] } else { &[] };
+    remarks.extend(routing_remarks(&ruled, routed, to));
     let reason = match (holding, applicant.restriction) {
         _ if ruled.is_empty() => "no connection applies the rules".to_owned(),
         _ if !is_carried => {
@@ -210,6 +213,12 @@ fn explain(
         }
         (Some(rule), _) if passes => format!("the rule {:?} allows it", rule.name),
         _ if passes => "DNS and what signing in needs are always open".to_owned(),
+        (_, Some(Restriction::Barred | Restriction::ShutOut)) if !user.source.has_entries() => {
+            let name = user.namesake();
+            format!(
+                "the user {name} may have no tunnel, and that holds for the name in every source"
+            )
+        }
         (_, Some(Restriction::Barred)) => format!("{user} is disabled, expired or removed"),
         (_, Some(Restriction::ShutOut)) => {
             format!("{user} may have no tunnel before the next sign-in")

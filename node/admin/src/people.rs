@@ -9,10 +9,11 @@ use crate::{
 };
 use evergate_gateway::clock::ClusterClock;
 use evergate_ike::{
-    policy::Portal,
+    policy::{Portal, Principal},
     record::{AnyPhase, Record},
 };
 use evergate_member::running::RunningMember;
+use evergate_model::UnixMillis;
 use evergate_proto::admin::{
     self, AddUserRequest, Device, EndSignInRequest, EndSignInResponse, InviteUserRequest,
     InviteUserResponse, Person, PersonTunnel, RemoveDeviceRequest, RemoveDeviceResponse,
@@ -151,10 +152,6 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
             .is_none_or(|own| own == *principal)
     });
     let tunnels = records.filter_map(|record| tunnel(record, clock));
-    let rules = state.policy().access.rules_for(principal, groups);
-    let rules = rules.filter(|rule| rule.expires.is_none_or(|at| state.calendar_time(now) < at));
-    let destinations = rules.flat_map(|rule| &rule.to).take(MAX_SHOWN_OF_PERSON);
-    let destinations: BTreeSet<String> = destinations.map(ToString::to_string).collect();
     let invitation = account.invitation.as_ref().filter(|open| open.until > now);
     let grant = account.sign_in.as_ref().and_then(|s| s.grant.as_ref());
     let issuer = account.subject().map(|subject| subject.issuer.clone());
@@ -171,9 +168,28 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         volume_used: state.volume_used(standing.quota, principal, now),
         monthly_volume: standing.quota.and_then(|quota| quota.monthly_volume),
         rate: standing.quota.and_then(|quota| quota.rate),
-        destinations: destinations.into_iter().collect(),
+        destinations: destinations(state, principal, groups, now),
         unchecked: grant.is_some_and(|grant| grant.refresh_token.is_none()),
     })
+}
+
+/// What the present rules of a user allow, as far as a connection with access rules carries it.
+fn destinations(
+    state: &State,
+    principal: &Principal,
+    groups: &[String],
+    now: UnixMillis,
+) -> Vec<String> {
+    let (policy, date) = (state.policy(), state.calendar_time(now));
+    let ruled = policy.connections.iter().filter(|c| c.access_rules);
+    let templates = ruled.flat_map(|c| &c.children).flat_map(|c| &c.local_ts);
+    let carried = Vec::from_iter(templates.flat_map(|ts| ts.resolve(&[])));
+    let rules = policy.access.rules_for(principal, groups);
+    let rules = rules.filter(|rule| rule.expires.is_none_or(|at| date < at));
+    let allowed = rules.flat_map(|rule| rule.to.iter().flat_map(|to| to.without(&rule.except)));
+    let reached = allowed.flat_map(|to| carried.iter().filter_map(move |ts| to.intersect(ts)));
+    let shown = reached.take(MAX_SHOWN_OF_PERSON).map(|to| to.to_string());
+    Vec::from_iter(BTreeSet::from_iter(shown))
 }
 
 /// A restriction as the API has it.

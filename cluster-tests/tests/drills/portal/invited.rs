@@ -141,6 +141,17 @@ fn a_link_adds_one_device(office: &Office, bob: &Client) -> Result<Laptop> {
     Laptop::install(&office.lab, LAPTOP, &archive)
 }
 
+fn what_is_shown_is_what_he_reaches(office: &Office) -> Result<()> {
+    let rule = "set access wide --create groups=staff to=10.10.0.0/16 except=10.10.2.0/25";
+    ctl(&office.member, rule)?;
+    let shown = &ctl_json(&office.member, "user show bob")?["destinations"];
+    let reached = serde_json::json!(["10.10.2.10/32[tcp/8001]", "10.10.2.128/25"]);
+    ensure!(*shown == reached, "{shown}");
+    let denied = ctl(&office.member, &format!("access explain bob {DATABASE}"))?;
+    ensure!(denied.starts_with("denied"), "{denied}");
+    ctl(&office.member, "delete access wide").map(drop)
+}
+
 fn records_name_him(office: &Office, address: &str) -> Result<()> {
     until(secs(30), "the records name the user", || {
         let person = ctl_json(&office.member, "user show bob")?;
@@ -254,6 +265,7 @@ fn an_invited_person_signs_in_with_a_password_and_a_code() -> Result<()> {
     let laptop = a_link_adds_one_device(&office, &bob).context("the link")?;
     let address = laptop.connect()?;
     office.bob_reaches(&[WIKI, RESOLVER], &[DATABASE])?;
+    what_is_shown_is_what_he_reaches(&office)?;
     records_name_him(&office, &address)?;
     each_socket_serves_its_own_service(&office)?;
     the_rules_return_after_a_flush(&office).context("the flush")?;
