@@ -2,7 +2,7 @@
 
 use crate::{AdminError, walk};
 use evergate_ike::{
-    policy::{AccessRule, Connection, Principal, Source},
+    policy::{AccessRule, Connection, Principal, Source, user_identity},
     record::Record,
 };
 use evergate_member::running::RunningMember;
@@ -167,10 +167,7 @@ fn explain(
     if own.is_empty() && matches!(user.source, Source::Radius(_)) {
         remarks.push(format!("{user} has no tunnel, so the groups are not known"));
     }
-    let is_its = |c: &&&Connection| match c.source() {
-        Source::Local => user.source.has_entries(),
-        source => source == user.source,
-    };
+    let usable = connections_of(state, &user);
     let applicant = own.last().map_or_else(
         || Applicant {
             principal: user.clone(),
@@ -178,7 +175,7 @@ fn explain(
             restriction: state
                 .standing(&user, state.groups_of(&user), now)
                 .restriction,
-            connection: (ruled.iter().find(is_its).map(|c| c.name.clone())).unwrap_or_default(),
+            connection: usable.first().map(|c| c.name.clone()).unwrap_or_default(),
             leased_dns: Vec::new(),
         },
         |(_, applicant)| applicant.clone(),
@@ -201,18 +198,15 @@ fn explain(
     let holding = current.find(|rule| rule.before_sign_in || applicant.restriction.is_none());
     let (passes, is_carried) = (
         to.passes(&compiler.rights(&applicant)),
-        is_carried(&ruled, to),
+        is_carried(&usable, to),
     );
-    // A client that connects again gets no route to what the rules deny.
-    let routed = if passes { &tunnels[..] } else { &[] };
-    remarks.extend(routing_remarks(&ruled, routed, to));
+    if ruled.is_empty() {
+        remarks.push("no connection has access_rules, so only traffic selectors decide".into());
+    } else if passes && is_carried {
+        remarks.extend(routing_remarks(&tunnels, to));
+    }
     let reason = match (holding, applicant.restriction) {
         _ if ruled.is_empty() => "no connection applies the rules".to_owned(),
-        _ if !is_carried => {
-            "it is outside local_ts of every connection with access_rules".to_owned()
-        }
-        (Some(rule), _) if passes => format!("the rule {:?} allows it", rule.name),
-        _ if passes => "DNS and what signing in needs are always open".to_owned(),
         (_, Some(Restriction::Barred | Restriction::ShutOut)) if !user.source.has_entries() => {
             let name = user.namesake();
             format!(
@@ -223,6 +217,10 @@ fn explain(
         (_, Some(Restriction::ShutOut)) => {
             format!("{user} may have no tunnel before the next sign-in")
         }
+        _ if usable.is_empty() => format!("no connection with access_rules admits {user}"),
+        _ if !is_carried => format!("it is outside local_ts of the connections that admit {user}"),
+        (Some(rule), _) if passes => format!("the rule {:?} allows it", rule.name),
+        _ if passes => "DNS and what signing in needs are always open".to_owned(),
         _ if covering.is_empty() => format!("no rule of {user} covers it"),
         _ if !has_current => format!("the rules of {user} that cover it have expired"),
         (_, Some(Restriction::VolumeUsedUp)) => format!("the monthly volume of {user} is used up"),
@@ -237,25 +235,29 @@ fn explain(
     }
 }
 
+/// The connections with access rules that admit a principal. Only a login shows the groups that
+/// RADIUS gives, so all connections of a RADIUS server count.
+pub(crate) fn connections_of<'a>(state: &'a State, user: &Principal) -> Vec<&'a Connection> {
+    let (id, groups) = (user_identity(&user.name), state.groups_of(user));
+    let admits = |c: &&Connection| match c.source() {
+        Source::Local => {
+            user.source.has_entries() && c.remote_eap().is_none_or(|eap| eap.admits(&id, groups))
+        }
+        source => source == user.source,
+    };
+    let ruled = state.policy().connections.iter().filter(|c| c.access_rules);
+    ruled.filter(admits).collect()
+}
+
 /// Whether the local selectors of one of these connections have the destination.
-fn is_carried(ruled: &[&Connection], to: Destination) -> bool {
-    let templates = ruled.iter().flat_map(|c| &c.children);
+fn is_carried(connections: &[&Connection], to: Destination) -> bool {
+    let templates = connections.iter().flat_map(|c| &c.children);
     let mut templates = templates.flat_map(|child| &child.local_ts);
     templates.any(|ts| to.is_in(&ts.resolve(&[])))
 }
 
-/// The reasons other than rules for which a packet would not get through.
-fn routing_remarks(
-    ruled: &[&Connection],
-    tunnels: &[&Arc<Record>],
-    to: Destination,
-) -> Vec<String> {
-    if ruled.is_empty() {
-        return vec!["no connection has access_rules, so only traffic selectors decide".into()];
-    }
-    if !is_carried(ruled, to) {
-        return Vec::new();
-    }
+/// Names the tunnels that lack a route to a destination.
+fn routing_remarks(tunnels: &[&Arc<Record>], to: Destination) -> Vec<String> {
     let mut remarks = Vec::new();
     for record in tunnels.iter().filter(|r| r.identities().is_some()) {
         if !record.children().iter().any(|c| to.is_in(&c.local_ts)) {

@@ -4,6 +4,7 @@
 use crate::{
     AdminError,
     access::tokens::commit,
+    explain::connections_of,
     portal::{codes, tokens::TokenKind},
     users,
 };
@@ -173,7 +174,7 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
     })
 }
 
-/// What the present rules of a user allow, as far as a connection with access rules carries it.
+/// What the present rules of a user allow, as far as the user's connections carry it.
 fn destinations(
     state: &State,
     principal: &Principal,
@@ -181,8 +182,8 @@ fn destinations(
     now: UnixMillis,
 ) -> Vec<String> {
     let (policy, date) = (state.policy(), state.calendar_time(now));
-    let ruled = policy.connections.iter().filter(|c| c.access_rules);
-    let templates = ruled.flat_map(|c| &c.children).flat_map(|c| &c.local_ts);
+    let usable = connections_of(state, principal).into_iter();
+    let templates = usable.flat_map(|c| &c.children).flat_map(|c| &c.local_ts);
     let carried = Vec::from_iter(templates.flat_map(|ts| ts.resolve(&[])));
     let rules = policy.access.rules_for(principal, groups);
     let rules = rules.filter(|rule| rule.expires.is_none_or(|at| date < at));

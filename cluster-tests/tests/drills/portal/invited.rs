@@ -144,11 +144,20 @@ fn a_link_adds_one_device(office: &Office, bob: &Client) -> Result<Laptop> {
 fn what_is_shown_is_what_he_reaches(office: &Office) -> Result<()> {
     let rule = "set access wide --create groups=staff to=10.10.0.0/16 except=10.10.2.0/25";
     ctl(&office.member, rule)?;
+    // This connection carries more of that network, but not for him.
+    let partners = "set connection c1 access_rules=true pools=people children.c1.remote_ts=dynamic \
+                    children.c1.local_ts=10.10.7.0/24";
+    ctl(&office.member, partners)?;
     let shown = &ctl_json(&office.member, "user show bob")?["destinations"];
     let reached = serde_json::json!(["10.10.2.10/32[tcp/8001]", "10.10.2.128/25"]);
     ensure!(*shown == reached, "{shown}");
-    let denied = ctl(&office.member, &format!("access explain bob {DATABASE}"))?;
-    ensure!(denied.starts_with("denied"), "{denied}");
+    for to in [DATABASE, "10.10.7.1:80"] {
+        let said = ctl(&office.member, &format!("access explain bob {to}"))?;
+        ensure!(
+            said.starts_with("denied") && !said.contains("route"),
+            "{said}"
+        );
+    }
     ctl(&office.member, "delete access wide").map(drop)
 }
 
