@@ -67,9 +67,11 @@ fn rules_hold_on_the_fast_path() -> Result<()> {
 
 #[drill(guest)]
 fn rules_and_rates_hold_in_the_kernel() -> Result<()> {
-    rules_hold(with_kernels, |duo| {
-        let quota = format!("set quota all --create users={USER} rate=1Mbit");
-        ctl(&duo.member, &quota)?;
+    let change = |setup: &mut Setup| {
+        with_kernels(setup);
+        setup.gateway.tables = format!("[quotas.all]\nusers = ['{USER}']\nrate = '1Mbit'\n");
+    };
+    rules_hold(change, |duo| {
         Download::start(&duo.lab, "peer1", WIKI)?.keeps_rate(1_000_000)?;
         Ok(())
     })
