@@ -113,6 +113,7 @@ def key(release, _):
         return {m["name"]: m["keys"] for m in release.ctl(other, "members")}.get(owner, [])
 
     before = set(keys())
+    release.ctl(other, "drain", owner)
     removal = json.dumps([{"op": "remove", "path": f"/data/{owner}.key"}])
     kubectl("patch", "secret", f"{NAME}-members", "--type=json", "--patch", removal)
     release.helm("upgrade")
