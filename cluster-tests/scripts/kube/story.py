@@ -121,7 +121,9 @@ def key(release, _):
     release.ctl(other, "member", "remove", owner)
     release.settle()
     ensure(keys() and not before & set(keys()), f"{owner} has the keys {keys()}")
-    release.ctl(owner, "move", release.gateway()["name"], owner)
+    # Behind a Service, the member has got a sibling by itself.
+    if release.mode != "service":
+        release.ctl(owner, "move", release.gateway()["name"], owner)
 
 
 STEPS = {s.__name__: s for s in [test, kill, delete, cut, api, drain, scale, upgrade, volume, key]}
