@@ -281,13 +281,8 @@ fn a_member_does_not_trust_a_responder_of_another_authority() -> Result<()> {
     setup.gateway.remote_auth = Auth::pubkey(ours.issue("peer1.test", Key::P256)?);
     let duo = Duo::start(&setup)?;
     refused(duo.member.initiate(C1, C1))?;
-    let log = duo.member.log()?;
-    assert!(
-        log.contains(
-            "the certificate of peer1.test is not accepted: the certificate was not issued by a trusted CA"
-        ),
-        "{log}"
-    );
+    let why = "of peer1.test is not accepted: the certificate was not issued by a trusted CA";
+    until(secs(20), why, || Ok(duo.member.log()?.contains(why)))?;
     until(secs(20), "nothing is left", || {
         Ok(Spis::of(&duo.member.sas()?) == Spis::default())
     })?;
