@@ -220,12 +220,16 @@ pub struct Person {
     /// The bits per second that the quota allows in each direction.
     #[prost(uint64, optional, tag = "12")]
     pub rate: ::core::option::Option<u64>,
-    /// The destinations that the user's rules name, the first 64 of them.
+    /// The destinations that the user reaches while nothing restricts the user, by address, the first
+    /// 64 of them: on the connections of the open tunnels, or else on those that a login may get.
     #[prost(string, repeated, tag = "13")]
     pub destinations: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Whether the provider has issued no refresh token, so that it cannot be asked about the sign-in.
     #[prost(bool, tag = "14")]
     pub unchecked: bool,
+    /// Whether there are further `destinations`.
+    #[prost(bool, tag = "15")]
+    pub has_more_destinations: bool,
 }
 /// A device with a credential of its own.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -310,13 +314,14 @@ pub struct ExplainAccessRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExplainAccessResponse {
-    /// Whether a packet passes now.
+    /// Whether a packet passes now: in an open tunnel of the user, or, if there is none, by a
+    /// connection that a login may get.
     #[prost(bool, tag = "1")]
     pub allowed: bool,
     /// The names of the user's rules that cover the destination, whether or not they hold now.
     #[prost(string, repeated, tag = "2")]
     pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What decides, in a sentence.
+    /// What decides, and on which connection, in a sentence.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
     /// What keeps the user from reaching all that the rules allow.

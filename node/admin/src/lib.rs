@@ -4,6 +4,7 @@
 mod access;
 mod acme;
 mod address_history;
+mod admission;
 mod arguments;
 mod audit;
 mod background;

@@ -4,23 +4,23 @@
 use crate::{
     AdminError,
     access::tokens::commit,
-    explain::connections_of,
+    admission::{Admission, Admissions},
     portal::{codes, tokens::TokenKind},
     users,
 };
 use evergate_gateway::clock::ClusterClock;
 use evergate_ike::{
-    policy::{Portal, Principal},
+    policy::Portal,
     record::{AnyPhase, Record},
 };
 use evergate_member::running::RunningMember;
-use evergate_model::UnixMillis;
+use evergate_model::{UnixMillis, selector::TrafficSelector};
 use evergate_proto::admin::{
     self, AddUserRequest, Device, EndSignInRequest, EndSignInResponse, InviteUserRequest,
     InviteUserResponse, Person, PersonTunnel, RemoveDeviceRequest, RemoveDeviceResponse,
 };
 use evergate_state::{Account, Command, Invitation, PeopleOrder, Restriction, State};
-use std::{collections::BTreeSet, time::Duration};
+use std::{cmp::Reverse, time::Duration};
 
 evergate_catalog::limits! {
     /// Longest lifetime of an invitation to the portal. Its link waits in a mailbox meanwhile.
@@ -146,8 +146,10 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
             last_login_ms: device.last_login.map(|at| at.0),
         })
     });
-    let records = state.tunnels_of_person(name).into_iter();
-    let records = records.filter(|record| {
+    let records = state.tunnels_of_person(name);
+    let admissions = Admissions::of(state, principal, records.iter().copied(), now);
+    let destinations = destinations(state, &admissions.current, now);
+    let records = records.into_iter().filter(|record| {
         state
             .principal_of(record)
             .is_none_or(|own| own == *principal)
@@ -169,28 +171,46 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         volume_used: state.volume_used(standing.quota, principal, now),
         monthly_volume: standing.quota.and_then(|quota| quota.monthly_volume),
         rate: standing.quota.and_then(|quota| quota.rate),
-        destinations: destinations(state, principal, groups, now),
+        destinations: (destinations.iter().take(MAX_SHOWN_OF_PERSON))
+            .map(ToString::to_string)
+            .collect(),
+        has_more_destinations: destinations.len() > MAX_SHOWN_OF_PERSON,
         unchecked: grant.is_some_and(|grant| grant.refresh_token.is_none()),
     })
 }
 
-/// What the present rules of a user allow, as far as the user's connections carry it.
-fn destinations(
+/// What a user reaches on these connections while nothing restricts the user, by address. None is
+/// part of an earlier one, and there is at most one more than is shown.
+pub(crate) fn destinations(
     state: &State,
-    principal: &Principal,
-    groups: &[String],
+    admissions: &[Admission<'_>],
     now: UnixMillis,
-) -> Vec<String> {
-    let (policy, date) = (state.policy(), state.calendar_time(now));
-    let usable = connections_of(state, principal).into_iter();
-    let templates = usable.flat_map(|c| &c.children).flat_map(|c| &c.local_ts);
-    let carried = Vec::from_iter(templates.flat_map(|ts| ts.resolve(&[])));
-    let rules = policy.access.rules_for(principal, groups);
-    let rules = rules.filter(|rule| rule.expires.is_none_or(|at| date < at));
-    let allowed = rules.flat_map(|rule| rule.to.iter().flat_map(|to| to.without(&rule.except)));
-    let reached = allowed.flat_map(|to| carried.iter().filter_map(move |ts| to.intersect(ts)));
-    let shown = reached.take(MAX_SHOWN_OF_PERSON).map(|to| to.to_string());
-    Vec::from_iter(BTreeSet::from_iter(shown))
+) -> Vec<TrafficSelector> {
+    let mut all = Vec::new();
+    for admission in admissions {
+        let (carried, who) = (admission.carried(), &admission.applicant);
+        if !admission.connection.access_rules {
+            all.extend(carried);
+            continue;
+        }
+        let rules = state.policy().access.rules_for(&who.principal, &who.groups);
+        let rules = rules.filter(|rule| !rule.has_expired(state.calendar_time(now)));
+        for to in rules.flat_map(|rule| rule.to.iter().flat_map(|to| to.without(&rule.except))) {
+            all.extend(carried.iter().filter_map(|ts| to.intersect(ts)));
+        }
+    }
+    // A selector comes before those that it contains.
+    all.sort_by_key(|to| {
+        let ports = (to.start_port, Reverse(to.end_port));
+        (to.start, Reverse(to.end), to.protocol, ports)
+    });
+    let mut kept = Vec::<TrafficSelector>::new();
+    for to in all {
+        if kept.len() <= MAX_SHOWN_OF_PERSON && !kept.iter().any(|wider| wider.contains(&to)) {
+            kept.push(to);
+        }
+    }
+    kept
 }
 
 /// A restriction as the API has it.

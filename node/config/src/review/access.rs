@@ -111,7 +111,7 @@ pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
 /// Rules that have expired.
 fn expired(policy: &Policy, now: UnixMillis) -> impl Iterator<Item = Concern> {
     let rules = policy.access.rules.iter();
-    let expired = rules.filter(move |rule| rule.expires.is_some_and(|at| at <= now));
+    let expired = rules.filter(move |rule| rule.has_expired(now));
     expired.map(|AccessRule { name, .. }| {
         let text = format!("rule {name:?} has expired, and allows nothing");
         Concern::new(Severity::Warning, "rule", name, text)

@@ -110,7 +110,7 @@ fn sign_in(person: &Person) -> String {
 fn text(person: &Person) -> String {
     let access = match person.restriction() {
         Restriction::Unspecified => "as the rules allow",
-        Restriction::Barred => "none: the user is disabled, has expired or was removed",
+        Restriction::Barred => "none: the user is disabled, suspended, expired or removed",
         Restriction::ShutOut => {
             "none until the next sign-in: the last is too long ago or was reset, or the provider no longer admits the person"
         }
@@ -120,6 +120,10 @@ fn text(person: &Person) -> String {
     let allowed = person.monthly_volume.map(|bytes| format!(" of {bytes}"));
     let (used, allowed) = (person.volume_used, allowed.unwrap_or_default());
     let invitation = person.invited_until_ms.map(moment);
+    let mut destinations = person.destinations.join(", ");
+    if person.has_more_destinations {
+        destinations += " and more";
+    }
     let lines = [
         ("user", Some(person.name.clone())),
         ("groups", Some(person.groups.join(","))),
@@ -127,7 +131,7 @@ fn text(person: &Person) -> String {
         ("invitation", invitation.map(|at| format!("until {at}"))),
         ("sign-in", Some(sign_in(person))),
         ("access", Some(access.to_owned())),
-        ("destinations", Some(person.destinations.join(", "))),
+        ("destinations", Some(destinations)),
         ("volume", Some(format!("{used}{allowed} bytes this month"))),
         ("rate", person.rate.map(|rate| format!("{rate} bit/s"))),
     ];
@@ -198,6 +202,7 @@ fn object(person: &Person) -> Value {
         "devices": devices, "tunnels": tunnels, "volume_used": person.volume_used,
         "monthly_volume": person.monthly_volume, "rate": person.rate,
         "destinations": person.destinations, "unchecked": person.unchecked,
+        "has_more_destinations": person.has_more_destinations,
     })
 }
 

@@ -69,6 +69,13 @@ pub struct AccessRule {
     pub before_sign_in: bool,
 }
 
+impl AccessRule {
+    /// Whether the rule has stopped holding by this calendar time.
+    pub fn has_expired(&self, date: UnixMillis) -> bool {
+        self.expires.is_some_and(|at| at <= date)
+    }
+}
+
 /// A list of access rules with an index, so that no login searches the list. Only the list is
 /// stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]

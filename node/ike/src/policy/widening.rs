@@ -1,9 +1,12 @@
-//! Finds users who would gain access through a change that removes something.
+//! Finds the connections that a user gets, and users who would gain access through a change that
+//! removes something.
 //!
 //! A login gets the first connection that admits its user. A user who loses that connection, by
 //! losing a group or because the connection changes, gets a later one, perhaps with more networks.
 
-use super::{Connection, EapMethod, Policy, RemoteEap, user_identity};
+use super::{
+    Connection, EapMethod, EapServer, Policy, Principal, RemoteEap, Source, user_identity,
+};
 use crate::identity::{IdPattern, Identity};
 use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
@@ -195,11 +198,16 @@ fn is_chosen(all: &[Entrance<'_>], index: usize, method: EapMethod) -> bool {
 
 /// Whether a connection takes all logins of its users by this method that `later` would.
 fn shadows((c, eap): Entrance<'_>, later: &Connection, method: EapMethod) -> bool {
-    let covers = |wide: &[IpNet], narrow: &[IpNet]| wide.is_empty() || wide == narrow;
-    let devices = c.remote_id_in(c.rounds().1 - 1);
     eap.server.methods().contains(&method)
         && (method != EapMethod::Tls || c.has_trust_of(later))
-        && c.begins_like(later)
+        && fits_devices_of(c, later)
+}
+
+/// Whether a connection fits every device that `later` fits, apart from the user's credentials.
+fn fits_devices_of(c: &Connection, later: &Connection) -> bool {
+    let covers = |wide: &[IpNet], narrow: &[IpNet]| wide.is_empty() || wide == narrow;
+    let devices = c.remote_id_in(c.rounds().1 - 1);
+    c.begins_like(later)
         && covers(&c.local_addrs, &later.local_addrs)
         && covers(&c.remote_addrs, &later.remote_addrs)
         && (c.remote_addrs.is_empty() || c.remote_names == later.remote_names)
@@ -207,6 +215,66 @@ fn shadows((c, eap): Entrance<'_>, later: &Connection, method: EapMethod) -> boo
         && later.proposals.iter().all(|p| c.proposals.contains(p))
         && (&c.auth.ppk, c.auth.downgrade_prevention)
             == (&later.auth.ppk, later.auth.downgrade_prevention)
+}
+
+/// A user's means to log in.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LoginMeans<'a> {
+    /// The groups of the entry of the user's name.
+    pub groups: &'a [String],
+    /// Whether that entry has a password.
+    pub has_password: bool,
+    /// Whether the user has devices of the portal, or may add some.
+    pub has_devices: bool,
+    /// Whether the user may have a credential that the cluster does not keep with its users: a
+    /// certificate, a key, or an account at a RADIUS server.
+    pub has_others: bool,
+}
+
+impl Policy {
+    /// The connections that a login of this principal may get, in the policy's order. Which of them
+    /// it gets depends on the device: on its method, its addresses and its proposals. A connection
+    /// is left out if an earlier one certainly takes all these logins. Only a login shows the
+    /// groups that a RADIUS server gives, so they exclude no connection.
+    pub fn connections_of(&self, principal: &Principal, user: LoginMeans<'_>) -> Vec<&Connection> {
+        let id = user_identity(&principal.name);
+        let has_source = |c: &&Connection| match c.source() {
+            Source::Local => principal.source.has_entries(),
+            source => source == principal.source,
+        };
+        let admits = |c: &&Connection| match c.remote_eap() {
+            Some(eap) if matches!(eap.server, EapServer::Radius(_)) => eap.id.matches_user(&id),
+            Some(eap) => eap.admits(&id, user.groups),
+            None => c.remote_id_in(c.rounds().1 - 1).matches_user(&id),
+        };
+        let all = Vec::from_iter(self.connections.iter().filter(has_source).filter(admits));
+        let is_reached = |index: &usize| is_reached(&all[..*index], all[*index], user);
+        let reached = (0..all.len()).filter(is_reached);
+        reached.map(|index| all[index]).collect()
+    }
+}
+
+/// Whether some login of a user may get `later`, although the `earlier` ones admit the user too.
+fn is_reached(earlier: &[&Connection], later: &Connection, user: LoginMeans<'_>) -> bool {
+    let methods = later
+        .remote_eap()
+        .map_or(&[][..], |its| its.server.methods());
+    if methods.is_empty() {
+        let takes_all = |c: &&Connection| {
+            c.remote_eap().is_none_or(|eap| eap.groups.is_empty())
+                && c.has_trust_of(later)
+                && fits_devices_of(c, later)
+        };
+        return user.has_others && !earlier.iter().any(takes_all);
+    }
+    let is_left = |method, is_open: fn(&Connection) -> bool| {
+        let earlier = earlier.iter().filter(|c| is_open(c));
+        let mut earlier = earlier.filter_map(|c| Some((*c, c.remote_eap()?)));
+        methods.contains(&method) && is_open(later) && !earlier.any(|e| shadows(e, later, method))
+    };
+    (user.has_others && is_left(EapMethod::Tls, |_| true))
+        || (user.has_password && is_left(EapMethod::Mschapv2, |_| true))
+        || (user.has_devices && is_left(EapMethod::Mschapv2, Connection::admits_devices))
 }
 
 impl Connection {

@@ -71,11 +71,6 @@ impl RuleCompiler {
         self.next_expiry
     }
 
-    /// Whether a rule has expired.
-    pub fn has_expired(&self, rule: &AccessRule) -> bool {
-        rule.expires.is_some_and(|at| at <= self.date)
-    }
-
     /// The rights of a peer, without a rate limit.
     pub fn rights(&mut self, applicant: &Applicant) -> Rights {
         let Applicant { principal, .. } = applicant;
@@ -123,7 +118,9 @@ impl RuleCompiler {
                         AudiencePart::Everybody => audience.has_all_of(source),
                         AudiencePart::Group(_) | AudiencePart::User(_) => audience.trusts(source),
                     };
-                    applies && (rule.before_sign_in || !is_restricted) && !self.has_expired(rule)
+                    applies
+                        && (rule.before_sign_in || !is_restricted)
+                        && !rule.has_expired(self.date)
                 }))
             }
             Sharers::Connection(name, leased_dns) => {

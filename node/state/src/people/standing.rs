@@ -3,7 +3,7 @@
 
 use crate::state::State;
 use evergate_ike::{
-    policy::{Principal, Quota, Source},
+    policy::{Connection, Principal, Quota, Source},
     record::{AnyPhase, Record},
 };
 use evergate_model::UnixMillis;
@@ -128,9 +128,13 @@ impl State {
 
     /// The principal of an established SA; `None` if its connection has no `access_rules`.
     pub fn principal_of(&self, record: &Record) -> Option<Principal> {
-        let established = record.phase.established()?;
         let connection = self.policy().connection(&record.connection);
-        let connection = connection.filter(|connection| connection.access_rules)?;
+        self.principal_on(connection.filter(|c| c.access_rules)?, record)
+    }
+
+    /// The principal of an established SA of this connection, with `access_rules` or without.
+    pub fn principal_on(&self, connection: &Connection, record: &Record) -> Option<Principal> {
+        let established = record.phase.established()?;
         let login = established.login.as_deref();
         let principal = Principal::of(connection, login, &established.remote_id);
         Some(match principal.source {
@@ -146,7 +150,7 @@ impl State {
         let connection = self.policy().connection(&record.connection);
         let connection = connection.filter(|connection| connection.access_rules)?;
         let login = established.login.as_deref();
-        let principal = self.principal_of(record)?;
+        let principal = self.principal_on(connection, record)?;
         let groups = match login.filter(|login| login.radius.is_some()) {
             Some(login) => &login.grant.groups[..],
             None => self.groups_of(&principal),
