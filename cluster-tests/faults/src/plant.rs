@@ -76,6 +76,8 @@ pub(crate) enum Plant {
     Twice,
     /// The former owner of an SA goes on sending after it has moved the SA.
     Move,
+    /// Child SAs are installed without the rights of their principal.
+    Rights,
     /// The member panics while it starts.
     Panic,
 }
@@ -106,6 +108,7 @@ impl Plant {
             "relay" => Self::Relay,
             "twice" => Self::Twice,
             "move" => Self::Move,
+            "rights" => Self::Rights,
             "panic" => Self::Panic,
             _ => return None,
         })
@@ -136,6 +139,7 @@ impl Plant {
             Self::Relay => plane::on_feed(parts, Vec::clear),
             Self::Twice => plane::on_feed(parts, |packets| packets.extend_from_within(..)),
             Self::Move => keep_moved_sas(parts),
+            Self::Rights => plane::on_install(parts, |child| child.rights = None),
             Self::Panic => panic!("a planted panic"),
             Self::Takeover => plane::on_install(parts, |child| {
                 if child.reservation.start > 1 {

@@ -32,13 +32,15 @@ pub enum Invariant {
     Keys,
     /// Anyone who must be refused is refused.
     Refusals,
+    /// A Child SA carries nothing that its principal's rules do not allow.
+    Rights,
     /// No member panics.
     Sound,
 }
 
 impl Invariant {
     /// All invariants.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Ivs,
         Self::Answers,
         Self::Secrecy,
@@ -47,6 +49,7 @@ impl Invariant {
         Self::Sas,
         Self::Keys,
         Self::Refusals,
+        Self::Rights,
         Self::Sound,
     ];
 
@@ -62,6 +65,7 @@ impl Invariant {
             Self::Sas => "SAs stay",
             Self::Keys => "keys stay secret",
             Self::Refusals => "refusals are made",
+            Self::Rights => "only what the rules allow",
             Self::Sound => "no panic",
         }
     }

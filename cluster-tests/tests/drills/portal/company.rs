@@ -207,6 +207,7 @@ fn the_rules_decide(company: &Company, laptop: &Laptop) -> Result<()> {
     // An address family for which she has no rule gets a single address.
     let wanted = ["10.10.2.10/32", "10.10.2.53/32", "fd00:10:2::/128"];
     ensure!(routes == wanted, "{routes:?}");
+    company.reach().never(DATABASE)?;
     company.alice_reaches(&[WIKI, RESOLVER], &[DATABASE, ELSEWHERE, BUILDS])
 }
 

@@ -7,6 +7,7 @@ use evergate_cluster_tests::Result;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::eap::{Eap, USER};
 use evergate_cluster_tests::inner::Download;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
@@ -24,8 +25,9 @@ fn rules_hold(change: fn(&mut Setup), meanwhile: fn(&Duo) -> Result<()>) -> Resu
         ctl(&duo.member, &line)?;
     }
     duo.peer.initiate(C1, C1)?;
-    meanwhile(&duo)?;
     let reach = Reach(&duo.lab, "peer1");
+    reach.never(DATABASE)?;
+    meanwhile(&duo)?;
     reach.as_explained((&duo.member, USER), &[WIKI], &[DATABASE])?;
     ctl(&duo.member, "set access wiki to=10.10.2.10[tcp/8002]")?;
     reach.opens(DATABASE, AT_ONCE)?;
@@ -51,7 +53,7 @@ fn masquerade(duo: &Duo) -> Result<()> {
     Reach(&duo.lab, "peer1").opens(WIKI, AT_ONCE).map(drop)
 }
 
-#[drill]
+#[drill(finds("rights", Invariant::Rights))]
 fn rules_hold_on_a_tunnel_interface_with_masquerading() -> Result<()> {
     rules_hold(with_interface, masquerade)
 }
@@ -67,13 +69,19 @@ fn rules_hold_on_the_fast_path() -> Result<()> {
 
 #[drill(guest)]
 fn rules_and_rates_hold_in_the_kernel() -> Result<()> {
-    let change = |setup: &mut Setup| {
-        with_kernels(setup);
-        setup.gateway.tables = format!("[quotas.all]\nusers = ['{USER}']\nrate = '1Mbit'\n");
-    };
-    rules_hold(change, |duo| {
+    rules_hold(with_kernels, |duo| {
+        let reach = Reach(&duo.lab, "peer1");
+        // Changes apply in their order, so the rate holds once the later rule does.
+        for line in [
+            format!("set quota all --create users={USER} rate=1Mbit"),
+            format!("set access later --create users={USER} to=10.10.2.10[tcp/8002]"),
+        ] {
+            ctl(&duo.member, &line)?;
+        }
+        reach.opens(DATABASE, AT_ONCE)?;
         Download::start(&duo.lab, "peer1", WIKI)?.keeps_rate(1_000_000)?;
-        Ok(())
+        ctl(&duo.member, "delete access later")?;
+        reach.closes(DATABASE, AT_ONCE).map(drop)
     })
 }
 

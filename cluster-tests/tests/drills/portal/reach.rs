@@ -2,6 +2,7 @@
 
 use super::ctl;
 use anyhow::ensure;
+use evergate_cluster_tests::invariant::Invariant;
 use evergate_cluster_tests::lab::Lab;
 use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::{Result, millis, patience, secs};
@@ -40,6 +41,12 @@ impl Reach<'_> {
         lab.on(client, || {
             Ok(TcpStream::connect_timeout(&to, within).is_ok())
         })
+    }
+
+    /// Checks a destination that no rule has ever allowed. No delay excuses reaching it.
+    pub(super) fn never(self, to: &str) -> Result<()> {
+        let is_reached = self.connects(to, millis(400))?;
+        Invariant::Rights.kept(!is_reached, format_args!("{to} is reached"))
     }
 
     /// Checks now that the client reaches the first destinations and none of the second.
