@@ -154,6 +154,7 @@ fn fuzz(name: &str, seconds: u32) -> Result<()> {
     fuzzer.arg(format!("-artifact_prefix={}/", artifacts.display()));
     // New inputs are written to the first directory.
     fuzzer.args([found(name), corpus(name)]);
+    let known = files_in(&found(name))?.len() + files_in(&corpus(name))?.len();
     let (has_passed, output) = logged(&mut fuzzer, &work(&format!("{name}.log")))?;
     if !has_passed {
         let lines: Vec<&str> = output.lines().filter(|l| !l.starts_with('#')).collect();
@@ -165,6 +166,10 @@ fn fuzz(name: &str, seconds: u32) -> Result<()> {
         rest.split_whitespace().next()
     };
     let inputs = last_value("stat::number_of_executed_units:").unwrap_or("0");
+    ensure!(
+        inputs.parse::<usize>()? > 2 * known,
+        "{name}: {inputs} inputs are too few beside the {known} of the corpus: allow more --seconds"
+    );
     let edges = last_value(" cov: ").unwrap_or("0");
     println!("{name}: {inputs} inputs without a finding, {edges} edges");
     Ok(())
