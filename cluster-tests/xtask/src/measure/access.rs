@@ -38,6 +38,9 @@ pub(super) struct Args {
     /// Number of access rules
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(20..))]
     rules: u32,
+    /// Give each client one route, to all networks, and not one for each of its rules
+    #[arg(long)]
+    route_all: bool,
     /// Number of rounds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
@@ -68,6 +71,9 @@ fn configuration(args: &Args, certificate: &Certificate, has_rules: bool) -> Res
          remote = {{ auth = 'eap-mschapv2', eap_id = '%any' }}\n\
          children.net.local_ts = ['10.0.0.0/9']\n"
     );
+    if has_rules && args.route_all {
+        text += "route_all = true\n";
+    }
     let groups = args.rules / RULES_PER_GROUP;
     for n in 0..args.users + VISITORS {
         writeln!(text, "[users.'client-{n}.test']\npassword = '{PASSWORD}'")?;
