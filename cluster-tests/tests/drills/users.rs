@@ -60,6 +60,8 @@ fn users_are_managed_beside_those_of_the_configuration() -> Result<()> {
             "one unicast address",
         ),
         ("remove bob", "part of the configuration"),
+        ("disable bob", "listed as suspended until"),
+        ("enable bob", "is enabled"),
         ("enable dave", "the user was removed"),
         ("forget carol", "there is no removed user"),
     ] {

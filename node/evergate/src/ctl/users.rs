@@ -231,9 +231,7 @@ impl UserCommand {
                     r.expires_at_ms = grants.expires;
                 })
             }
-            Self::Disable { name } => {
-                Call::update(name, "is disabled", |r| r.disabled = Some(true))
-            }
+            Self::Disable { name } => Call::update(name, DISABLED, |r| r.disabled = Some(true)),
             Self::Enable { name } => Call::update(name, "is enabled", |r| r.disabled = Some(false)),
             Self::Remove { name } | Self::Forget { name } => Call::Remove(RemoveUserRequest {
                 name: name.clone(),
@@ -261,9 +259,14 @@ fn replacement(items: Vec<String>, is_emptied: bool) -> Option<Replacement> {
     (is_emptied || !items.is_empty()).then_some(Replacement { items })
 }
 
+/// The outcome of `user disable`. It suspends a user of the configuration, whose entry it leaves.
+const DISABLED: &str = "is disabled";
+
 fn done(arguments: &CtlArgs, user: &User, what: &str) -> String {
     let name = &user.name;
-    let note = if user.suspended {
+    let note = if user.suspended && what == DISABLED {
+        format!(": the user is listed as suspended until `ctl user enable {name}`")
+    } else if user.suspended {
         format!(
             ", and is suspended: the user has lost a connection, and would get one with other \
              networks; `ctl user enable {name}` accepts that"
