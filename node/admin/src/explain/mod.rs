@@ -11,14 +11,14 @@ use crate::{
 };
 use destination::Destination;
 use evergate_ike::{
-    policy::{AccessRule, Principal, Source},
+    policy::{AccessRule, Connection, EapMethod, Principal, Source},
     record::Record,
 };
 use evergate_member::running::RunningMember;
 use evergate_model::{UnixMillis, rights::Rights};
 use evergate_proto::admin::{ExplainAccessRequest, ExplainAccessResponse};
 use evergate_state::{Restriction, RuleCompiler, State};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// Answers from the state of this member.
 pub(crate) async fn access(
@@ -47,12 +47,10 @@ fn explain(
         None => not_admitted(state, &user, now),
     };
     verdicts.extend(admissions.possible.iter().map(judge));
+    let strangers = strangers(state, &user, &namesakes, now);
+    verdicts.extend(strangers.iter().map(judge));
     let differing = verdicts.iter().filter(|v| v.is_allowed != response.allowed);
     response.remarks.extend(differing.map(Verdict::as_remark));
-    if let Some((Principal { source, .. }, _)) = namesakes.iter().find(|(who, _)| *who != user) {
-        let remark = format!("a namesake of the source {source} is connected, with other rights");
-        response.remarks.push(remark);
-    }
     if state.policy().pool_of(to.address).is_some() {
         let remark = "the other end is a client too, whose own rules must also allow it";
         response.remarks.push(remark.into());
@@ -78,6 +76,29 @@ fn namesakes<'a>(state: &'a State, name: &str) -> Vec<(Principal, &'a Record)> {
     });
     all.filter(|(who, _)| *who == Principal::new(who.source.clone(), name))
         .collect()
+}
+
+/// The admissions of a user's namesakes of other sources, if the user may be one of them: they are
+/// connected, or get in by EAP-TLS on the strength of the user's entry.
+fn strangers<'a>(
+    state: &'a State,
+    user: &Principal,
+    namesakes: &[(Principal, &'a Record)],
+    now: UnixMillis,
+) -> Vec<Admission<'a>> {
+    let has_tls = |c: &&Connection| {
+        (c.remote_eap()).is_some_and(|eap| eap.server.methods().contains(&EapMethod::Tls))
+    };
+    let by_tls = state.policy().connections.iter().filter(has_tls);
+    let by_tls = by_tls.map(Connection::source).filter(|s| !s.has_entries());
+    let connected = namesakes.iter().map(|(who, _)| who.source.clone());
+    let mut sources = BTreeSet::from_iter(connected.chain(by_tls));
+    sources.remove(&user.source);
+    let of_source = |source| {
+        let records = namesakes.iter().map(|(_, record)| *record);
+        Admissions::of(state, &Principal::new(source, &user.name), records, now).current
+    };
+    sources.into_iter().flat_map(of_source).collect()
 }
 
 /// The principal that a request means, given a `connected` one of that name. Whether a user signs
@@ -216,13 +237,17 @@ impl<'a> Verdict<'a> {
     }
 
     fn as_remark(&self) -> String {
-        let who = match self.admission.tunnels.first() {
-            Some(record) => format!("the tunnel from {}, on", record.path.remote.ip()),
-            None => "a login that gets".to_owned(),
+        let (who, name) = (
+            &self.admission.applicant.principal,
+            &self.admission.connection.name,
+        );
+        let place = match self.admission.tunnels.first() {
+            Some(record) => format!("in the tunnel from {} on", record.path.remote.ip()),
+            None => "on a device that gets".to_owned(),
         };
         let word = if self.is_allowed { "allowed" } else { "denied" };
-        let (name, reason) = (&self.admission.connection.name, &self.reason);
-        format!("it is {word} for {who} the connection {name:?}, because {reason}")
+        let reason = &self.reason;
+        format!("it is {word} for {who} {place} the connection {name:?}, because {reason}")
     }
 }
 

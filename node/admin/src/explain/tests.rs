@@ -4,11 +4,12 @@ use super::*;
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{
-        Audience, ChildConfig, Connection, EapMethod, EapServer, Policy, RemoteAuth, RemoteEap,
-        User,
+        Audience, ChildConfig, Connection, EapMethod, EapServer, LocalAuth, Policy, RemoteAuth,
+        RemoteEap, User,
     },
     record::{Established, Phase},
     samples,
+    signature::Constraint,
 };
 use evergate_model::{GatewayId, Secret, selector::TrafficSelector};
 use evergate_state::{Command, Entry, FormatVersion, Outcome};
@@ -55,6 +56,11 @@ fn with_eap(name: &str, change: impl FnOnce(&mut RemoteEap)) -> Connection {
         change(eap);
     }
     connection
+}
+
+fn with_tls(name: &str) -> Connection {
+    let (methods, trust) = (vec![EapMethod::Tls], None);
+    with_eap(name, |eap| eap.server = EapServer::Local { methods, trust })
 }
 
 /// The connection `open`, for devices that ask for one of the gateway's addresses.
@@ -200,7 +206,7 @@ fn the_first_connection_that_admits_a_user_decides() {
 #[test]
 fn both_answers_are_given_if_the_device_decides_on_the_connection() {
     let state = state([open_at_one_address(), connection("ruled")]);
-    let denial = "denied for a login that gets the connection \"ruled\"";
+    let denial = "denied for carol on a device that gets the connection \"ruled\"";
     assert_says(&ask(&state, CAROL, DATABASE), "allowed", denial);
     assert!(!ask(&state, CAROL, WIKI).contains("denied"));
     assert_eq!(destinations(&state), ["10.0.0.0/14"]);
@@ -208,18 +214,37 @@ fn both_answers_are_given_if_the_device_decides_on_the_connection() {
 
 #[test]
 fn a_certificate_that_the_user_may_not_have_gets_only_a_remark() {
-    let for_certificates = Connection {
-        local_users: true,
-        ..with_eap("open", |eap| {
-            let (methods, trust) = (vec![EapMethod::Tls], None);
-            eap.server = EapServer::Local { methods, trust };
-        })
-    };
-    let state = state([for_certificates, connection("ruled")]);
-    let remark = "allowed for a login that gets the connection \"open\"";
+    let state = state([with_tls("open"), connection("ruled")]);
+    let remark = "allowed for carol on a device that gets the connection \"open\"";
     assert_says(&ask(&state, CAROL, LAB), "denied", remark);
     assert_eq!(destinations(&state), ["10.1.0.0/24"]);
     assert_says(&ask(&state, ("dave", ""), LAB), "allowed", "no user dave");
+}
+
+#[test]
+fn a_certificate_for_rules_of_another_source_gets_a_remark() {
+    let answer = ask(&state([with_tls("ruled")]), CAROL, WIKI);
+    let remark = "allowed for carol of connection:ruled on a device";
+    assert_says(&answer, "denied: no connection admits carol", remark);
+}
+
+#[test]
+fn the_gateway_authenticates_itself_as_the_first_connection_says() {
+    let for_admins = || with_eap("ruled", |eap| eap.groups = vec!["admins".into()]);
+    let mut open = connection("open");
+    let alike = state([for_admins(), open.clone()]);
+    assert_says(&ask(&alike, CAROL, LAB), "allowed", "\"open\"");
+    open.auth.local = LocalAuth::Pubkey {
+        credentials: Vec::new(),
+        constraint: Constraint::default(),
+        acme: None,
+    };
+    let unlike = state([for_admins(), open.clone()]);
+    assert_says(&ask(&unlike, CAROL, LAB), "denied", "no connection admits");
+    // A client can ask for another identity of the gateway.
+    open.local_id = Some(Identity::Fqdn("lab.example".into()));
+    let named = state([for_admins(), open]);
+    assert_says(&ask(&named, CAROL, LAB), "allowed", "\"open\"");
 }
 
 #[test]
@@ -227,13 +252,13 @@ fn open_tunnels_decide() {
     let both = || state([open_at_one_address(), connection("ruled")]);
     let mut state = both();
     connect(&mut state, &["ruled"]);
-    let remark = "allowed for a login that gets the connection \"open\"";
+    let remark = "allowed for carol on a device that gets the connection \"open\"";
     assert_says(&ask(&state, CAROL, DATABASE), "denied", remark);
     assert_eq!(destinations(&state), ["10.1.0.0/24"]);
 
     let mut state = both();
     connect(&mut state, &["ruled", "open"]);
-    let remark = "denied for the tunnel from 192.0.2.2";
+    let remark = "denied for carol in the tunnel from 192.0.2.2";
     assert_says(&ask(&state, CAROL, DATABASE), "allowed", remark);
 }
 
@@ -243,7 +268,10 @@ fn a_namesake_is_told_apart_and_shares_a_bar() {
     partners.auth.remote = samples::connection().auth.remote;
     let mut state = state([partners, connection("ruled")]);
     connect(&mut state, &["partners"]);
-    let (partner, remark) = (("carol", "connection:partners"), "a namesake of the source");
+    let (partner, remark) = (
+        ("carol", "connection:partners"),
+        "allowed for carol of connection:partners in the tunnel",
+    );
     assert_says(&ask(&state, CAROL, LAB), "denied", remark);
     assert_says(&ask(&state, partner, LAB), "allowed", "\"partners\"");
     apply(&mut state, vec![Command::SuspendUser("carol".into())]);

@@ -115,11 +115,13 @@ impl fmt::Display for Principal {
 
 impl Connection {
     /// The source of the names of this connection's peers. A connection that takes the passwords of
-    /// the cluster's users has these users by its other methods too.
+    /// the cluster's users has these users by its other methods too. So does one with EAP-TLS and
+    /// without `access_rules`: a login there has the entry of its name, and no rule counts.
     pub fn source(&self) -> Source {
         match self.remote_eap().map(|eap| &eap.server) {
             Some(EapServer::Radius(group)) => Source::Radius(group.clone()),
             Some(server) if server.methods().contains(&EapMethod::Mschapv2) => Source::Local,
+            Some(_) if !self.access_rules => Source::Local,
             _ if self.local_users => Source::Local,
             _ => Source::Connection(self.name.clone()),
         }

@@ -200,15 +200,15 @@ fn is_chosen(all: &[Entrance<'_>], index: usize, method: EapMethod) -> bool {
 fn shadows((c, eap): Entrance<'_>, later: &Connection, method: EapMethod) -> bool {
     eap.server.methods().contains(&method)
         && (method != EapMethod::Tls || c.has_trust_of(later))
+        && c.begins_like(later)
         && fits_devices_of(c, later)
 }
 
-/// Whether a connection fits every device that `later` fits, apart from the user's credentials.
+/// Whether a connection fits every device that `later` fits, apart from how the ends authenticate.
 fn fits_devices_of(c: &Connection, later: &Connection) -> bool {
     let covers = |wide: &[IpNet], narrow: &[IpNet]| wide.is_empty() || wide == narrow;
     let devices = c.remote_id_in(c.rounds().1 - 1);
-    c.begins_like(later)
-        && covers(&c.local_addrs, &later.local_addrs)
+    covers(&c.local_addrs, &later.local_addrs)
         && covers(&c.remote_addrs, &later.remote_addrs)
         && (c.remote_addrs.is_empty() || c.remote_names == later.remote_names)
         && [&IdPattern::Any, later.remote_id_in(c.rounds().1 - 1)].contains(&devices)
@@ -247,10 +247,26 @@ impl Policy {
             Some(eap) => eap.admits(&id, user.groups),
             None => c.remote_id_in(c.rounds().1 - 1).matches_user(&id),
         };
-        let all = Vec::from_iter(self.connections.iter().filter(has_source).filter(admits));
+        let all = self.connections.iter().filter(has_source).filter(admits);
+        let all = Vec::from_iter(all.filter(|c| !self.is_preempted(c)));
         let is_reached = |index: &usize| is_reached(&all[..*index], all[*index], user);
         let reached = (0..all.len()).filter(is_reached);
         reached.map(|index| all[index]).collect()
+    }
+
+    /// Whether all logins by EAP that `later` fits begin under an earlier connection, in which we
+    /// authenticate in another way. We have done so before the user is known.
+    fn is_preempted(&self, later: &Connection) -> bool {
+        let takes_all = |c: &Connection| {
+            (c.rounds(), later.rounds()) == ((1, 1), (1, 1))
+                && c.local_id == later.local_id
+                && c.auth.local.eap().is_none()
+                && fits_devices_of(c, later)
+        };
+        let earlier = self.connections.iter().take_while(|c| c.name != later.name);
+        let mut earlier = earlier.filter(|c| c.remote_eap().and(later.remote_eap()).is_some());
+        let first = earlier.find(|c| c.begins_like(later) || takes_all(c));
+        first.is_some_and(|c| !c.begins_like(later))
     }
 }
 
@@ -263,6 +279,7 @@ fn is_reached(earlier: &[&Connection], later: &Connection, user: LoginMeans<'_>)
         let takes_all = |c: &&Connection| {
             c.remote_eap().is_none_or(|eap| eap.groups.is_empty())
                 && c.has_trust_of(later)
+                && c.begins_like(later)
                 && fits_devices_of(c, later)
         };
         return user.has_others && !earlier.iter().any(takes_all);
