@@ -146,14 +146,9 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
             last_login_ms: device.last_login.map(|at| at.0),
         })
     });
-    let records = state.tunnels_of_person(name);
-    let admissions = Admissions::of(state, principal, records.iter().copied(), now);
-    let destinations = destinations(state, &admissions.current, now);
-    let records = records.into_iter().filter(|record| {
-        state
-            .principal_of(record)
-            .is_none_or(|own| own == *principal)
-    });
+    let admissions = Admissions::of(state, principal, state.tunnels_of_person(name), now).current;
+    let destinations = destinations(state, &admissions, now);
+    let records = admissions.iter().flat_map(|admission| &admission.tunnels);
     let tunnels = records.filter_map(|record| tunnel(record, clock));
     let invitation = account.invitation.as_ref().filter(|open| open.until > now);
     let grant = account.sign_in.as_ref().and_then(|s| s.grant.as_ref());

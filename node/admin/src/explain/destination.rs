@@ -2,7 +2,7 @@
 
 use crate::AdminError;
 use evergate_model::{
-    rights::{Payload, Rights, TCP_HEADER_LEN, Way},
+    rights::{Payload, Rights, TCP_HEADER_LEN, UDP, Way},
     selector::{ICMP, ICMPV6, SelectorTemplate, TrafficSelector, has_port_numbers},
 };
 use evergate_proto::admin::ExplainAccessRequest;
@@ -56,6 +56,11 @@ impl Destination {
                 Way::FromClient
             },
         })
+    }
+
+    /// Whether the source port matters too, which a question does not name.
+    pub(super) fn is_inbound_udp(self) -> bool {
+        (self.way, self.protocol) == (Way::ToClient, UDP)
     }
 
     /// Asks the code that decides about packets.

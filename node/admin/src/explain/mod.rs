@@ -11,7 +11,7 @@ use crate::{
 };
 use destination::Destination;
 use evergate_ike::{
-    policy::{AccessRule, Connection, EapMethod, Principal, Source},
+    policy::{AccessRule, Connection, Principal, Source, user_identity},
     record::Record,
 };
 use evergate_member::running::RunningMember;
@@ -48,11 +48,17 @@ fn explain(
     };
     verdicts.extend(admissions.possible.iter().map(judge));
     let strangers = strangers(state, &user, &namesakes, now);
-    verdicts.extend(strangers.iter().map(judge));
+    // That a namesake who is not connected would be denied is of no interest.
+    let matters = |v: &Verdict<'_>| v.is_allowed || !v.admission.tunnels.is_empty();
+    verdicts.extend(strangers.iter().map(judge).filter(matters));
     let differing = verdicts.iter().filter(|v| v.is_allowed != response.allowed);
     response.remarks.extend(differing.map(Verdict::as_remark));
     if state.policy().pool_of(to.address).is_some() {
         let remark = "the other end is a client too, whose own rules must also allow it";
+        response.remarks.push(remark.into());
+    }
+    if !response.allowed && to.is_inbound_udp() {
+        let remark = "UDP from a port that the user may reach passes to any port of the device";
         response.remarks.push(remark.into());
     }
     let is_connected = namesakes.iter().any(|(who, _)| *who == user);
@@ -66,11 +72,15 @@ fn explain(
     Ok(response)
 }
 
+/// The connections whose peers are clients, and not sites.
+fn for_clients(state: &State) -> impl Iterator<Item = &Connection> {
+    let connections = state.policy().connections.iter();
+    connections.filter(|c| c.access_rules || !c.pools.is_empty())
+}
+
 /// The open tunnels of all clients with this name, whatever their source.
 fn namesakes<'a>(state: &'a State, name: &str) -> Vec<(Principal, &'a Record)> {
-    let connections = state.policy().connections.iter();
-    let of_clients = connections.filter(|c| c.access_rules || !c.pools.is_empty());
-    let all = of_clients.flat_map(|c| {
+    let all = for_clients(state).flat_map(|c| {
         let records = state.sas_for(&c.name);
         records.filter_map(move |record| Some((state.principal_on(c, record)?, &**record)))
     });
@@ -78,21 +88,22 @@ fn namesakes<'a>(state: &'a State, name: &str) -> Vec<(Principal, &'a Record)> {
         .collect()
 }
 
-/// The admissions of a user's namesakes of other sources, if the user may be one of them: they are
-/// connected, or get in by EAP-TLS on the strength of the user's entry.
+/// The admissions of a user's namesakes of other sources, who may be the same person: of those who
+/// are connected, and of those whom a connection for clients would admit.
 fn strangers<'a>(
     state: &'a State,
     user: &Principal,
     namesakes: &[(Principal, &'a Record)],
     now: UnixMillis,
 ) -> Vec<Admission<'a>> {
-    let has_tls = |c: &&Connection| {
-        (c.remote_eap()).is_some_and(|eap| eap.server.methods().contains(&EapMethod::Tls))
+    let id = user_identity(&user.name);
+    // Most connections with a source of their own are for one other name.
+    let is_open = |c: &&Connection| {
+        c.remote_eap().is_some() || c.remote_id_in(c.rounds().1 - 1).matches_user(&id)
     };
-    let by_tls = state.policy().connections.iter().filter(has_tls);
-    let by_tls = by_tls.map(Connection::source).filter(|s| !s.has_entries());
+    let possible = for_clients(state).filter(is_open).map(Connection::source);
     let connected = namesakes.iter().map(|(who, _)| who.source.clone());
-    let mut sources = BTreeSet::from_iter(connected.chain(by_tls));
+    let mut sources = BTreeSet::from_iter(connected.chain(possible.filter(|s| !s.has_entries())));
     sources.remove(&user.source);
     let of_source = |source| {
         let records = namesakes.iter().map(|(_, record)| *record);
@@ -134,7 +145,10 @@ fn principal(
 /// The answer about a user whom no connection admits.
 fn not_admitted(state: &State, user: &Principal, now: UnixMillis) -> ExplainAccessResponse {
     let restriction = state.standing(user, &[], now).restriction;
-    let reason = bar(user, restriction).unwrap_or_else(|| format!("no connection admits {user}"));
+    let reason = bar(user, restriction).unwrap_or_else(|| match user.source {
+        Source::Local => format!("no connection admits {user} as a local user"),
+        _ => format!("no connection admits {user}"),
+    });
     ExplainAccessResponse {
         reason,
         restriction: crate::people::restriction(restriction).into(),

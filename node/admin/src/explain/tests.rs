@@ -267,7 +267,10 @@ fn a_namesake_is_told_apart_and_shares_a_bar() {
     let mut partners = connection("partners");
     partners.auth.remote = samples::connection().auth.remote;
     let mut state = state([partners, connection("ruled")]);
+    let remark = "allowed for carol of connection:partners on a device";
+    assert_says(&ask(&state, CAROL, LAB), "denied", remark);
     connect(&mut state, &["partners"]);
+    assert_eq!(destinations(&state), ["10.1.0.0/24"]);
     let (partner, remark) = (
         ("carol", "connection:partners"),
         "allowed for carol of connection:partners in the tunnel",
@@ -295,6 +298,23 @@ fn nothing_is_allowed_for_whoever_cannot_log_in() {
     ] {
         assert_says(&ask(&state, who, WIKI), start, part);
     }
+}
+
+#[test]
+fn a_denial_of_inbound_udp_says_what_stays_open() {
+    let request = ExplainAccessRequest {
+        user: "carol".into(),
+        address: WIKI.into(),
+        protocol: "udp".into(),
+        port: Some(161),
+        inbound: true,
+        ..ExplainAccessRequest::default()
+    };
+    let mut ntp = rule("ntp", ["10.1.0.0/24"]);
+    (ntp.to[0].protocol, ntp.to[0].start_port, ntp.to[0].end_port) = (17, 123, 123);
+    let state = state_with(vec![connection("ruled")], vec![ntp]);
+    let answer = explain(&state, &request, NOW).unwrap();
+    assert!(!answer.allowed && answer.remarks[0].starts_with("UDP from a port"));
 }
 
 #[test]

@@ -109,7 +109,7 @@ fn sign_in(person: &Person) -> String {
 
 fn text(person: &Person) -> String {
     let access = match person.restriction() {
-        Restriction::Unspecified => "not restricted",
+        Restriction::Unspecified => "as the connections and their rules allow",
         Restriction::Barred => "none: the user is disabled, suspended, expired or removed",
         Restriction::ShutOut => {
             "none until the next sign-in: the last is too long ago or was reset, or the provider no longer admits the person"
