@@ -402,6 +402,8 @@ impl Worker {
             {
                 slot.sa.heard(at);
             }
+            let last_packets = |spi_in| self.service.parts.plane.last_packets(spi_in);
+            (slot.sa).note_used_children(|spi| last_packets(spi).and_then(|l| l.inbound).is_some());
             let due = slot
                 .sa
                 .next_timeout(&policy)

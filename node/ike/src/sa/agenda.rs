@@ -3,7 +3,7 @@
 
 use super::{
     Failure, SaCommand, Timer, context::EstablishedContext, per_cpu,
-    reauthentication::ReauthAction, replacement, runtime::SaRuntime,
+    reauthentication::ReauthAction, replacement, runtime::SaRuntime, unconfirmed,
 };
 use crate::{
     policy::{Connection, Policy},
@@ -184,7 +184,12 @@ fn requests<P>(
         due.push((UnixMillis(0), AgendaItem::Mobike(purpose)));
     }
     let decided = e.deadline.and_then(Deadline::delete_at);
-    if let Some(at) = e.expires_at.into_iter().chain(decided).min() {
+    let checked = runtime.rekey.evidence.delete_not_before();
+    let expiry = e
+        .expires_at
+        .zip(checked)
+        .map(|(at, checked)| at.max(checked));
+    if let Some(at) = expiry.into_iter().chain(decided).min() {
         due.push((at, AgendaItem::DeleteIke));
     }
     child_deletions(&mut due, e, record);
@@ -321,9 +326,10 @@ pub(super) fn next_timeout(
             let esp = runtime.roaming.as_ref().and_then(|r| r.follow_at());
             let contest = runtime.retirement.contest.map(|contest| contest.next_at);
             let childless = super::childless::deletion_time(e, record.outbound.tasks());
-            let promotion = replacement::promotions(e, runtime).map(|(at, _)| at).min();
+            let promotions = replacement::promotions(e, record, runtime);
             let fixed = earliest([
-                (promotion, Timer::Expire),
+                (promotions.map(|(at, _)| at).min(), Timer::Expire),
+                (unconfirmed::next_look(record, runtime), Timer::Expire),
                 (sync.map(|repeat| repeat.at), Timer::Retransmit),
                 (runtime.pacing.keepalive_at, Timer::Keepalive),
                 // A rate-limited address update from ESP is pending.
@@ -389,7 +395,7 @@ impl EstablishedContext<'_, '_> {
                 return self.liveness_if_allowed();
             }
             match due {
-                AgendaItem::DeleteIke => self.delete_ike(),
+                AgendaItem::DeleteIke => self.delete_ike_or_check(),
                 AgendaItem::DeleteChild(_) => self.start_deletions_due_by(now),
                 AgendaItem::RekeyIke => self.start_ike_rekey(),
                 AgendaItem::RequestTicket => self.request_ticket(),

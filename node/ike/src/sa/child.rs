@@ -150,6 +150,9 @@ impl<'e> EstablishedContext<'_, 'e> {
         let nonce_i = only!(payloads, Nonce).map_err(Refused::syntax)?;
         let nonce_r = nonce(self.env.rng);
         let (replaces, name) = replaced.unzip();
+        if let Some(old) = replaces {
+            self.remove_unconfirmed(old);
+        }
         let request = ChildRequest {
             payloads,
             nonce_i,

@@ -17,8 +17,8 @@ impl EstablishedContext<'_, '_> {
     /// Handles an input.
     pub(super) fn step(mut self, input: Input<'_>) -> Step {
         // The deadlines and the postponed deletions must find the Child SAs here.
-        if let Input::Replacement(Some(unused)) = &input {
-            self.undo_ike_rekey(unused);
+        if let Input::Replacement(new) = &input {
+            self.replacement_found(new.as_deref());
         }
         self.enforce_deadlines();
         if self.is_closed() {
@@ -74,6 +74,7 @@ impl EstablishedContext<'_, '_> {
         }
         self.retransmit_sync();
         self.follow_esp();
+        self.look_at_unconfirmed();
         self.send_keepalive_if_due();
     }
 

@@ -65,6 +65,7 @@ mod tcp;
 #[cfg(test)]
 mod tests;
 mod transport_mode;
+mod unconfirmed;
 mod undo_rekey;
 mod uniqueness;
 mod unknown_spi;

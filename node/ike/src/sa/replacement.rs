@@ -7,14 +7,18 @@
 //! - After the peer's rekey, the new SA sends after [`GIVES_WAY`], also if no Delete has come. The
 //!   old SA is then deleted at the deadline that every replaced SA has. An earlier Delete could
 //!   reach a peer that still waits for our response, and would end its tunnel (invariant 10).
+//!   A successor first needs [evidence](super::unconfirmed) that the peer has the new SA.
 
 use super::{
     agenda::OVERLAP,
     context::{EstablishedContext, find_notify},
     runtime::SaRuntime,
+    unconfirmed::is_unconfirmed,
 };
 use crate::{
-    record::{ChildRecord, ChildState, CloseReason, Established, GIVES_WAY, REPLACED_LINGER},
+    record::{
+        ChildRecord, ChildState, CloseReason, Established, GIVES_WAY, REPLACED_LINGER, Record,
+    },
     wire::{NotifyType, Payload},
 };
 use evergate_model::UnixMillis;
@@ -54,34 +58,38 @@ pub(super) fn has_predecessor(e: &Established, spi_in: u32) -> bool {
 }
 
 /// The Child SAs of the peer's rekeys that do not send yet, each with the time at which it starts.
-pub(super) fn promotions<'e>(
+pub(super) fn promotions<'e, P>(
     e: &'e Established,
-    runtime: &SaRuntime,
-) -> impl Iterator<Item = (UnixMillis, &'e ChildRecord)> + use<'e> {
+    record: &'e Record<P>,
+    runtime: &'e SaRuntime,
+) -> impl Iterator<Item = (UnixMillis, &'e ChildRecord)> {
     // The predecessor of this process may have died before it sent the response.
     let (resumed, repeated) = (runtime.pacing.resumed_at, runtime.pacing.repeated_at);
     let time = move |child: &ChildRecord| {
         // A peer that rekeys the new SA has it.
         if e.children.iter().any(|c| c.replaces == Some(child.spi_in)) {
-            return child.created;
+            return Some(child.created);
+        }
+        if is_unconfirmed(child, record, runtime) {
+            return None;
         }
         // A peer that repeats its request lacks the new SA, and may miss this response too. Its
         // intervals grow, but none is twice as long as all before it together.
         let next_repetition = repeated + 2 * repeated.since(child.created);
         let usual = child.created.max(resumed) + GIVES_WAY;
-        usual.max(next_repetition.min(child.created + REPLACED_LINGER))
+        Some(usual.max(next_repetition.min(child.created + REPLACED_LINGER)))
     };
     let waits = |child: &&ChildRecord| child.state == ChildState::Standby;
     let waiting = e.children.iter().filter(waits);
     let replacing = waiting.filter(|child| child.replaces.is_some());
-    replacing.map(move |child| (time(child), child))
+    replacing.filter_map(move |child| Some((time(child)?, child)))
 }
 
 impl EstablishedContext<'_, '_> {
     /// Sends on each Child SA of the peer's rekeys whose predecessor the peer has not deleted in
     /// time. The peer may have dropped the predecessor without a Delete.
     pub(super) fn promote_standbys(&mut self) {
-        let due: Vec<_> = promotions(&self.record.phase, self.runtime)
+        let due: Vec<_> = promotions(&self.record.phase, &self.record, self.runtime)
             .filter(|(at, _)| *at <= self.env.now)
             .filter_map(|(_, new)| Some((new.spi_in, new.replaces?)))
             .collect();

@@ -215,6 +215,7 @@ pub(super) struct RekeyState {
     pub(super) refusals: u32,
     /// Earliest time for an IKE rekey, after the peer has postponed one.
     pub(super) ike_not_before: UnixMillis,
+    pub(super) evidence: super::unconfirmed::Evidence,
 }
 
 /// The reason and timing of the SA's deletion.
@@ -526,6 +527,18 @@ impl IkeSa {
     /// Records that the data plane received authentic packets from the peer at time `at`.
     pub fn heard(&mut self, at: UnixMillis) {
         self.runtime.heard = self.runtime.heard.max(at);
+    }
+
+    /// Records which Child SAs of the peer's unfinished rekeys have received authentic packets.
+    /// `has_received` is given inbound SPIs.
+    pub fn note_used_children(&mut self, has_received: impl Fn(u32) -> bool) {
+        for child in self.record.children() {
+            if super::unconfirmed::is_unconfirmed(child, &self.record, &self.runtime)
+                && has_received(child.spi_in)
+            {
+                self.runtime.rekey.evidence.used.push(child.spi_in);
+            }
+        }
     }
 
     /// Records whether a message could leave a forwarded gateway. While none can, requests are

@@ -10,17 +10,23 @@ use crate::record::{
     AnyPhase, CloseReason, Deadline, Established, OutboundWindow, Record, RequestKind, Role,
 };
 
+/// Whether the peer's rekey has created this IKE SA, and the peer has sent nothing on it.
+pub(super) fn is_unused(record: &Record) -> bool {
+    let outbound = &record.outbound;
+    record.role == Role::Responder
+        && record.inbound.next == 0
+        && (0..outbound.next).all(|id| outbound.get(id).is_some())
+        && (record.phase.established()).is_some_and(|e| e.replaced_by.or(e.successor).is_none())
+}
+
 impl EstablishedContext<'_, '_> {
-    /// Takes the place of the IKE SA that has replaced this one, unless the peer has used that SA.
+    /// Takes the place of the [unused](is_unused) IKE SA that has replaced this one.
     pub(super) fn undo_ike_rekey(&mut self, unused: &Record) {
         let Some(theirs) = unused.phase.established() else {
             return;
         };
-        let is_unused = unused.role == Role::Responder
-            && unused.inbound.next == 0
-            && theirs.replaced_by.or(theirs.successor).is_none();
         let is_deleting = (self.record.outbound.tasks()).any(|t| *t == RequestKind::DeleteIke);
-        if self.record.phase.replaced_by != Some(unused.id) || !is_unused || is_deleting {
+        if self.record.phase.replaced_by != Some(unused.id) || is_deleting {
             return;
         }
         let (own, soon) = (&self.record.phase, self.env.now + REPLACED_TIMEOUT);

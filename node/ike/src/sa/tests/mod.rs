@@ -39,6 +39,7 @@ mod takeover;
 mod tcp;
 mod transport_mode;
 mod unanswered;
+mod unconfirmed;
 mod under_way;
 mod wesp;
 mod window;

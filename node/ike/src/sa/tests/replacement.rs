@@ -70,10 +70,13 @@ fn the_peers_new_sa_sends_although_the_old_one_is_never_deleted() {
 }
 
 #[test]
-fn a_successor_gives_the_peer_time_to_ask_for_the_response_again() {
+fn a_successor_promotes_a_new_sa_that_the_peer_has_sent_on() {
     let mut pair = rekeyed_by_a();
     pair.now = pair.now + 2 * GIVES_WAY;
     pair.b.take_over(pair.now);
+    for sa in pair.b.sas.values_mut() {
+        sa.note_used_children(|_| true);
+    }
     pass_at_b(&mut pair, GIVES_WAY - MOMENT);
     assert_eq!(states(&pair.b), [Live, Standby]);
     pass_at_b(&mut pair, MOMENT);
