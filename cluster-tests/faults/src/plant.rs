@@ -68,6 +68,8 @@ pub(crate) enum Plant {
     Deaf,
     /// An owner cannot watch for a successor, and so stops with its lease.
     Holdover,
+    /// An owner with a lease lets a rekey wait for its commit, however long that takes.
+    Patient,
     /// A successor takes seconds for each Child SA that it inherits.
     Takeover,
     /// The owner drops the packets that other members relay.
@@ -104,6 +106,7 @@ impl Plant {
             "deadline" => Self::Deadline,
             "deaf" => Self::Deaf,
             "holdover" => Self::Holdover,
+            "patient" => Self::Patient,
             "takeover" => Self::Takeover,
             "relay" => Self::Relay,
             "twice" => Self::Twice,
@@ -127,6 +130,7 @@ impl Plant {
             }
             Self::Token => forget_foreign_sas(parts),
             Self::Answer => answer_anew(parts),
+            Self::Patient => refuse_only_in_holdover(parts),
             Self::Address => log::on_propose(parts, lease_to_anybody),
             Self::Gate => plane::on_install(parts, |child| child.gate = Arc::default()),
             Self::Log => plane::on_install(parts, |child| {
@@ -178,6 +182,24 @@ fn answer_anew(parts: &mut ServiceParts) {
             message[IV].fill(0xee);
         }
         plane.send_ike(ends, &message)
+    });
+}
+
+/// Drops uncommitted responses to CREATE_CHILD_SA while commits count as possible.
+fn refuse_only_in_holdover(parts: &mut ServiceParts) {
+    let log = parts.log.clone();
+    let can_commit = parts.process.can_commit();
+    plane::on_send(parts, move |plane, ends, message| {
+        let is_committed = |state: &State| {
+            let mut answers = state.sas().flat_map(|sa| sa.inbound.answered.iter());
+            answers.any(|answer| answer.response.iter().any(|bytes| bytes == message))
+        };
+        let answers_rekey = Header::parse(message)
+            .is_ok_and(|h| h.is_response && h.exchange == ExchangeType::CREATE_CHILD_SA);
+        if answers_rekey && *can_commit.borrow() && !log.read(is_committed) {
+            return Ok(());
+        }
+        plane.send_ike(ends, message)
     });
 }
 

@@ -1,6 +1,7 @@
 //! Safety checks: one for each architectural invariant that is observable from outside a process.
 
 use crate::{
+    answers::Requests,
     conductor::{self, Pid},
     network::HostId,
     packet::Esp,
@@ -49,8 +50,9 @@ pub(crate) struct Checks {
     first_answers: HashMap<(IpAddr, u64), HashSet<u64>>,
     /// Responses that were seen to be committed.
     committed: HashSet<u64>,
-    /// Responses that holdover has allowed without a commit.
+    /// Responses that were allowed without a commit: in holdover, or to an overdue request.
     excepted: HashSet<u64>,
+    pub(crate) requests: Requests,
     /// Numbers of IKE messages and ESP packets checked.
     pub(crate) ike: u64,
     pub(crate) esp: u64,
@@ -92,6 +94,7 @@ impl Checks {
         let Ok(header) = Header::parse(message) else {
             violated("well-formed messages", "no IKE header");
         };
+        self.requests.see(&header);
         let (i, r) = (header.initiator_spi, header.responder_spi);
         if let Some(at) = iv_at(message) {
             let iv: [u8; 8] = message[at..at + 8].try_into().unwrap_or_default();
@@ -256,7 +259,7 @@ pub(crate) fn open(record: &Record, message: &Message<'_>) -> Option<Vec<Payload
     crypto::open(e.suite.cipher(), key, message.protected.as_ref()?).ok()
 }
 
-/// Whether a message is a response that holdover may send without a commit: a TEMPORARY_FAILURE, or
+/// Whether a message is a response that may be sent without a commit: a TEMPORARY_FAILURE, or
 /// the answer to a liveness check that tests the path.
 pub(crate) fn changes_nothing(state: &State, bytes: &[u8]) -> bool {
     let response = Message::parse(bytes).ok().filter(|m| m.header.is_response);

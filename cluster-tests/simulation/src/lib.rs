@@ -6,7 +6,7 @@
 //!   machine. `world`, `routing`, `traffic`: connect the machines.
 //! - `layout`, `config`, `script`: the participants and the faults. `trial`: single faults whose
 //!   cost is bounded. `resistance`: a peer that resists the end of its SAs.
-//! - `checks`, `holdover`, `secrecy`, `agreement`, `relaying`: the invariants.
+//! - `checks`, `answers`, `holdover`, `secrecy`, `agreement`, `relaying`: the invariants.
 //! - `directed`: runs in which a test decides what happens.
 //! - `scaling`: figures for clusters of any size.
 
@@ -14,6 +14,7 @@
 #![allow(clippy::print_stdout)]
 
 mod agreement;
+mod answers;
 mod checks;
 mod conductor;
 mod config;

@@ -2,6 +2,7 @@
 //! 13). A trial comes before the random faults, as soon as all tunnels are up.
 
 use crate::{
+    answers::{self, HANG},
     checks::violated,
     conductor::{self, MILLI, Random, SECOND},
     fencer::FencerFault,
@@ -131,9 +132,12 @@ impl Trial {
             }
             Self::LostPath => Act::LostPath(Some(0)).perform(world),
             Self::HungDisks => {
+                let began = conductor::now();
                 for host in members {
-                    Act::HungDisk { host, span: SPAN }.perform(world);
+                    Act::HungDisk { host, span: HANG }.perform(world);
                 }
+                expect_traffic(world);
+                return answers::expect_in_time(world, began);
             }
         }
         expect_traffic(world);

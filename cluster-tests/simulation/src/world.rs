@@ -383,7 +383,8 @@ impl World {
             let holds_over = is_watching
                 || member.health.has_failed()
                 || !*member.coordinator.can_commit().borrow();
-            if holds_over
+            let is_overdue = self.scene().checks.requests.is_overdue(&datagram.bytes);
+            if (holds_over || is_overdue)
                 && member
                     .replica
                     .read(|state| checks::changes_nothing(state, &datagram.bytes))

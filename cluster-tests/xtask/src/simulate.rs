@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Each planted bug, and the start of the name of the invariant whose checker must find it.
-const PLANTS: [(&str, &str); 22] = [
+const PLANTS: [(&str, &str); 23] = [
     ("reservation", "1,"),
     ("iv", "1,"),
     ("lease", "2"),
@@ -26,6 +26,7 @@ const PLANTS: [(&str, &str); 22] = [
     ("greed", "9"),
     ("deadline", "11"),
     ("holdover", "12"),
+    ("patient", "12, an answer"),
     ("takeover", "13"),
     ("token", "no token"),
     ("amnesia", "every tunnel"),

@@ -422,10 +422,12 @@ impl Worker {
     /// Gives an SA its queued inputs, until it has to wait again.
     pub(super) fn resume_inputs(&mut self, id: SaId) {
         while !self.waits(id)
-            && let Some(input) = self.slots.get_mut(&id).and_then(|slot| slot.dequeue())
+            && let Some(queued) = self.slots.get_mut(&id).and_then(|slot| slot.dequeue())
         {
-            self.step(id, input.as_input());
+            self.step(id, queued.input.as_input());
+            self.note_request(id, queued.request);
         }
+        self.note_request(id, None);
         self.reschedule(id);
     }
 }

@@ -323,7 +323,13 @@ impl Worker {
         if self.waits(id) {
             self.defer(id, input);
         } else {
+            let now = self.service.parts.local.clock.now();
+            let request = self
+                .slots
+                .get(&id)
+                .and_then(|slot| slot.wait_of(&input, now));
             self.step(id, input.as_input());
+            self.note_request(id, request);
         }
     }
 

@@ -82,8 +82,8 @@ impl Worker {
         for &id in sas {
             if let Some(slot) = self.slots.get_mut(&id) {
                 records.push(slot.sa.shared_record());
-                while let Some(input) = slot.dequeue() {
-                    if let QueuedInput::Datagram { bytes, ends } = input {
+                while let Some(queued) = slot.dequeue() {
+                    if let QueuedInput::Datagram { bytes, ends } = queued.input {
                         messages.push(as_received(bytes, ends));
                     }
                 }

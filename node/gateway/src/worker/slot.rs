@@ -17,6 +17,7 @@ use std::{
     collections::VecDeque,
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
 evergate_catalog::limits! {
@@ -32,6 +33,10 @@ evergate_catalog::limits! {
     /// one such command for each Child SA that a peer may have, however many other inputs wait
     /// (invariant 11).
     const MAX_QUEUED_ENDS: usize = 2048;
+
+    /// Wait for a commit before a request is answered without one. A slow disk needs the time, and
+    /// Android's last transmission, at 7.5 s, still makes up for a lost response.
+    const COMMIT_PATIENCE: Duration = Duration::from_secs(6);
 }
 
 /// An owned input that can be queued.
@@ -120,6 +125,32 @@ impl QueuedInput {
     }
 }
 
+/// A request of the peer that waits for the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WaitingRequest {
+    id: u32,
+    /// The end of its wait, which counts from its first transmission.
+    pub(super) overdue_at: UnixMillis,
+}
+
+/// An input in the queue of an SA.
+#[derive(Debug)]
+pub(super) struct Queued {
+    pub(super) input: QueuedInput,
+    /// Set if the input is a request of the peer.
+    pub(super) request: Option<WaitingRequest>,
+    /// Whether [`SaSlot::next_overdue`] has returned it.
+    was_overdue: bool,
+}
+
+impl Queued {
+    /// The time at which to try an answer without a commit.
+    fn timeout(&self) -> Option<UnixMillis> {
+        let request = self.request.filter(|_| !self.was_overdue)?;
+        Some(request.overdue_at)
+    }
+}
+
 /// A change being committed, and its deferred effects.
 #[derive(Debug)]
 pub(super) struct Committing {
@@ -139,7 +170,9 @@ pub(super) struct SaSlot {
     pub(super) is_released: bool,
     /// The former record, while the effects of the change that closed the SA are performed.
     pub(super) ended: Option<Arc<Record>>,
-    queue: VecDeque<QueuedInput>,
+    queue: VecDeque<Queued>,
+    /// While the SA waits: the request that it has last processed, or answered without a commit.
+    pub(super) last_request: Option<Box<WaitingRequest>>,
     /// The half-open permit. A failed SA keeps it until it is removed. Boxed, because an
     /// established SA has none.
     pub(super) permit: Option<Box<Permit>>,
@@ -164,6 +197,7 @@ impl SaSlot {
             is_released: false,
             ended: None,
             queue: VecDeque::new(),
+            last_request: None,
             permit: None,
             claim: None,
             not_before: UnixMillis::default(),
@@ -173,8 +207,35 @@ impl SaSlot {
         }
     }
 
+    /// The wait of an input that arrives `now`, if it is a request of the peer.
+    pub(super) fn wait_of(&self, input: &QueuedInput, now: UnixMillis) -> Option<WaitingRequest> {
+        let id = input.request_id()?;
+        let queued = self.queue.iter().filter_map(|queued| queued.request);
+        let mut earlier = queued.chain(self.last_request.as_deref().copied());
+        let overdue_at = now + COMMIT_PATIENCE;
+        let first = earlier.find(|request| request.id == id);
+        first.or(Some(WaitingRequest { id, overdue_at }))
+    }
+
+    /// The time at which the next queued request is overdue.
+    pub(super) fn overdue_at(&self) -> Option<UnixMillis> {
+        self.queue.iter().filter_map(Queued::timeout).min()
+    }
+
+    /// Returns a copy of a queued request that is overdue, once for each datagram.
+    pub(super) fn next_overdue(&mut self, now: UnixMillis) -> Option<QueuedInput> {
+        let mut all = self.queue.iter_mut();
+        let queued = all.find(|queued| queued.timeout().is_some_and(|at| at <= now))?;
+        queued.was_overdue = true;
+        let QueuedInput::Datagram { bytes, ends } = &queued.input else {
+            return None;
+        };
+        let bytes = bytes.clone();
+        Some(QueuedInput::Datagram { bytes, ends: *ends })
+    }
+
     /// Queues an input until the commit completes. Returns false if the queue is full.
-    pub(super) fn enqueue(&mut self, input: QueuedInput) -> bool {
+    pub(super) fn enqueue(&mut self, input: QueuedInput, now: UnixMillis) -> bool {
         // A command that ends an SA is repeated until the end is committed.
         if let QueuedInput::Command(end @ (sa::SaCommand::End(_) | sa::SaCommand::EndChild(..))) =
             &input
@@ -184,20 +245,24 @@ impl SaSlot {
         }
         let room = input.fits_behind(self.queue.len());
         if room {
-            self.queue.push_back(input);
+            let request = self.wait_of(&input, now);
+            self.queue.push_back(Queued {
+                input,
+                request,
+                was_overdue: false,
+            });
         }
         room
     }
 
     /// Removes the earlier transmissions of a request that has been answered.
-    pub(super) fn discard_copies_of(&mut self, request: &QueuedInput) {
-        if let Some(id) = request.request_id() {
-            self.queue.retain(|queued| queued.request_id() != Some(id));
-        }
+    pub(super) fn discard_copies_of(&mut self, request: WaitingRequest) {
+        (self.queue).retain(|queued| queued.request.is_none_or(|other| other.id != request.id));
+        self.last_request = Some(Box::new(request));
     }
 
     fn commands(&self) -> impl Iterator<Item = &sa::SaCommand> {
-        self.queue.iter().filter_map(|input| match input {
+        self.queue.iter().filter_map(|queued| match &queued.input {
             QueuedInput::Command(command) => Some(command),
             _ => None,
         })
@@ -226,7 +291,7 @@ impl SaSlot {
     }
 
     /// Returns the next queued input.
-    pub(super) fn dequeue(&mut self) -> Option<QueuedInput> {
+    pub(super) fn dequeue(&mut self) -> Option<Queued> {
         let next = self.queue.pop_front();
         if self.queue.is_empty() {
             // Few SAs ever use the queue again.

@@ -1,4 +1,4 @@
-//! An established IKE SA while nothing can be committed (invariant 12).
+//! An established IKE SA while nothing can be committed, or a commit takes too long (invariant 12).
 //!
 //! A peer deletes an IKE SA whose request stays unanswered (RFC 7296 §2.4). So liveness checks are
 //! answered, and a request that the peer can do without is refused with TEMPORARY_FAILURE (§2.25).
@@ -83,6 +83,8 @@ pub(super) fn reconcile(
             let spis = committed.children().iter().map(|child| child.spi_out);
             let is_new = |spi: &u32| before.children().iter().all(|old| old.spi_out != *spi);
             postponed.deleted.extend(spis.filter(is_new));
+            // No packet may leave on a Child SA that the peer does not have.
+            effects.retain(|e| !matches!(e, Effect::InstallChild { is_new: true, .. }));
         }
         if let Some(e) = committed.phase.established_mut()
             && let Some(by) = e.replaced_by.filter(|_| before.replaced_by().is_none())
@@ -96,16 +98,27 @@ pub(super) fn reconcile(
 
 impl EstablishedContext<'_, '_> {
     /// See [`IkeSa::step_without_commit`](super::IkeSa::step_without_commit).
-    pub(super) fn step_without_commit(mut self, input: &Input<'_>) -> Option<Step> {
+    pub(super) fn step_without_commit(
+        mut self,
+        input: &Input<'_>,
+        is_overdue: bool,
+    ) -> Option<Step> {
         match input {
-            Input::Datagram { bytes, ends } => self.answer_without_commit(bytes, *ends)?,
+            Input::Datagram { bytes, ends } => {
+                self.answer_without_commit(bytes, *ends, is_overdue)?
+            }
             Input::Timeout => self.send_keepalive_if_due(),
             _ => return None,
         }
         Some(self.finish())
     }
 
-    fn answer_without_commit(&mut self, bytes: &[u8], ends: Endpoints) -> Option<()> {
+    fn answer_without_commit(
+        &mut self,
+        bytes: &[u8],
+        ends: Endpoints,
+        is_overdue: bool,
+    ) -> Option<()> {
         let message = self.parse(bytes).filter(|m| self.has_spis_of(m))?;
         let is_over = (self.record.phase.end()).is_some_and(|end| end.at <= self.env.now);
         if is_over || message.protected.is_none() || message.header.is_response {
@@ -119,7 +132,7 @@ impl EstablishedContext<'_, '_> {
         }
         let ahead = self.steps_ahead(id)?;
         let request = self.open(&message)?.ok()?;
-        let response = self.uncommitted_response(exchange, id, &request)?;
+        let response = self.uncommitted_response(exchange, id, &request, is_overdue)?;
         self.runtime.heard = self.now();
         self.runtime.message_ids.ahead -= ahead;
         self.respond(exchange, id, &response);
@@ -132,12 +145,13 @@ impl EstablishedContext<'_, '_> {
         exchange: ExchangeType,
         id: u32,
         request: &[Payload],
+        is_overdue: bool,
     ) -> Option<Vec<Payload>> {
         let is_informational = exchange == ExchangeType::INFORMATIONAL;
         if is_informational && let Some(response) = mobike::harmless(request) {
             return Some(response);
         }
-        if self.postponed().since + PATIENCE > self.env.now {
+        if self.postponed().since + PATIENCE > self.env.now && !is_overdue {
             return None;
         }
         match exchange {

@@ -365,13 +365,19 @@ impl IkeSa {
 
     /// Handles an input while nothing can be committed: answers or refuses a request, or sends a
     /// NAT keepalive. Only the record's inbound window changes, and never by a barrier. Returns
-    /// `None` if the input must wait for [`Self::step`].
-    pub fn step_without_commit(&mut self, input: &Input<'_>, env: &mut Env<'_>) -> Option<Step> {
+    /// `None` if the input must wait for [`Self::step`]. A request that `is_overdue` has waited
+    /// long enough to be refused at once.
+    pub fn step_without_commit(
+        &mut self,
+        input: &Input<'_>,
+        is_overdue: bool,
+        env: &mut Env<'_>,
+    ) -> Option<Step> {
         let (record, Phase::Established(e)) = Record::clone(&self.record).replace_phase(()) else {
             return None;
         };
         let record = record.replace_phase(e).0;
-        StepContext::new(&mut self.runtime, record, env).step_without_commit(input)
+        StepContext::new(&mut self.runtime, record, env).step_without_commit(input, is_overdue)
     }
 
     /// Whether [`Self::step_without_commit`] may be called while this change is undecided. Neither

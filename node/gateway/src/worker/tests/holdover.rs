@@ -14,12 +14,12 @@ use evergate_model::SaId;
 use evergate_state::{Command, SaKey};
 
 /// Gives the only SA a command, and waits until its worker has taken it.
-async fn command(host: &Host, command: SaCommand) {
+pub(super) async fn command(host: &Host, command: SaCommand) {
     host.service.workers.command(host.only().0, command).await;
     tokio::task::yield_now().await;
 }
 
-async fn until_answered(net: &Net, exchange: ExchangeType) {
+pub(super) async fn until_answered(net: &Net, exchange: ExchangeType) {
     let is_it =
         |m: &Vec<u8>| Header::parse(m).is_ok_and(|h| h.is_response && h.exchange == exchange);
     until("the request is answered", || {
@@ -109,7 +109,7 @@ async fn a_rekey_whose_commit_the_outage_interrupts_is_refused_and_taken_back() 
 }
 
 /// Waits until the peer's IKE SA has another in its place, and checks that the gateway has it too.
-async fn is_rekeyed(a: &Host, b: &Host, (ike, child): (SaId, u32)) {
+pub(super) async fn is_rekeyed(a: &Host, b: &Host, (ike, child): (SaId, u32)) {
     let current = |host: &Host| {
         let all = host.established();
         all.into_iter().find(|sa| sa.replaced_by().is_none())

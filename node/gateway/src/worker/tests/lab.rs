@@ -61,6 +61,7 @@ struct OnDisk {
     hangs: watch::Sender<bool>,
     applied: watch::Sender<u64>,
     rival: Mutex<Option<Command>>,
+    last_put: Mutex<Option<Command>>,
 }
 
 impl Disk {
@@ -72,6 +73,12 @@ impl Disk {
     /// Leaves all further proposals undecided.
     pub(super) fn hang(&self) {
         self.0.hangs.send_replace(true);
+    }
+
+    /// Commits the records that were proposed last, without telling their proposer.
+    pub(super) fn commit_last_put(&self) {
+        let put = self.0.last_put.lock().take().unwrap();
+        assert_eq!(self.commit(put).unwrap(), Outcome::Applied);
     }
 
     /// Whether a proposal waits for a disk that hangs.
@@ -134,6 +141,9 @@ impl Disk {
 
 impl Replicated for Disk {
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, LogFailed>> {
+        if matches!(command, Command::PutSas { .. }) {
+            *self.0.last_put.lock() = Some(command.clone());
+        }
         let disk = self.clone();
         let written = async move {
             drop(disk.0.hangs.subscribe().wait_for(|hangs| !hangs).await);

@@ -4,6 +4,7 @@ mod holdover;
 mod lab;
 mod moves;
 mod net;
+mod overdue;
 mod people;
 mod plane;
 mod qcd;
