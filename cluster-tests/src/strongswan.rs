@@ -81,9 +81,21 @@ impl StrongSwan {
 
     /// Starts charon with the settings and plugins of its packages, and loads this swanctl.conf.
     pub fn shipped(lab: &Lab, host: &str, esp: Esp, swanctl: &str) -> Result<Self> {
+        Self::shipped_with(lab, host, esp, swanctl, "")
+    }
+
+    /// The same with these lines in charon's own section of strongswan.conf.
+    pub fn shipped_with(
+        lab: &Lab,
+        host: &str,
+        esp: Esp,
+        swanctl: &str,
+        charon: &str,
+    ) -> Result<Self> {
         let dir = lab.dir_of(host)?;
         let conf = include_str!("strongswan.conf").replace("{dir}", dir.to_str().context("path")?);
         let raw = if esp == Esp::Plain { "yes" } else { "no" };
+        let conf = format!("{conf}charon {{\n{charon}\n}}\n");
         std::fs::write(dir.join(CONF), conf.replace("{raw}", raw))?;
         let peer = Self::run(lab, host, esp, &[])?;
         peer.load_text(swanctl)?;

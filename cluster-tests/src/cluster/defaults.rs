@@ -13,10 +13,15 @@ impl Trio {
     /// Starts strongSwan as it is shipped, and sets up members with default settings that serve
     /// metrics. [`Self::start_members`] follows.
     pub fn with_defaults() -> Result<Self> {
+        Self::with_defaults_but("")
+    }
+
+    /// The same with these lines in charon's section of strongswan.conf.
+    pub fn with_defaults_but(charon: &str) -> Result<Self> {
         let start = |lab: &Lab, connection: &Connection| {
             let (connection, secret) = connection.swanctl();
             let text = format!("connections {{\n{connection}}}\nsecrets {{\n{secret}}}\n");
-            StrongSwan::shipped(lab, "peer1", Esp::InUdp, &text)
+            StrongSwan::shipped_with(lab, "peer1", Esp::InUdp, &text, charon)
         };
         let plan = Plan {
             hosts: MEMBERS,

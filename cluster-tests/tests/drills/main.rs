@@ -30,6 +30,7 @@ mod cluster_fragments;
 mod cluster_holdover;
 mod cluster_hooks;
 mod cluster_hybrid;
+mod cluster_impatience;
 mod cluster_kernel;
 mod cluster_kills;
 mod cluster_leases;
