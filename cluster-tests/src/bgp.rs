@@ -1,6 +1,7 @@
 //! A cluster with BGP in its tunnel: the routing daemons run the files of `packaging/examples/bgp`.
 
 use crate::cluster::{Gateway, MEMBERS, Pace, Trio, host};
+use crate::connection::Connection;
 use crate::flow::{Flow, Report};
 use crate::lab::{Lab, PROTECTED};
 use crate::member::WITH_FENCER;
@@ -13,7 +14,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// An address in the network that the far router announces.
-const FAR: &str = "10.7.0.1";
+pub const FAR: &str = "10.7.0.1";
 
 /// Longer than any default timer of the daemons.
 const AT_LAST: Duration = secs(300);
@@ -43,6 +44,12 @@ pub struct Routers {
 impl Routers {
     /// Starts the daemons, and waits until routes have been exchanged.
     pub fn start(self, trio: &mut Trio) -> Result<Vec<Process>> {
+        let owner = trio.active("g1")?;
+        self.start_for(trio, owner)
+    }
+
+    /// The same for a tunnel whose SA is at member `owner`.
+    pub fn start_for(self, trio: &Trio, owner: usize) -> Result<Vec<Process>> {
         let mut far = self.example("far-", self.far)?;
         if !self.helps {
             far = far
@@ -57,7 +64,6 @@ impl Routers {
         for n in 0..MEMBERS {
             all.extend(self.run(&trio.lab, &host(n), self.ours, &ours)?);
         }
-        let owner = trio.active("g1")?;
         has_session(&trio.lab, owner)?;
         Ok(all)
     }
@@ -109,12 +115,7 @@ fn appears(socket: &Path) -> Result<()> {
 /// Starts a cluster whose tunnel `aws1` is up, and carries only what BGP routes into it. The
 /// members run `program`, or else the binary under test.
 pub fn cluster(pace: Pace, program: Option<&str>) -> Result<Trio> {
-    let mut trio = Trio::unstarted_at(pace, Esp::InUdp, Gateway::usual(), |c| {
-        c.local_ts = vec!["169.254.1.1/32".into(), "10.7.0.0/16".into()];
-        c.remote_ts = vec!["169.254.1.2/32".into(), "10.10.2.0/24".into()];
-        c.actions += "\ninterface = \"aws1\"";
-        c.tables = "[interfaces.aws1]\naddresses = [\"169.254.1.2/30\"]\n".into();
-    })?;
+    let mut trio = Trio::unstarted_at(pace, Esp::InUdp, Gateway::usual(), use_interface)?;
     for member in &mut trio.members {
         if let Some(program) = program {
             member.use_program(program);
@@ -123,6 +124,21 @@ pub fn cluster(pace: Pace, program: Option<&str>) -> Result<Trio> {
     }
     trio.all_serve()?;
     trio.active("g1")?;
+    prepare_far_router(&trio.lab)?;
+    trio.up("g1")?;
+    Ok(trio)
+}
+
+/// Makes a connection, from the peer's view, that of the tunnel `aws1`.
+pub fn use_interface(c: &mut Connection) {
+    c.local_ts = vec!["169.254.1.1/32".into(), "10.7.0.0/16".into()];
+    c.remote_ts = vec!["169.254.1.2/32".into(), "10.10.2.0/24".into()];
+    c.actions += "\ninterface = \"aws1\"";
+    c.tables = "[interfaces.aws1]\naddresses = [\"169.254.1.2/30\"]\n".into();
+}
+
+/// Gives `peer1` the addresses of the far router.
+pub fn prepare_far_router(lab: &Lab) -> Result<()> {
     for line in [
         format!("addr add {FAR} dev lo").as_str(),
         "addr add 169.254.1.1/30 dev ipsec0",
@@ -130,14 +146,13 @@ pub fn cluster(pace: Pace, program: Option<&str>) -> Result<Trio> {
         "rule add pref 10 to 10.10.2.0/24 lookup main suppress_prefixlength 0",
         "rule add pref 11 to 10.10.2.0/24 blackhole",
     ] {
-        trio.lab.ip("peer1", line)?;
+        lab.ip("peer1", line)?;
     }
-    trio.up("g1")?;
-    Ok(trio)
+    Ok(())
 }
 
 /// Waits until member `n` has a session, and its daemon and the far one have each other's routes.
-fn has_session(lab: &Lab, n: usize) -> Result<()> {
+pub fn has_session(lab: &Lab, n: usize) -> Result<()> {
     let member = host(n);
     until(AT_LAST, "routes are exchanged", || {
         let sockets = ["ss", "-Htn", "state", "established", "dst", "169.254.1.1"];

@@ -93,6 +93,8 @@ pub(super) struct Routes {
     /// The policy that the tunnels are from.
     policy: Weak<Policy>,
     tunnels: Tunnels,
+    /// The gateway of each interface whose SAs can be at several, once it has had an SA.
+    carriers: BTreeMap<InterfaceId, GatewayId>,
     survey: Survey,
     /// Whether the kernel's routes must be read again, and the earliest time for that.
     is_stale: bool,
@@ -121,6 +123,7 @@ impl Routes {
             started: now,
             policy: Weak::new(),
             tunnels: Tunnels::default(),
+            carriers: BTreeMap::new(),
             survey: Survey::default(),
             is_stale: true,
             next_survey: now,
@@ -163,10 +166,25 @@ impl Routes {
         })
     }
 
+    /// Finds the tunnels and their gateways. A daemon learns routes only through an SA, and such an
+    /// SA stays with its gateway, so it is enough to look when routes or owners change.
+    fn find_tunnels(&mut self) {
+        let former = mem::take(&mut self.carriers);
+        let mut all = None;
+        self.tunnels = Tunnels::of(&self.parts.policy.load(), |interface| {
+            let all = all.get_or_insert_with(|| self.parts.log.read(tunnels::carriers));
+            let now = all.remove(&interface).unwrap_or_default();
+            let is_owned = |gateway| self.owned.contains_key(&gateway);
+            let chosen = tunnels::choose_carrier(&now, former.get(&interface).copied(), is_owned)?;
+            self.carriers.insert(interface, chosen);
+            Some(chosen)
+        });
+    }
+
     /// Reads the kernel's routes.
     fn read_kernel(&mut self, tables: &RouteTables) {
         let begun = Instant::now();
-        self.tunnels = Tunnels::of(&self.parts.policy.load());
+        self.find_tunnels();
         let (tunnels, mut survey) = (&self.tunnels, Survey::default());
         let known = &self.survey.copies;
         let read = match tunnels.is_empty() && known.is_empty() {
@@ -306,6 +324,7 @@ impl Topic for Routes {
                 self.sessions.release(gateway);
             }
         }
+        self.is_stale |= !self.carriers.is_empty();
         self.update_routes(now, tables);
         self.publish(tables);
     }
@@ -325,9 +344,6 @@ impl Topic for Routes {
             let name = self.parts.policy.load().gateway_name(*gateway).to_owned();
             format!("the routing daemon has learnt none of the routes that gateway {name} had on its former owner, and their copies end {} s after the move: check the daemon and its sessions", INHERITANCE.as_secs())
         });
-        let shared = self.survey.shared.iter().map(|name| {
-            format!("the routes into interface {name} follow no gateway, because several can have its SAs: set local_addrs of its connections to the addresses of one")
-        });
         let errors = [
             ("read the kernel's routes", &self.read_error),
             ("write copies of learnt routes", &self.write_error),
@@ -337,11 +353,7 @@ impl Topic for Routes {
             let error = error.as_ref()?;
             Some(format!("this member cannot {what}: {error}"))
         });
-        overflowed
-            .chain(unattended)
-            .chain(shared)
-            .chain(errors)
-            .collect()
+        overflowed.chain(unattended).chain(errors).collect()
     }
 }
 

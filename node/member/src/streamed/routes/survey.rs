@@ -22,8 +22,6 @@ pub(super) struct Survey {
     rivals: BTreeSet<(Destination, u32)>,
     /// The gateways that have too many learnt routes.
     pub(super) overflowed: BTreeSet<GatewayId>,
-    /// The shared interfaces that have learnt routes.
-    pub(super) shared: BTreeSet<String>,
 }
 
 impl Survey {
@@ -41,16 +39,10 @@ impl Survey {
             let Some(tunnel) = tunnels.on(*device) else {
                 continue;
             };
-            let is_learnt = route.origin == Origin::Learnt;
-            if is_learnt && !tunnel.is_shared {
+            if route.origin == Origin::Learnt {
                 let hops = paths.entry(tunnel.gateway).or_default();
                 hops.insert(InterfaceId::of(&tunnel.name), *weight);
-                continue;
-            }
-            if is_learnt {
-                self.shared.insert(tunnel.name.clone());
-            }
-            if !is_learnt || self.fixed.len() < ROUTES {
+            } else {
                 self.fixed.insert((tunnel.gateway, route.to.1));
             }
         }

@@ -12,7 +12,6 @@ fn tunnels() -> Tunnels {
             name: format!("t{device}"),
             addresses: Vec::new(),
             gateway,
-            is_shared: false,
         };
         (device, tunnel)
     };
@@ -143,4 +142,16 @@ fn of_too_many_routes_the_widest_are_kept_and_other_gateways_lose_none() {
     assert!(survey.has_learnt(FIRST, to("200.0.0.0/8")));
     assert_eq!(survey.learnt(SECOND).count(), 1);
     assert_eq!(Vec::from_iter(survey.overflowed), [FIRST]);
+}
+
+#[test]
+fn routes_follow_an_owned_gateway_that_has_or_had_the_sa() {
+    let choose = |now: &[GatewayId], former| {
+        tunnels::choose_carrier(&now.iter().copied().collect(), former, |g| g == SECOND)
+    };
+    assert_eq!(choose(&[], None), None);
+    assert_eq!(choose(&[FIRST], None), Some(FIRST));
+    assert_eq!(choose(&[FIRST, SECOND], Some(FIRST)), Some(SECOND));
+    assert_eq!(choose(&[FIRST], Some(SECOND)), Some(SECOND));
+    assert_eq!(choose(&[FIRST], Some(GatewayId(3))), Some(FIRST));
 }

@@ -2,6 +2,7 @@
 
 use evergate_ike::policy::{Connection, Policy};
 use evergate_model::{GatewayId, InterfaceId};
+use evergate_state::State;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +16,6 @@ pub(super) struct Tunnel {
     pub(super) addresses: Vec<IpAddr>,
     /// The gateway that has its SAs.
     pub(super) gateway: GatewayId,
-    /// Whether other gateways may have its SAs too. Its routes then follow no gateway.
-    pub(super) is_shared: bool,
 }
 
 /// The tunnel interfaces that exist on this host.
@@ -27,8 +26,12 @@ pub(super) struct Tunnels {
 }
 
 impl Tunnels {
-    /// Finds the devices of a policy's interfaces.
-    pub(super) fn of(policy: &Policy) -> Self {
+    /// Finds the devices of a policy's interfaces. `carrier` is asked for the gateway of each
+    /// interface whose SAs can be at several gateways.
+    pub(super) fn of(
+        policy: &Policy,
+        mut carrier: impl FnMut(InterfaceId) -> Option<GatewayId>,
+    ) -> Self {
         let mut users = BTreeMap::<&str, Vec<&Connection>>::new();
         for connection in &policy.connections {
             let children = connection.children.iter();
@@ -40,11 +43,12 @@ impl Tunnels {
             let name = interface.name.as_str();
             let users = users.get(name)?;
             let possible = users.iter().flat_map(|c| possible_gateways(policy, c));
+            let is_shared = BTreeSet::from_iter(possible).len() > 1;
+            let carrier = is_shared.then(|| carrier(InterfaceId::of(name))).flatten();
             let tunnel = Tunnel {
                 name: name.to_owned(),
                 addresses: interface.addresses.iter().map(IpNet::addr).collect(),
-                gateway: policy.gateway_of(users.first()?),
-                is_shared: BTreeSet::from_iter(possible).len() > 1,
+                gateway: carrier.unwrap_or(policy.gateway_of(users.first()?)),
             };
             Some((nix::net::if_::if_nametoindex(name).ok()?, tunnel))
         });
@@ -79,11 +83,34 @@ impl Tunnels {
         addressed.map(|tunnel| tunnel.gateway)
     }
 
-    /// The tunnel that has this address, unless it is shared.
+    /// The tunnel that has this address.
     pub(super) fn with_address(&self, address: IpAddr) -> Option<&Tunnel> {
         let mut all = self.by_device.values();
-        all.find(|tunnel| !tunnel.is_shared && tunnel.addresses.contains(&address))
+        all.find(|tunnel| tunnel.addresses.contains(&address))
     }
+}
+
+/// The gateways that have Child SAs of each interface.
+pub(super) fn carriers(state: &State) -> BTreeMap<InterfaceId, BTreeSet<GatewayId>> {
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    for record in state.sas() {
+        for interface in record.children().iter().filter_map(|child| child.interface) {
+            all.entry(interface).or_default().insert(record.gateway);
+        }
+    }
+    all
+}
+
+/// The gateway that this host's routes into an interface follow, of those that have its SAs `now`
+/// and the `former` choice. An owned one comes first, even if its SA is gone: the other members
+/// need the routes for as long as this host's daemon has them.
+pub(super) fn choose_carrier(
+    now: &BTreeSet<GatewayId>,
+    former: Option<GatewayId>,
+    is_owned: impl Fn(GatewayId) -> bool,
+) -> Option<GatewayId> {
+    let candidates = now.iter().copied().chain(former);
+    candidates.min_by_key(|gateway| !is_owned(*gateway))
 }
 
 /// The gateways at which a peer of this connection can have SAs.
