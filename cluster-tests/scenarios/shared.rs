@@ -97,3 +97,56 @@ fn an_owner_that_misses_the_outcome_of_a_move_gives_the_sa_up_when_it_learns() -
         cluster.keeps(&tunnel)
     })
 }
+
+/// The routers keep sending to a follower that is cut off from the leader alone. The SA begins at
+/// that follower, or at the leader.
+fn survives_a_cut_from_the_leader(begins_at_leader: bool) -> Result<()> {
+    scenario(siblings(), |cluster| {
+        start_siblings(cluster)?;
+        let leader = cluster.leader()?;
+        let [follower, third] = cluster.others(leader);
+        let first = if begins_at_leader { leader } else { follower };
+        first.attract_packets();
+        cluster.peer.start()?;
+        reaches(first)?;
+        let (tunnel, traffic) = (cluster.tunnel()?, Traffic::start()?);
+        follower.attract_packets();
+        follower.cut_towards(*leader);
+        leader.cut_towards(*follower);
+        traffic.runs(1000)?;
+        traffic.paused_less_than(secs(4))?;
+        let traffic = Traffic::start()?;
+        cluster.rekey(cluster.peer, &tunnel)?;
+        traffic.runs(1000)?;
+        ensure!(cluster.leader()? == third);
+        traffic.lost_nothing()
+    })
+}
+
+#[test]
+fn an_owner_that_is_cut_from_the_leader_alone_still_takes_packets() -> Result<()> {
+    survives_a_cut_from_the_leader(false)
+}
+
+#[test]
+fn a_member_that_is_cut_from_the_leader_alone_still_relays_to_it() -> Result<()> {
+    survives_a_cut_from_the_leader(true)
+}
+
+#[test]
+fn the_election_after_a_partial_cut_hardly_interrupts_the_leaders_peers() -> Result<()> {
+    scenario(siblings(), |cluster| {
+        start_siblings(cluster)?;
+        let leader = cluster.leader()?;
+        let [follower, third] = cluster.others(leader);
+        leader.attract_packets();
+        cluster.peer.start()?;
+        reaches(leader)?;
+        let traffic = Traffic::start()?;
+        leader.cut_towards(*follower);
+        third.logs("leader-unheard", secs(0))?;
+        traffic.runs(1000)?;
+        ensure!(cluster.leader()? == third);
+        traffic.paused_less_than(millis(200))
+    })
+}

@@ -51,6 +51,10 @@ evergate_catalog::events! {
     /// leader.
     /// Remedy: Check the disks, and the MTU between members.
     WARN LeaderStalled = "leader-stalled",
+    /// Another voter is cut off from the leader alone, and cannot relay for a shared address. This
+    /// member reaches both, and stands for election.
+    /// Remedy: Check the network between the other two voters.
+    WARN LeaderUnheard = "leader-unheard",
     /// This member is one of [two voters](../how-to/cluster.md#two-members-alone) and is stopping,
     /// so the other member becomes the only voter.
     INFO VoteGivenUp = "vote-given-up",

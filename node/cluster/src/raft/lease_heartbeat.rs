@@ -97,6 +97,9 @@ struct LeaseHeartbeatState {
     /// Whether another member has granted a pre-vote in this turn.
     backed: AtomicBool,
     outdated_candidate: Notify,
+    refused_candidate: Notify,
+    /// The term whose lease heartbeats get no vote hold, and until when.
+    withheld: Mutex<Option<(u64, Instant)>>,
     /// The first term in which this member may send lease heartbeats.
     from_term: AtomicU64,
 }
@@ -122,6 +125,8 @@ impl LeaseHeartbeats {
             answered: Acks::default(),
             backed: AtomicBool::new(false),
             outdated_candidate: Notify::new(),
+            refused_candidate: Notify::new(),
+            withheld: Mutex::default(),
             from_term: AtomicU64::new(0),
         }))
     }
@@ -208,6 +213,10 @@ impl LeaseHeartbeats {
         leader: &str,
     ) -> Option<LeaseHeartbeatAnswer> {
         let (term, ..) = vote_parts(&lease_heartbeat.vote);
+        let withheld = *self.0.withheld.lock();
+        if withheld.is_some_and(|(of, until)| of == term && Instant::now() < until) {
+            return None;
+        }
         let distance = self.0.measurements.paths().round_trip(leader);
         let extension = self.0.timing.extension(distance);
         let extension = extension.min(*self.stored_extension());
@@ -242,6 +251,16 @@ impl LeaseHeartbeats {
     /// Notified when a pre-vote is refused because this member's log or term is later.
     pub(crate) fn outdated_candidate(&self) -> &Notify {
         &self.0.outdated_candidate
+    }
+
+    /// Notified when a pre-vote is refused because this member holds its vote.
+    pub(crate) fn refused_candidate(&self) -> &Notify {
+        &self.0.refused_candidate
+    }
+
+    /// Gives the leader of `term` no further vote hold before `until`.
+    pub(super) fn withhold(&self, term: u64, until: Instant) {
+        *self.0.withheld.lock() = Some((term, until));
     }
 
     /// Notes that another member has granted a pre-vote.

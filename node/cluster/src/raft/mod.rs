@@ -58,6 +58,7 @@ mod member_list;
 mod meta;
 mod pacing;
 mod pair;
+mod partial_cut;
 mod promises;
 mod proposer;
 mod reconciler;

@@ -223,6 +223,8 @@ pub(crate) fn start(
     receiver::answer(context);
     let following = follow::run(context.clone(), !is_standalone);
     tasks.spawn(over.clone().run_until_cancelled_owned(following));
+    let leading = keep_members_informed(context.clone());
+    tasks.spawn(over.clone().run_until_cancelled_owned(leading));
     let unsent = context.gateways.relays.unsent.lock().take();
     let (context, over, senders) = (context.clone(), over.clone(), tasks.clone());
     tasks.spawn(async move {
@@ -231,4 +233,14 @@ pub(crate) fn start(
             senders.spawn(sender::run(context.clone(), to, queue, over.clone()));
         }
     });
+}
+
+/// A router may send packets for a shared address to any member, which needs the log to relay them.
+async fn keep_members_informed(context: MemberContext) {
+    let is_wanted = || {
+        let policy = context.gateways.parts.policy.load();
+        policy.gateways.iter().any(|gateway| gateway.shared) && !context.coordinator.is_leaving()
+    };
+    let cluster = &context.coordinator.cluster;
+    cluster.lead_during_partial_cuts(is_wanted).await;
 }

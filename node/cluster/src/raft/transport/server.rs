@@ -302,6 +302,7 @@ impl Member for RpcHandler {
         let raft = self.addressed(&request)?;
         let rpc: VoteRequest<TypeConfig> = decode(&request.into_inner().value)?;
         if self.lease_heartbeats.is_bound() {
+            self.lease_heartbeats.refused_candidate().notify_waiters();
             return Err(vote_held());
         }
         let vote = raft.server_metrics().borrow_watched().vote;
