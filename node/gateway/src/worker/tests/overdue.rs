@@ -85,7 +85,12 @@ async fn a_fragmented_follow_up_key_exchange_is_refused_and_undone() {
     command(&a, SaCommand::RekeyIke).await;
     until_answered(&net, ExchangeType::IKE_FOLLOWUP_KE).await;
     net.lose(|_| false);
+    let old = b.established().remove(0);
     b.set_majority(true);
+    let is_undone = || b.only().0 == old.id && b.established()[0].revision > old.revision;
+    until("the rekey is undone", is_undone).await;
+    // The peer does not repeat a commanded rekey that has failed this late.
+    command(&a, SaCommand::RekeyIke).await;
     is_rekeyed(&a, &b, before).await;
 }
 
