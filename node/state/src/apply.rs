@@ -107,6 +107,7 @@ impl State {
             // Valid only in its own term.
             Command::AssignInTerm { term, .. } => Err(Refusal::StaleTerm { given: *term }),
             Command::ReleaseGateway { gateway, epoch } => self.release(*gateway, *epoch),
+            Command::NoteFormerOwner(tenure, time) => Ok(self.note_former_owner(tenure, *time)),
             Command::Evacuate { gateways, to } => Ok(self.evacuate(gateways, to)),
             Command::PutSas { epoch, records } => self.put_sas(*epoch, records),
             Command::MoveSas(order) => self.move_sas(order),

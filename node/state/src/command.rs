@@ -461,6 +461,9 @@ pub enum Command {
     /// Voids all that people have from the portal: devices, sign-ins, invitations, and the
     /// passwords and one-time codes of local accounts.
     ResetAccounts,
+    /// Says for how long the process of a tenure that has ended may go on forwarding. The leader
+    /// proposes this with a takeover, and the process with a time of zero once it has stopped.
+    NoteFormerOwner(crate::Tenure, std::time::Duration),
 }
 
 /// Message IDs advanced by exchanges that changed no state.

@@ -83,7 +83,8 @@ impl State {
         inherited
     }
 
-    fn ike_sa_of(&self, sa: SaKey) -> Option<SaId> {
+    /// The IKE SA that a key names, or that has the Child SA.
+    pub fn ike_sa_of(&self, sa: SaKey) -> Option<SaId> {
         match sa {
             SaKey::Ike(id) => Some(id),
             SaKey::Child(spi) => self.spi_owner(spi),

@@ -67,7 +67,7 @@ pub enum EnrolmentStage {
 }
 
 /// A member's zone and weight, for the placement of virtual gateways.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemberPlacement {
     /// Failure domain; empty if not configured.
     pub zone: String,

@@ -46,6 +46,7 @@ impl State {
                     &body.console,
                     &body.people,
                     &body.host_keys,
+                    &body.former_owners,
                 ),
                 out,
             ),
@@ -85,6 +86,7 @@ impl State {
             (body.console, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
             (body.people, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
             (body.host_keys, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
+            (body.former_owners, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
         }
         if !rest.is_empty() {
             return Err(SnapshotError::Damaged("there is trailing data"));

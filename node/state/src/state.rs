@@ -159,6 +159,9 @@ pub(crate) struct Body {
     /// Follows the people in a snapshot.
     #[serde(skip)]
     pub(crate) host_keys: crate::host_keys::HostKeys,
+    /// The end of each former owner's holdover. Follows the host keys in a snapshot.
+    #[serde(skip)]
+    pub(crate) former_owners: BTreeMap<crate::Tenure, UnixMillis>,
 }
 
 impl State {

@@ -65,6 +65,7 @@ impl Command {
             | Self::SetSignInEndpoints { .. }
             | Self::ClaimTokenWithKey { .. }
             | Self::DistrustAuthority { .. }
+            | Self::NoteFormerOwner { .. }
             | Self::ResetAccounts => FormatVersion::SECOND,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
             Self::SetUser { user, .. } => user.version(),

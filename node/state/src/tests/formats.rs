@@ -427,6 +427,7 @@ fn each_command_is_in_a_history() {
         Command::ClaimTokenWithKey(_) => 61,
         Command::DistrustAuthority(_) => 62,
         Command::ResetAccounts => 63,
+        Command::NoteFormerOwner(..) => 64,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -435,12 +436,15 @@ fn each_command_is_in_a_history() {
         .chain([known(&moves::to_sibling()), known(&console::code())])
         .chain(people::commands().iter().map(known))
         .chain(host_keys::commands().iter().map(known))
-        .chain([known(&Command::ResetAccounts)])
+        .chain([
+            known(&Command::ResetAccounts),
+            known(&former_owners::note(60)),
+        ])
         .chain([known(&user_records::expire("alice", None))])
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..64).collect::<Vec<_>>());
+    assert_eq!(seen, (0..65).collect::<Vec<_>>());
 }
 
 #[test]

@@ -10,6 +10,7 @@ mod devices;
 mod endings;
 mod enrolments;
 mod formats;
+mod former_owners;
 mod generations;
 mod host_keys;
 mod keys;
