@@ -135,6 +135,17 @@ impl ChildIntent {
         }
     }
 
+    /// Carries out `dpd_action` beside a Child SA that is kept although its peer does not answer.
+    /// That Child SA takes all packets, so a trap would never fire.
+    pub(super) fn doubt(&mut self) {
+        if std::mem::take(&mut self.was_up) {
+            self.mode = match self.actions.after(Some(CloseReason::PeerSilent)) {
+                IntentMode::Idle => IntentMode::Idle,
+                IntentMode::Trapped | IntentMode::Wanted => IntentMode::Wanted,
+            };
+        }
+    }
+
     pub(super) fn up(&mut self) {
         self.triggered = None;
         self.gave_up = false;

@@ -35,7 +35,7 @@ use evergate_model::{GatewayId, SaId};
 use evergate_state::State;
 use intent::{Actions, ChildIntent, ChildStatus, IntentMode};
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -102,7 +102,7 @@ pub(crate) async fn run(
         let has_intents = !initiator.intents.is_empty();
         let changed = async {
             tokio::select! {
-                () = service.initiator.policy_changed.notified() => {}
+                () = service.initiator.changed.notified() => {}
                 Ok(()) = applied.changed(), if has_intents => {}
             }
         };
@@ -190,10 +190,7 @@ impl ChildInitiator {
         }
         let mut newly_missing = Vec::new();
         let (gateway, log) = (self.service.gateway, self.service.parts.log.clone());
-        let statuses = log.read(|state| {
-            self.follow_siblings(&policy, state, &mut child_events);
-            statuses((&*policy, state), gateway, &self.intents)
-        });
+        let statuses = log.read(|state| self.observe(&policy, state, &mut child_events));
         let is_up = |target: &Target| statuses.get(target) == Some(&ChildStatus::Up);
         let unmatched = match child_events.traffic.keys().any(is_up) {
             true => {
@@ -259,6 +256,33 @@ impl ChildInitiator {
         }
         let still = |target: &Target| self.intents.get(target).is_some_and(|d| d.reported_missing);
         self.service.initiator.down.note(newly_missing, still);
+    }
+
+    /// Returns the status of each child, and adds the events that only the state shows.
+    fn observe(
+        &mut self,
+        policy: &Policy,
+        state: &State,
+        child_events: &mut ChildEvents,
+    ) -> HashMap<Target, ChildStatus> {
+        self.follow_siblings(policy, state, child_events);
+        let doubtful = self.service.initiator.doubtful.lock().clone();
+        let statuses = statuses(
+            (policy, state),
+            self.service.gateway,
+            &self.intents,
+            &doubtful,
+        );
+        for record in doubtful.iter().filter_map(|sa| state.sa(*sa)) {
+            for child in record.children() {
+                let target = (record.connection.clone(), child.name.clone());
+                let is_up = statuses.get(&target) == Some(&ChildStatus::Up);
+                if let Some(intent) = self.intents.get_mut(&target).filter(|_| !is_up) {
+                    intent.doubt();
+                }
+            }
+        }
+        statuses
     }
 
     /// Notes for which connections this gateway acts, and which Child SAs have ended at siblings.
@@ -331,11 +355,12 @@ fn note(
     intent.triggered = newest.or(intent.triggered);
 }
 
-/// Returns the current status of each child.
+/// Returns the current status of each child, without the `doubtful` IKE SAs.
 fn statuses(
     (policy, state): (&Policy, &State),
     own: GatewayId,
     intents: &BTreeMap<Target, ChildIntent>,
+    doubtful: &BTreeSet<SaId>,
 ) -> HashMap<Target, ChildStatus> {
     let status = |record: &Record, child: &str| match of_record(record, child) {
         // Only the sibling can create a Child SA in its IKE SA.
@@ -351,7 +376,7 @@ fn statuses(
         // Nobody serves the SAs of a gateway that was removed.
         let sas = state
             .sas_for(connection)
-            .filter(|r| served.contains(&r.gateway));
+            .filter(|r| served.contains(&r.gateway) && !doubtful.contains(&r.id));
         sas.map(|record| status(record, child)).max()
     };
     let found = intents.keys().map(|target| (target, best(target)));

@@ -8,7 +8,7 @@ use evergate_catalog::log;
 use evergate_ike::{
     policy::{ChildConfig, Connection},
     record::{ChildState, Record},
-    sa::SaCommand,
+    sa::{Hearing, SaCommand},
 };
 use evergate_model::SaId;
 use std::{
@@ -39,6 +39,11 @@ struct Tunnel {
 struct IdleTimes(HashMap<TunnelKey, (Option<SystemTime>, Instant)>);
 
 impl IdleTimes {
+    /// Whether any Child SA of a tunnel has carried a packet here.
+    fn has_seen(&self, key: TunnelKey) -> bool {
+        self.0.get(&key).is_some_and(|(last, _)| last.is_some())
+    }
+
     /// Notes the time of a tunnel's last packet, and returns how long it has been idle. A new SA
     /// has no last packet.
     fn idle_for(&mut self, key: TunnelKey, last: Option<SystemTime>, now: Instant) -> Duration {
@@ -107,8 +112,15 @@ impl InactivityCheck {
         self.times
             .0
             .retain(|key, _| tunnels.contains_key(key) || previous.contains(key));
+        let hearing = service.hearing();
         for (key, tunnel) in tunnels {
-            if is_over(service, &mut self.times, key, &tunnel) {
+            // The tunnel's packets may be lost on the way here, or pass a former owner.
+            let is_unseen = hearing == Hearing::Contested
+                && tunnel.last_packet.is_none()
+                && !self.times.has_seen(key);
+            if is_unseen || hearing == Hearing::Deaf {
+                self.times.0.remove(&key);
+            } else if is_over(service, &mut self.times, key, &tunnel) {
                 self.times.0.remove(&key);
                 delete(service, &tunnel).await;
             }

@@ -32,11 +32,7 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
                     accounting::log_ending(&service, sa);
                 }
                 told.insert(key);
-                let command = match key {
-                    SaKey::Ike(_) => SaCommand::End(deadline),
-                    SaKey::Child(spi) => SaCommand::EndChild(spi, deadline),
-                };
-                service.workers.command(sa, command).await;
+                end(&service, sa, key, deadline).await;
             }
             sleep(PERIOD).await;
             if told.is_empty() {
@@ -47,6 +43,16 @@ pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     };
     let until_passive = service.passive.run_until_cancelled(tell);
     stop.run_until_cancelled(until_passive).await;
+}
+
+/// Gives the IKE SA `sa`, or the Child SA in it that `key` names, a deadline. The packets stop then
+/// even if nothing can be committed.
+pub async fn end(service: &GatewayService, sa: SaId, key: SaKey, deadline: Deadline) {
+    let command = match key {
+        SaKey::Ike(_) => SaCommand::End(deadline),
+        SaKey::Child(spi) => SaCommand::EndChild(spi, deadline),
+    };
+    service.workers.command(sa, command).await;
 }
 
 /// Starts a liveness check on each contested SA, once per contest. Returns the contests.

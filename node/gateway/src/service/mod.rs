@@ -2,6 +2,7 @@
 
 pub mod authenticator;
 mod changes;
+mod hearing;
 pub mod local;
 pub mod mailbox;
 pub(crate) mod outer;
@@ -47,7 +48,7 @@ use futures::future::BoxFuture;
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::Instant,
 };
 use tokio::sync::watch;
@@ -157,6 +158,8 @@ pub struct GatewayService {
     /// Cancelled when another process owns the gateway or the log has failed. Nothing may be sent
     /// afterwards.
     pub passive: CancellationToken,
+    /// Whether this member's uplink for the gateway has failed.
+    is_deaf: AtomicBool,
     /// The IVs of the epoch.
     pub(crate) ivs: IvCounter,
     /// The secret of new QCD tokens, which lasts as long as the generation.
@@ -197,6 +200,7 @@ impl GatewayService {
             parts: Arc::clone(parts),
             gate,
             passive: parts.failed.child_token(),
+            is_deaf: AtomicBool::new(false),
             ivs: (parts.ivs)(epoch),
             qcd_secret: parts.log.read(|state| {
                 let secrets = state.secrets().of(SecretPurpose::QcdTokens);
@@ -317,7 +321,7 @@ impl GatewayService {
 
     /// Notifies the service that the policy changed.
     pub async fn policy_changed(&self) {
-        self.initiator.policy_changed.notify_one();
+        self.initiator.changed.notify_one();
         for worker in self.workers.all() {
             let _ = worker.send(WorkerMessage::PolicyChanged).await;
         }

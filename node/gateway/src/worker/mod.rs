@@ -416,6 +416,9 @@ impl Worker {
                 .is_some_and(|(at, _)| at <= now);
             drop(policy);
             if due {
+                if slot.sa.retransmits_by(now) {
+                    slot.sa.set_hearing(self.service.hearing());
+                }
                 self.step(id, Input::Timeout);
             } else {
                 self.reschedule(id);
@@ -426,6 +429,11 @@ impl Worker {
     /// Sets an SA's timer to its next timeout.
     fn reschedule(&mut self, id: SaId) {
         let at = self.slots.get(&id).and_then(|slot| {
+            if slot.sa.was_spared() {
+                self.service
+                    .initiator
+                    .set_doubtful(id, slot.sa.is_unheard());
+            }
             if self.waits(id) {
                 return self.waiting_timeout(slot);
             }
@@ -494,6 +502,7 @@ impl Worker {
         self.dirty.remove(&id);
         self.tombstones.remove(id);
         self.spis.gone(id);
+        self.service.initiator.set_doubtful(id, false);
         self.service.parts.plane.release_claim(id.0);
         self.slots.remove(&id);
         self.service.parts.events.unwatch(id);

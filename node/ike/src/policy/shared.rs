@@ -5,6 +5,13 @@ use evergate_model::GatewayId;
 use std::net::IpAddr;
 
 impl GatewayConfig {
+    /// Whether neighbours find the gateway by ARP or neighbour discovery, as far as its addresses
+    /// tell: it is neither forwarded nor routed.
+    pub fn is_on_link(&self) -> bool {
+        let has_neighbours = |net: &ipnet::IpNet| net.prefix_len() < net.max_prefix_len();
+        self.forwarded.is_none() && self.outer.iter().all(has_neighbours)
+    }
+
     /// Whether both gateways are shared, and have an outer address in common.
     pub fn is_sibling_of(&self, other: &Self) -> bool {
         self.shared && other.shared && self.outer.iter().any(|net| other.outer.contains(net))

@@ -410,7 +410,8 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
             return true;
         };
         let datagrams = pending.datagrams.clone();
-        let Some(next) = self.next_retransmit(repeat.sent + 1, &pending.task) else {
+        let next = self.next_retransmit(repeat.sent + 1, &pending.task);
+        let Some(next) = next.or_else(|| self.spare(repeat)) else {
             self.fail(Failure::Silent);
             self.close(CloseReason::PeerSilent);
             return false;
@@ -418,6 +419,18 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         self.runtime.requests.retransmits.insert(id, next);
         self.send(&datagrams);
         true
+    }
+
+    /// A further retransmission after the `last`, if this member may have missed the answers.
+    fn spare(&mut self, last: RetransmitState) -> Option<RetransmitState> {
+        let e = self.record.phase.established()?;
+        let is_over = e.has_expired(self.env.now) || e.replaced_by.is_some();
+        if is_over || self.runtime.silence.tries_owed == 0 {
+            return None;
+        }
+        self.runtime.silence.was_spared = true;
+        let at = self.env.now + self.env.policy.retransmit.timeout * OPTIONAL_TIMEOUTS;
+        Some(RetransmitState { at, ..last })
     }
 
     /// The retransmission state after transmission number `sent`; `None` if we should give up on

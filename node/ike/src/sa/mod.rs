@@ -60,6 +60,7 @@ mod resumption;
 mod retry;
 mod runtime;
 mod setup;
+mod silence;
 mod sparse;
 mod tcp;
 #[cfg(test)]
@@ -88,6 +89,7 @@ pub use redirect::{BadRedirect, NotRedirectable, RedirectPlace, gateway::redirec
 pub(crate) use resumption::digest_of;
 pub use resumption::{MemoryTickets, TicketError, TicketStore};
 pub use runtime::{IkeSa, IvCounter, SILENCE};
+pub use silence::Hearing;
 pub use uniqueness::PROOF_OF_LIFE;
 pub use unknown_spi::{StrayRequest, answer_other_version, invalid_spi, reported_spi};
 

@@ -106,6 +106,7 @@ pub(super) struct SaRuntime {
     /// Whether our last message could not leave, because the load balancer has no mapping for the
     /// peer.
     pub(super) unreachable: bool,
+    pub(super) silence: super::silence::Silence,
     pub(super) requests: InFlightRequests,
     pub(super) message_ids: MessageIds,
     /// The edges for a replay counter synchronisation that is due.
@@ -265,7 +266,7 @@ pub(super) struct RetransmitState {
 #[derive(Debug)]
 pub struct IkeSa {
     record: Arc<Record>,
-    runtime: SaRuntime,
+    pub(super) runtime: SaRuntime,
 }
 
 impl IkeSa {
@@ -291,6 +292,7 @@ impl IkeSa {
             probe_due: false,
             confirms_child: false,
             unreachable: false,
+            silence: super::silence::Silence::default(),
             requests: InFlightRequests {
                 retransmits: repeats.collect(),
                 answers: BTreeMap::new(),
