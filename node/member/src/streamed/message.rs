@@ -29,4 +29,6 @@ pub(super) enum Update<K, V> {
     Changes(Vec<Change<K, V>>),
     /// Entries that were not set since `Begin` are gone.
     End,
+    /// Entries of an owner that has lost the gateway in a split, for its successor.
+    Late(Vec<(K, V)>),
 }

@@ -7,17 +7,39 @@ use super::{
 };
 use bytes::Bytes;
 use evergate_model::{GatewayId, wire};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 evergate_catalog::limits! {
     /// Changes in one message of streamed state. Such a message has some tens of kilobytes, and
     /// does not delay others for long.
     const PORTION: usize = 512;
+
+    /// Time for which a former owner offers its last streamed state to the successor. Streams take
+    /// some seconds to open after a split.
+    const LATE_OFFER: Duration = Duration::from_secs(30);
+}
+
+/// The longest time from the last flush of a handover to the release of its gateway.
+const HANDOVER: Duration = Duration::from_secs(5);
+
+/// The last table of a gateway that was taken from this process.
+struct LateTable {
+    messages: Vec<Bytes>,
+    until: Instant,
+    /// Whether the streams that are open have the messages.
+    is_published: bool,
 }
 
 /// A topic with its tables.
 pub(super) struct Store<T: Topic> {
     pub(super) topic: T,
     pub(super) tables: Tables<T::Key, T::Value>,
+    late: BTreeMap<GatewayId, LateTable>,
+    /// The time at which a handover last had all changes sent to its successor.
+    pub(super) flushed: Option<Instant>,
 }
 
 impl<T: Topic> Store<T> {
@@ -25,6 +47,8 @@ impl<T: Topic> Store<T> {
         Self {
             topic,
             tables: Tables::new(),
+            late: BTreeMap::new(),
+            flushed: None,
         }
     }
 
@@ -32,6 +56,11 @@ impl<T: Topic> Store<T> {
     pub(super) fn count(&self, owned: bool) -> usize {
         let such = self.tables.values().filter(|t| t.is_owned == owned);
         such.map(Table::len).sum()
+    }
+
+    /// Whether there is anything to send to other members.
+    pub(super) fn has_news(&self) -> bool {
+        !self.late.is_empty() || self.tables.values().any(|table| table.is_owned)
     }
 
     /// See [`Topic::catch_up`].
@@ -45,6 +74,13 @@ impl<T: Topic> Store<T> {
         let table = self.tables.entry(gateway).or_default();
         (table.epoch, table.is_owned) = (epoch, true);
         self.topic.enter(Stage::Acquired, gateway, &mut self.tables);
+        // The gateway may have come back before its last owner had the late table.
+        let late = self.late.remove(&gateway).into_iter();
+        for message in late.flat_map(|late| late.messages) {
+            if let Ok(Message::Update(_, epoch, update)) = wire::decode(&message) {
+                self.apply(gateway, epoch, update);
+            }
+        }
     }
 
     pub(super) fn serve(&mut self, gateway: GatewayId) {
@@ -58,6 +94,10 @@ impl<T: Topic> Store<T> {
         if let Some(table) = self.tables.get_mut(&gateway).filter(|t| t.is_owned) {
             table.is_owned = false;
             table.take_changes(usize::MAX);
+            let is_handover = self.flushed.is_some_and(|at| at.elapsed() < HANDOVER);
+            if T::WANTS_LATE && !is_handover && table.len() > 0 {
+                self.late.insert(gateway, late_table::<T>(gateway, table));
+            }
             self.topic.enter(Stage::Released, gateway, &mut self.tables);
         }
     }
@@ -76,6 +116,11 @@ impl<T: Topic> Store<T> {
     /// Takes the changes of the owned tables as messages.
     pub(super) fn changes(&mut self) -> Vec<Bytes> {
         let mut messages = Vec::new();
+        self.late.retain(|_, late| Instant::now() < late.until);
+        for late in self.late.values_mut().filter(|late| !late.is_published) {
+            late.is_published = true;
+            messages.extend_from_slice(&late.messages);
+        }
         for (gateway, table) in self.tables.iter_mut().filter(|(_, t)| t.is_owned) {
             while table.has_changes() {
                 let update = Update::Changes(table.take_changes(PORTION));
@@ -88,7 +133,8 @@ impl<T: Topic> Store<T> {
     /// Returns the messages that replace a copy, for the owned tables that are `wanted`. The
     /// [changes](Self::changes) must have been taken.
     pub(super) fn snapshot(&self, wanted: impl Fn(GatewayId) -> bool) -> Vec<Bytes> {
-        let mut messages = Vec::new();
+        let late = self.late.iter().filter(|(gateway, _)| wanted(**gateway));
+        let mut messages = Vec::from_iter(late.flat_map(|(_, late)| &late.messages).cloned());
         let owned = self.tables.iter().filter(|(_, table)| table.is_owned);
         for (gateway, table) in owned.filter(|(gateway, _)| wanted(**gateway)) {
             let mut entries = table.iter().map(|(key, value)| (key, Some(value)));
@@ -114,18 +160,47 @@ impl<T: Topic> Store<T> {
         update: Update<T::Key, T::Value>,
     ) {
         let known = self.tables.entry(gateway).or_default();
+        if let Update::Late(mut entries) = update {
+            if known.is_owned && epoch < known.epoch {
+                entries.retain(|(key, _)| known.get(key).is_none());
+                self.topic.adopt_late(&mut entries);
+                for (key, value) in entries {
+                    known.insert(key, value);
+                }
+            }
+            return;
+        }
         if epoch < known.epoch || (epoch == known.epoch && known.is_owned) {
             return;
         }
         // The successor's stream can arrive before this process has learnt of its loss.
         self.release(gateway);
         let table = self.tables.entry(gateway).or_default();
+        if let Some(late) = self.late.get_mut(&gateway) {
+            // Only an owner takes the late table, so each new owner needs it again.
+            late.is_published &= table.epoch == epoch;
+        }
         table.epoch = epoch;
         match update {
             Update::Begin => table.begin_round(),
             Update::Changes(changes) => changes.into_iter().for_each(|c| change::<T>(table, c)),
             Update::End => table.end_round(),
+            Update::Late(_) => {}
         }
+    }
+}
+
+fn late_table<T: Topic>(gateway: GatewayId, table: &Table<T::Key, T::Value>) -> LateTable {
+    let entries = Vec::from_iter(table.iter());
+    let updates = entries
+        .chunks(PORTION)
+        .map(|some| Update::Late(some.to_vec()));
+    let messages =
+        updates.filter_map(|update| encode(&Message::Update(gateway, table.epoch, update)));
+    LateTable {
+        messages: messages.collect(),
+        until: Instant::now() + LATE_OFFER,
+        is_published: false,
     }
 }
 
@@ -148,7 +223,7 @@ pub(super) fn encode(message: &impl serde::Serialize) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::{super::Kind, *};
-    use std::{os::fd::BorrowedFd, time::Instant};
+    use std::os::fd::BorrowedFd;
 
     const G: GatewayId = GatewayId(7);
 
@@ -159,6 +234,7 @@ mod tests {
     impl Topic for Stages {
         const KIND: Kind = Kind::Flows;
         const LIMIT: usize = 1000;
+        const WANTS_LATE: bool = true;
         type Key = u32;
         type Value = u8;
 
@@ -222,7 +298,20 @@ mod tests {
         deliver(successor.snapshot(|_| true), &mut former);
         assert_eq!(keys(&former), [3, 4]);
         assert_eq!(former.topic.0, [Stage::Acquired, Stage::Released]);
-        assert!(former.changes().is_empty());
+    }
+
+    #[test]
+    fn the_entries_of_a_former_owner_reach_whoever_has_the_gateway_next() {
+        let mut former = owner(1, 0..2);
+        for epoch in [2, 3] {
+            let mut successor = owner(epoch, 5..6);
+            deliver(successor.snapshot(|_| true), &mut former);
+            deliver(former.changes(), &mut successor);
+            assert_eq!(keys(&successor), [0, 1, 5]);
+            assert!(former.changes().is_empty());
+        }
+        former.acquire(G, 4);
+        assert_eq!(keys(&former), [0, 1, 5]);
     }
 
     #[test]

@@ -57,6 +57,9 @@ pub(super) trait Topic: Send + 'static {
     const KIND: Kind;
     /// The most entries in a copy. The topic keeps the tables that it owns within this limit.
     const LIMIT: usize;
+    /// Whether a successor [wants](Self::adopt_late) the entries that a former owner has made in
+    /// holdover.
+    const WANTS_LATE: bool = false;
 
     /// The key of an entry. Members of other releases decode keys and values, so neither may
     /// change.
@@ -90,6 +93,10 @@ pub(super) trait Topic: Send + 'static {
         gateway: GatewayId,
         tables: &mut Tables<Self::Key, Self::Value>,
     );
+
+    /// Takes a former owner's entries that the table of an owned gateway lacks, and leaves those
+    /// in the list that the table has room for.
+    fn adopt_late(&mut self, _entries: &mut Vec<(Self::Key, Self::Value)>) {}
 
     /// Describes why state is not replicated in full at the moment. A text is logged whenever it is
     /// new, so it must not contain changing numbers.

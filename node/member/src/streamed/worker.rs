@@ -156,7 +156,7 @@ impl<T: Topic> Worker<T> {
         let mut batch_ends = None;
         loop {
             let due = {
-                let Store { topic, tables } = &mut *self.store.borrow_mut();
+                let Store { topic, tables, .. } = &mut *self.store.borrow_mut();
                 topic.work(tables)
             };
             self.publish();
@@ -197,9 +197,9 @@ impl<T: Topic> Worker<T> {
     /// Keeps a stream to each other member, while there is a gateway to tell of.
     fn connect(self: &Rc<Self>) {
         let cluster = self.replica.cluster();
-        let owns = self.store.borrow().tables.values().any(|t| t.is_owned);
+        let has_news = self.store.borrow().has_news();
         let mut others = Vec::from_iter(cluster.serving_members().into_iter().map(|m| m.name));
-        others.retain(|name| owns && name != cluster.name());
+        others.retain(|name| has_news && name != cluster.name());
         let mut followers = self.followers.borrow_mut();
         followers.retain(|name, _| others.contains(name));
         for name in others {
@@ -262,6 +262,7 @@ impl<T: Topic> Worker<T> {
 
     fn flush(&self, member: &str, mut done: oneshot::Sender<()>) {
         let number = self.request_flush();
+        self.store.borrow_mut().flushed = Some(Instant::now());
         self.retry.notify_waiters();
         let followers = self.followers.borrow();
         let Some(mut progress) = followers.get(member).map(|f| f.progress.clone()) else {

@@ -81,6 +81,7 @@ impl Flows {
 impl Topic for Flows {
     const KIND: Kind = Kind::Flows;
     const LIMIT: usize = MAX_FLOWS;
+    const WANTS_LATE: bool = true;
     type Key = FlowKey;
     type Value = Flow;
 
@@ -116,6 +117,12 @@ impl Topic for Flows {
             Stage::Released => self.replicas.demote(gateway),
         }
         self.source.enter(stage, tables);
+    }
+
+    fn adopt_late(&mut self, entries: &mut Vec<(FlowKey, Flow)>) {
+        entries.retain(|(_, flow)| self.source.admit(flow));
+        let flows = Vec::from_iter(entries.iter().map(|(key, flow)| (*key, flow.state)));
+        self.replicas.adopt(&flows);
     }
 
     fn problems(&self) -> Vec<String> {

@@ -262,6 +262,11 @@ impl Source {
         }
     }
 
+    /// Counts a flow that another member has seen, and returns whether there is room for it.
+    pub(super) fn admit(&mut self, flow: &Flow) -> bool {
+        self.shares.take(flow.network)
+    }
+
     /// Takes the flows whose entries should be removed. They ended on this host while it was the
     /// former owner, which reports nothing.
     pub(super) fn take_overdue(&mut self) -> Vec<FlowKey> {
