@@ -22,7 +22,7 @@ use evergate_ownership::{election::ElectionTiming, paths::PathStatus};
 use evergate_proto::forward::{CallReply, CallRequest};
 use evergate_state::KeyId;
 use evergate_store::Generation;
-use futures::{FutureExt, future::BoxFuture};
+use futures::future::BoxFuture;
 use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver as _};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -559,10 +559,10 @@ impl Cluster {
         deadline: Duration,
     ) -> Result<BoxFuture<'static, ()>, ClusterError> {
         let (peers, node) = self.other_member(member)?;
-        let mut peer = peers.relay(&node);
+        let peers = peers.clone();
         self.spawn(async move {
-            let end = peer.relay(first, packets, deadline).await.map_err(failed)?;
-            Ok(end.boxed())
+            let opened = peers.relay(&node, first, packets, deadline);
+            opened.await.map_err(failed)
         })
         .await
     }

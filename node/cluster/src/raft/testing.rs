@@ -159,11 +159,7 @@ impl Caller {
                 .ask_promise(0, to, &Default::default(), deadline)
                 .await
                 .err(),
-            self.0
-                .relay(member)
-                .relay(empty(), packets, deadline)
-                .await
-                .err(),
+            self.0.relay(member, empty(), packets, deadline).await.err(),
             self.0
                 .forward(member, CallRequest::default(), deadline)
                 .await

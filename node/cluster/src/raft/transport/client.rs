@@ -130,6 +130,8 @@ pub(crate) struct MemberClients {
     channels: Arc<Mutex<Channels>>,
     /// Whether a connection was attempted since [`Self::take_dialled`].
     dialled: Arc<AtomicBool>,
+    /// The request of the last call of [`Self::warm`].
+    greeting: Arc<Mutex<Option<HelloRequest>>>,
     acks: Acks<Vote>,
     refusals: Refusals,
     generation: OwnGeneration,
@@ -155,6 +157,7 @@ impl MemberClients {
             interconnect,
             channels: Arc::default(),
             dialled: Arc::default(),
+            greeting: Arc::default(),
             unconfirmed: Unconfirmed::default(),
             acks: Acks::default(),
             refusals: Refusals::default(),
@@ -322,9 +325,14 @@ impl MemberClients {
         self.remote(self.choose(node), &node.address, Purpose::Propose)
     }
 
-    /// For packets.
-    pub(crate) fn relay(&self, node: &RaftNode) -> RemoteMember {
-        self.remote(self.choose(node), &node.address, Purpose::Relay)
+    /// Repeats the last greeting on one of a member's paths, and returns whether the path answers.
+    pub(super) async fn answers_on(&self, node: &RaftNode, address: &str) -> bool {
+        let Some(greeting) = self.greeting.lock().clone() else {
+            return true;
+        };
+        let mut peer = self.remote((&node.name, address), &node.address, Purpose::Heartbeat);
+        let answer = peer.hello(greeting).await;
+        !answer.is_err_and(|error| error.is_unanswered())
     }
 
     /// For state that is replicated outside the log.
@@ -389,6 +397,7 @@ impl MemberClients {
         request: &HelloRequest,
         opens_all: bool,
     ) -> Result<HelloReply, MemberCallError> {
+        *self.greeting.lock() = Some(request.clone());
         let is_due = |purpose: &Purpose| opens_all && (purpose.suits_arbiter() || !is_arbiter(id));
         let purposes = Vec::from_iter(WARM.into_iter().filter(is_due));
         let hello = |address, purpose| {
@@ -532,23 +541,6 @@ impl RemoteMember {
         self.note(None, reply)
     }
 
-    /// Streams a gateway's packets, in order. Returns once the member is ready for them; the
-    /// returned future completes when the member stops accepting.
-    pub(crate) async fn relay(
-        &mut self,
-        first: Bytes,
-        packets: mpsc::Receiver<Bytes>,
-        deadline: Duration,
-    ) -> Result<impl Future<Output = ()> + Send + 'static, MemberCallError> {
-        let mut end = within(deadline, self.client.relay(payloads(first, packets)))
-            .await?
-            .into_inner();
-        Ok(async move {
-            // Any message or error ends the relay.
-            let _ = end.message().await;
-        })
-    }
-
     /// Streams state, in order. Returns the answers once the member has accepted the stream.
     pub(crate) async fn state_stream(
         &mut self,
@@ -573,7 +565,7 @@ impl RemoteMember {
 }
 
 /// A stream whose first payload says what the rest are.
-fn payloads(
+pub(super) fn payloads(
     first: Bytes,
     rest: mpsc::Receiver<Bytes>,
 ) -> impl futures::Stream<Item = Payload> + Send {

@@ -13,6 +13,7 @@ mod lease_heartbeat_stream;
 mod listener;
 mod network;
 mod refusals;
+mod relay;
 mod server;
 mod services;
 
