@@ -30,7 +30,7 @@ use evergate_gateway::{
     service::ServiceParts,
 };
 use evergate_host::Switch;
-use evergate_member::{decorator::PartDecorator, machine::ConflictDetector};
+use evergate_member::{decorator::PartDecorator, machine::ConflictDetector, uplinks::LinkSensor};
 use evergate_model::UnixMillis;
 use evergate_state::FormatVersion;
 use evergate_store::{KeyRing, Storage};
@@ -92,6 +92,14 @@ impl Faults {
         }
     }
 
+    /// Wraps the sensor of a member's links.
+    pub fn sensor(&self, sensor: Box<dyn LinkSensor>) -> Box<dyn LinkSensor> {
+        match self.plant {
+            Some(Plant::Survey) => Box::new(plant::NoSurvey(sensor)),
+            _ => sensor,
+        }
+    }
+
     /// Wraps storage whose entries are sealed with `keys`.
     pub fn storage(&self, mut storage: Storage, keys: &KeyRing) -> Storage {
         if self.plant == Some(Plant::Seal) {
@@ -119,6 +127,9 @@ impl PartDecorator for Faults {
         config.storage = self.storage(config.storage, &config.replica.keys);
         if let Some(level) = self.level {
             config.replica.format_version = level;
+        }
+        if self.plant == Some(Plant::Silence) {
+            config.replica.apply = plant::forget_former_owners(config.replica.apply);
         }
         if self.plant == Some(Plant::Apply) {
             config.replica.apply = plant::skew_time(config.replica.apply, &config.name);

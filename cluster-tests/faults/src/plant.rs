@@ -14,12 +14,16 @@ use evergate_gateway::{
 use evergate_host::{HostError, Switch};
 use evergate_ike::{
     identity::Identity,
-    policy::GatewayConfig,
+    policy::{GatewayConfig, Policy},
     sa::IvCounter,
     wire::{ExchangeType, Header, Message},
 };
-use evergate_member::machine::{Conflict, ConflictDetector};
-use evergate_model::SaId;
+use evergate_member::{
+    machine::{Conflict, ConflictDetector},
+    uplinks::{LinkReport, LinkSensor, Surveyor},
+};
+use evergate_model::{GatewayId, SaId};
+use evergate_ownership::survey::LinkView;
 use evergate_state::{Command, Entry, State};
 use evergate_store::{
     KeyRing, Storage,
@@ -27,7 +31,13 @@ use evergate_store::{
 };
 use evergate_sync::Mutex;
 use futures::future::{BoxFuture, pending};
-use std::{collections::BTreeSet, net::IpAddr, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
 
 /// The defect planted in this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +80,10 @@ pub(crate) enum Plant {
     Holdover,
     /// An owner with a lease lets a rekey wait for its commit, however long that takes.
     Patient,
+    /// A member takes a gateway over whatever its links are like.
+    Survey,
+    /// A successor ends the SAs of the peers that a former owner serves, because they are silent.
+    Silence,
     /// A successor takes seconds for each Child SA that it inherits.
     Takeover,
     /// The owner drops the packets that other members relay.
@@ -107,6 +121,8 @@ impl Plant {
             "deaf" => Self::Deaf,
             "holdover" => Self::Holdover,
             "patient" => Self::Patient,
+            "survey" => Self::Survey,
+            "silence" => Self::Silence,
             "takeover" => Self::Takeover,
             "relay" => Self::Relay,
             "twice" => Self::Twice,
@@ -150,8 +166,14 @@ impl Plant {
                     std::thread::sleep(Duration::from_secs(5));
                 }
             }),
-            Self::Deaf | Self::Holdover | Self::Lease | Self::Fencer | Self::Apply | Self::Seal => {
-            }
+            Self::Deaf
+            | Self::Holdover
+            | Self::Survey
+            | Self::Silence
+            | Self::Lease
+            | Self::Fencer
+            | Self::Apply
+            | Self::Seal => {}
         }
     }
 }
@@ -297,6 +319,19 @@ pub(crate) fn skew_time(apply: ApplyEntry, member: &str) -> ApplyEntry {
     })
 }
 
+/// Takes every former owner for one that has stopped.
+pub(crate) fn forget_former_owners(apply: ApplyEntry) -> ApplyEntry {
+    Arc::new(move |state, entry, term| {
+        let mut entry = entry.clone();
+        for command in &mut entry.commands {
+            if let Command::NoteFormerOwner(_, holdover) = command {
+                *holdover = Duration::ZERO;
+            }
+        }
+        apply(state, &entry, term)
+    })
+}
+
 /// Stores the plaintext of each entry behind it, where readers of the log ignore it.
 pub(crate) fn store_plaintext(storage: Storage, keys: KeyRing) -> Storage {
     store::on_append(storage, move |first, entries, write| {
@@ -366,4 +401,21 @@ impl ConflictDetector for DeafDetector {
             pending().await
         }))
     }
+}
+
+/// A sensor whose surveys look at no link.
+pub(crate) struct NoSurvey(pub(crate) Box<dyn LinkSensor>);
+
+impl LinkSensor for NoSurvey {
+    fn check(&mut self, policy: Arc<Policy>) -> BTreeMap<GatewayId, LinkReport> {
+        self.0.check(policy)
+    }
+
+    fn ask(&mut self, _: GatewayId, _: &Surveyor, _: bool) {}
+
+    fn answers(&mut self, _: GatewayId, _: &Surveyor) -> Vec<LinkView> {
+        Vec::new()
+    }
+
+    fn end_survey(&mut self, _: GatewayId) {}
 }

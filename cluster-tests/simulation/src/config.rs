@@ -33,6 +33,8 @@ pub(crate) struct Peer {
     greedy: bool,
     /// IKE SA and Child SA rekey times in milliseconds, for the cluster and for the peer.
     lives: [(u64, u64); 2],
+    /// The least hard lifetime of a Child SA, in milliseconds.
+    shortest_life: u64,
     /// Each side's liveness check delay, in milliseconds.
     dpd: [u64; 2],
     window: u64,
@@ -45,6 +47,9 @@ pub(crate) const PROTECTED: Ipv4Addr = Ipv4Addr::new(10, 10, 2, 9);
 
 /// The outer address of all siblings.
 pub(crate) const SHARED: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 100);
+
+/// An hour in milliseconds.
+const HOUR: u64 = 3_600_000;
 
 /// The virtual addresses that the cluster has for peers.
 const POOL: &str = "10.99.0.0/28";
@@ -85,7 +90,6 @@ pub(crate) fn siblings(count: u8) -> Vec<Gateway> {
 impl Peer {
     /// One of many peers on one host, with the timers of a real site.
     pub(crate) fn of_crowd(n: u16) -> Self {
-        const HOUR: u64 = 3_600_000;
         let [high, low] = n.to_be_bytes();
         Self {
             host: 0,
@@ -96,6 +100,7 @@ impl Peer {
             called: false,
             greedy: false,
             lives: [(4 * HOUR, HOUR); 2],
+            shortest_life: HOUR,
             dpd: [30_000; 2],
             window: 1,
             sync: true,
@@ -128,10 +133,23 @@ impl Peer {
             called,
             greedy: !called && inner.is_some() && n.is_multiple_of(2),
             lives,
+            shortest_life: 60_000,
             dpd: [random.range(800, 3000), random.range(800, 3000)],
             window: *random.pick(&[1, 1, 1, 4]),
             sync: !random.one_in(4),
             mobike: !random.one_in(3),
+        }
+    }
+
+    /// Keeps a peer clear of three limits of holdover: no SA expires in a split, no split begins
+    /// during the rekey of an IKE SA, and the peer keeps its address. Child SAs are rekeyed as
+    /// often as before.
+    pub(crate) fn outlasting_splits(self) -> Self {
+        Self {
+            lives: self.lives.map(|(_, child)| (HOUR, child)),
+            shortest_life: HOUR,
+            mobike: false,
+            ..self
         }
     }
 
@@ -147,7 +165,7 @@ impl Peer {
 
     fn child(&self, out: &mut String, connection: &str, local: &str, remote: &str, side: usize) {
         let (_, life) = self.lives[side];
-        let limit = (2 * life).max(60_000);
+        let limit = (2 * life).max(self.shortest_life);
         let start = match self.called == (side == 0) {
             true => "start_action = 'start'\n",
             false => "",

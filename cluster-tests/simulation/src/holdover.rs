@@ -8,6 +8,7 @@ use crate::{
     checks::violated,
     conductor::{self, MICRO, MILLI},
     config::SHARED,
+    links::{Port, Side},
     network::HostId,
     world::{World, WorldState, world},
 };
@@ -34,6 +35,8 @@ struct Claim {
     leased_until: u64,
     /// Whether the host has the address, and answers a probe with an announcement.
     is_defended: bool,
+    /// The time until which the host is heard to ask for the address, as a former owner.
+    contends_until: u64,
     watch: Option<Arc<Notify>>,
     /// The time at which another host's announcement has reached the watch.
     warned: Option<u64>,
@@ -92,12 +95,24 @@ impl Claims {
         claim.is_some_and(|claim| claim.open_until > conductor::now())
     }
 
-    /// Records that a host takes an address, which must draw no traffic from a host with a lease.
-    pub(crate) fn take(&mut self, address: IpAddr, host: HostId) {
-        self.of(address, host).is_defended = true;
-        if self.is_open(address, host) {
-            self.check_unleased(address, host, "takes");
-        }
+    /// The other hosts that contend for an address, or else those that answer for it.
+    pub(crate) fn rivals(&self, address: IpAddr, host: HostId) -> Vec<HostId> {
+        let now = conductor::now();
+        let is_contended = self
+            .others(address, host)
+            .any(|(_, c)| c.contends_until > now);
+        let heard = self
+            .others(address, host)
+            .filter(|(_, claim)| match is_contended {
+                true => claim.contends_until > now,
+                false => claim.is_defended && claim.open_until > now,
+            });
+        heard.map(|(other, _)| other).collect()
+    }
+
+    /// Records that a former owner has asked for an address.
+    pub(crate) fn contend(&mut self, address: IpAddr, host: HostId, until: u64) {
+        self.of(address, host).contends_until = until;
     }
 
     /// Records that a host has removed an address.
@@ -136,6 +151,30 @@ fn hears(scene: &WorldState, host: HostId) -> bool {
     (scene.members..scene.hosts.len()).all(|peer| !scene.cuts.is_cut(peer, host))
 }
 
+/// Records that a host takes an address, which must draw no traffic from a host with a lease. Only
+/// an owner that resumes its holdover may overlook such a host, and only one that it cannot hear.
+pub(crate) fn take(scene: &mut WorldState, address: IpAddr, host: HostId) {
+    let claim = scene.claims.of(address, host);
+    let resumes = std::mem::replace(&mut claim.is_defended, true) && claim.watch.is_some();
+    let is_excused = resumes && defender(scene, address, host).is_none();
+    if scene.claims.is_open(address, host) && !is_excused {
+        scene.claims.check_unleased(address, host, "takes");
+    }
+}
+
+/// Another host that answers a host's probe.
+fn defender(scene: &WorldState, address: IpAddr, host: HostId) -> Option<HostId> {
+    let mut others = scene.claims.others(address, host);
+    let found = others.find(|(other, claim)| {
+        claim.is_defended
+            && claim.open_until > conductor::now()
+            && is_awake(scene, *other)
+            && hears(scene, *other)
+            && scene.cuts.ports.share_a_link(host, *other)
+    });
+    found.map(|(other, _)| other)
+}
+
 /// Announces an address to the neighbours and to the hosts that watch it.
 pub(crate) fn announce(world: &World, host: HostId, address: IpAddr) {
     let (mut scene, now) = (world.scene(), conductor::now());
@@ -143,11 +182,16 @@ pub(crate) fn announce(world: &World, host: HostId, address: IpAddr) {
     if !scene.claims.is_open(address, host) {
         return;
     }
-    scene.taken.insert(address, host);
+    if scene.cuts.ports.is_connected(host, Side::Outer) {
+        scene.taken.insert(address, host);
+    }
+    if scene.cuts.ports.is_connected(host, Side::Inner) {
+        scene.taken_inside.insert(address, host);
+    }
     let others = scene
         .claims
         .others(address, host)
-        .filter(|(other, _)| hears(&scene, *other));
+        .filter(|(other, _)| hears(&scene, *other) && scene.cuts.ports.share_a_link(host, *other));
     let watches: Vec<_> = others
         .filter_map(|(other, claim)| Some((other, claim.watch.clone()?)))
         .collect();
@@ -216,24 +260,15 @@ struct Watch {
 impl Watch {
     async fn conflict(self) -> Conflict {
         while timeout(PROBE, self.announced.notified()).await.is_err() {
-            if let Some(other) = self.defender() {
+            if world().scene().cuts.ports.has(self.host, Port::Down) {
+                return Conflict::Blind("a link is down".to_owned());
+            }
+            let defender = defender(&world().scene(), self.address, self.host);
+            if let Some(other) = defender {
                 announce(world(), other, self.address);
             }
         }
         Conflict::InUse(self.address)
-    }
-
-    /// Another host that answers a probe.
-    fn defender(&self) -> Option<HostId> {
-        let scene = world().scene();
-        let mut others = scene.claims.others(self.address, self.host);
-        let found = others.find(|(other, claim)| {
-            claim.is_defended
-                && claim.open_until > conductor::now()
-                && is_awake(&scene, *other)
-                && hears(&scene, *other)
-        });
-        found.map(|(other, _)| other)
     }
 }
 

@@ -5,6 +5,7 @@ use crate::{
     conductor::{self, MICRO, Pid},
     config::{self, TOKEN},
     holdover::{self, SimulatedDetector},
+    links::SimulatedSensor,
     network::HostId,
     plane::Plane,
     script::Act,
@@ -29,6 +30,7 @@ use evergate_member::{
     machine::{self, AddressControl, AddressManager, ConflictDetector, Machine},
     running::RunningMember,
     start::start_on,
+    uplinks::LinkSensor,
 };
 use evergate_model::GatewayId;
 use evergate_ownership::election::MAX_VOTERS;
@@ -219,6 +221,7 @@ impl Host {
             this.is_off = true;
             this.off.insert(process);
             scene.taken.retain(|_, at| *at != host);
+            scene.taken_inside.retain(|_, at| *at != host);
         }
         scene.claims.died(host, machine);
         drop(scene);
@@ -525,6 +528,11 @@ impl Machine for SimulatedMachine {
         own.map(|peer| peer.address.into()).collect()
     }
 
+    fn link_sensor(&self) -> std::io::Result<Box<dyn LinkSensor>> {
+        let faults = Faults::from_env().expect("the faults of the members");
+        Ok(faults.sensor(Box::new(SimulatedSensor::new(self.host))))
+    }
+
     fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {
         let faults = Faults::from_env().expect("the faults of the members");
         faults.detector(Box::new(SimulatedDetector(self.host)))
@@ -618,7 +626,7 @@ impl AddressManager for SimulatedFront {
 
     fn take_outer(&mut self, policy: &Policy, gateway: GatewayId) {
         for address in outer(policy, gateway) {
-            world().scene().claims.take(address, self.0);
+            holdover::take(&mut world().scene(), address, self.0);
             holdover::announce(world(), self.0, address);
         }
     }

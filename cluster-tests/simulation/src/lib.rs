@@ -7,6 +7,8 @@
 //! - `layout`, `config`, `script`: the participants and the faults. `trial`: single faults whose
 //!   cost is bounded. `resistance`: a peer that resists the end of its SAs.
 //! - `checks`, `answers`, `holdover`, `secrecy`, `agreement`, `relaying`: the invariants.
+//! - `links`, `splits`, `availability`: faults of the outer, inner and members' networks, and the
+//!   oracle that says what must work during them.
 //! - `directed`: runs in which a test decides what happens.
 //! - `scaling`: figures for clusters of any size.
 
@@ -15,6 +17,7 @@
 
 mod agreement;
 mod answers;
+mod availability;
 mod checks;
 mod conductor;
 mod config;
@@ -23,6 +26,7 @@ mod fencer;
 mod holdover;
 mod host;
 mod layout;
+mod links;
 mod network;
 mod packet;
 mod plane;
@@ -35,6 +39,7 @@ pub mod scaling;
 mod script;
 mod secrecy;
 pub mod seeds;
+mod splits;
 mod tokens;
 mod trace;
 mod traffic;

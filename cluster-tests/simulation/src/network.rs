@@ -1,6 +1,9 @@
 //! Loss and delay on the simulated networks, between peers and members and among members.
 
-use crate::conductor::{MICRO, MILLI, Random};
+use crate::{
+    conductor::{MICRO, MILLI, Random},
+    links::Ports,
+};
 use std::collections::BTreeMap;
 
 /// Index of a host.
@@ -50,6 +53,8 @@ pub(crate) struct Cuts {
     ways: BTreeMap<(HostId, HostId), u32>,
     /// The path between members that is down, if any.
     pub(crate) path: Option<usize>,
+    /// The members' ports towards the peers and the protected network.
+    pub(crate) ports: Ports,
 }
 
 impl Cuts {
@@ -64,7 +69,12 @@ impl Cuts {
         };
     }
 
-    /// Removes all cuts.
+    /// Removes the cuts between hosts.
+    pub(crate) fn join_hosts(&mut self) {
+        self.ways.clear();
+    }
+
+    /// Removes all cuts, and repairs all paths and ports.
     pub(crate) fn heal(&mut self) {
         *self = Self::default();
     }

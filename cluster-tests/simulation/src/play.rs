@@ -11,6 +11,7 @@ use crate::{
     relaying, resistance, routing,
     script::{Act, Script},
     secrecy,
+    splits::Split,
     trace::{self, say},
     trial::{self, Trial},
     world::{Event, World},
@@ -110,6 +111,10 @@ fn begin(
     if let Some(trial) = trial {
         trial.prepare(&mut layout);
     }
+    let has_split = Split::of(seed).is_some();
+    if has_split {
+        Split::prepare(&mut layout);
+    }
     let first = layout.first;
     // A cluster of three has a spare host that may join.
     let members = if first == 3 { 4 } else { first };
@@ -120,6 +125,13 @@ fn begin(
     };
     let peers: Vec<Peer> = (1..=u8::try_from(random.range(2, 4))?)
         .map(|n| Peer::draw(n, &gateways, random))
+        .map(|peer| {
+            if has_split {
+                peer.outlasting_splits()
+            } else {
+                peer
+            }
+        })
         .collect();
     let mut hosts = member_hosts(members, &layout, &gateways, &peers, directory, random)?;
     for (n, peer) in (1..).zip(&peers) {
@@ -138,7 +150,7 @@ fn begin(
         from: 0,
         to: random.range(
             FAULTS.0,
-            if trial.is_some() {
+            if trial.is_some() || has_split {
                 FAULTS.0 + 1
             } else {
                 FAULTS.1
@@ -276,6 +288,10 @@ fn run(world: &'static World, seed: u64, script: &Script, random: &mut Random) -
     trial::check_round_trips(world);
     if let Some(trial) = Trial::of(seed) {
         trial.run(world, random);
+        recover(world, script.hosts);
+    }
+    if let Some(split) = Split::of(seed) {
+        split.run(world, random);
         recover(world, script.hosts);
     }
     world.scene().has_bursts = true;

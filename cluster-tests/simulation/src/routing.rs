@@ -94,7 +94,11 @@ pub(crate) fn proper(
     peer: IpAddr,
 ) -> Option<HostId> {
     let (IpAddr::V4(peer), true) = (peer, gateway == SHARED) else {
-        return scene.taken.get(&gateway).copied();
+        let taken = match kind {
+            Kind::Protected => &scene.taken_inside,
+            Kind::Ike | Kind::Esp => &scene.taken,
+        };
+        return taken.get(&gateway).copied();
     };
     // The routers in front and behind hash independently.
     let side = u64::from(kind == Kind::Protected);

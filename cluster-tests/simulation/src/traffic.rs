@@ -3,6 +3,7 @@
 use crate::{
     conductor::{self, MILLI, Random},
     config::PROTECTED,
+    links::Side,
     network::HostId,
     packet::Inner,
     routing::{self, Kind},
@@ -70,6 +71,7 @@ pub(crate) fn send(world: &World, at: usize) {
         let scene = &mut *world.scene();
         let (gateway, address) = (peer.gateway.into(), peer.address.into());
         let here = routing::route(scene, Kind::Protected, gateway, address);
+        let here = here.filter(|host| scene.cuts.ports.is_connected(*host, Side::Inner));
         (here, scene.members + peer.host)
     };
     let ways = [

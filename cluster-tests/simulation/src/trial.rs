@@ -145,14 +145,14 @@ impl Trial {
 }
 
 /// Cuts a member off from the other members.
-fn cut_off(world: &World, host: HostId) {
+pub(crate) fn cut_off(world: &World, host: HostId) {
     let others = (0..world.layout.first).filter(|other| *other != host);
     let ways = others.map(|other| (host, other)).collect();
     Act::Cut { ways, cut: true }.perform(world);
 }
 
 /// The host that neighbours take for the owner of a peer's gateway.
-fn owner_of(world: &World, peer: usize) -> Option<HostId> {
+pub(crate) fn owner_of(world: &World, peer: usize) -> Option<HostId> {
     let address = world.peers()[peer].gateway.into();
     world.scene().taken.get(&address).copied()
 }

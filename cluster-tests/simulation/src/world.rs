@@ -9,6 +9,7 @@ use crate::{
     holdover::Claims,
     host::{Host, HostMembership},
     layout::Layout,
+    links::Side,
     network::{Cuts, HostId, NetworkConditions},
     packet::Esp,
     relaying::{self, Ledger},
@@ -74,6 +75,12 @@ pub(crate) struct WorldState {
     pub(crate) hosts: Vec<Host>,
     /// The host that neighbours believe holds each gateway address.
     pub(crate) taken: BTreeMap<IpAddr, HostId>,
+    /// The same for the hosts of the protected network.
+    pub(crate) taken_inside: BTreeMap<IpAddr, HostId>,
+    /// For each host, the sender of the last ESP packet that has advanced a replay window there.
+    pub(crate) last_sender: BTreeMap<HostId, HostId>,
+    /// The highest sequence number that has arrived, by key.
+    edges: BTreeMap<u64, u64>,
     pub(crate) routing: Routing,
     pub(crate) ledger: Ledger,
     /// The host that has answered each IKE_SA_INIT request, by the responder's SPI.
@@ -149,6 +156,9 @@ impl World {
             random: Random::new(seed ^ 0x5eed),
             hosts,
             taken: BTreeMap::new(),
+            taken_inside: BTreeMap::new(),
+            last_sender: BTreeMap::new(),
+            edges: BTreeMap::new(),
             routing: Routing::new(seed),
             ledger: Ledger::default(),
             responders: BTreeMap::new(),
@@ -482,9 +492,18 @@ impl World {
         let Some(at) = self.destination(&datagram) else {
             return;
         };
-        let scene = self.scene();
-        if scene.cuts.is_cut(datagram.host, at) || scene.resistance.ignores(at, &datagram) {
+        let mut scene = self.scene();
+        let is_connected = |host| scene.cuts.ports.is_connected(host, Side::Outer);
+        let is_cut = scene.cuts.is_cut(datagram.host, at)
+            || !(is_connected(datagram.host) && is_connected(at));
+        if is_cut || scene.resistance.ignores(at, &datagram) {
             return;
+        }
+        if let Some(esp) = datagram.esp
+            && scene.edges.get(&esp.key) < Some(&esp.sequence)
+        {
+            scene.edges.insert(esp.key, esp.sequence);
+            scene.last_sender.insert(at, datagram.host);
         }
         let host = &scene.hosts[at];
         let (Some(plane), Some(process)) = (host.plane.clone(), host.process) else {
@@ -511,6 +530,9 @@ impl World {
         // A peer may accept a packet again after a restart, which directed runs do not excuse.
         let is_checked = scene.hosts[host].is_member || scene.direction.is_some();
         scene.ledger.accepted(&esp, visits, is_checked);
+        if !scene.cuts.ports.is_connected(host, Side::Inner) {
+            return;
+        }
         if let Some(direction) = &mut scene.direction {
             direction.deliveries.push((conductor::now(), esp));
         }

@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Each planted bug, and the start of the name of the invariant whose checker must find it.
-const PLANTS: [(&str, &str); 23] = [
+const PLANTS: [(&str, &str); 25] = [
     ("reservation", "1,"),
     ("iv", "1,"),
     ("lease", "2"),
@@ -27,6 +27,8 @@ const PLANTS: [(&str, &str); 23] = [
     ("deadline", "11"),
     ("holdover", "12"),
     ("patient", "12, an answer"),
+    ("survey", "12"),
+    ("silence", "12"),
     ("takeover", "13"),
     ("token", "no token"),
     ("amnesia", "every tunnel"),
@@ -74,8 +76,11 @@ fn find_plants(program: &Path) -> Result<()> {
     for (plant, invariant) in PLANTS {
         print!("{plant}: ");
         stdout().flush()?;
-        // SAs move only on a shared address, which the first hundred seeds do not have.
-        let from = if plant == "move" { "101" } else { "1" };
+        // The first hundred seeds have no split, and no shared address on which SAs move.
+        let from = match plant {
+            "move" | "survey" | "silence" => "101",
+            _ => "1",
+        };
         let status = command(program)
             .env("EVERGATE_PLANT", plant)
             .args(["--expect", invariant, "--from", from, "--seeds", "100"])

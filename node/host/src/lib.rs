@@ -50,6 +50,7 @@ pub use addresses::{
     ANNOUNCEMENTS, AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer,
     AssignedAddress, LOOPBACK,
     conflict::{AddressUse, ConflictSocket},
+    resolution::{Resolution, ResolutionSocket},
 };
 pub use clock::{boot_time, until_tick};
 pub use config::ProtectionConfig;

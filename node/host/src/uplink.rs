@@ -17,7 +17,7 @@ use netlink_packet_route::{
     route::{RouteAttribute, RouteType},
 };
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap, HashSet},
     io,
     net::IpAddr,
     time::{Duration, Instant},
@@ -54,6 +54,8 @@ pub struct UplinkProbe {
     /// The mark of outer packets: routes may depend on it.
     mark: u32,
     probed: HashMap<Neighbour, Instant>,
+    /// The probed neighbours that have ever answered.
+    answered: HashSet<Neighbour>,
 }
 
 impl UplinkProbe {
@@ -66,6 +68,7 @@ impl UplinkProbe {
             rtnl: Rtnl::open()?,
             mark,
             probed: HashMap::new(),
+            answered: HashSet::new(),
         })
     }
 
@@ -106,6 +109,10 @@ impl UplinkProbe {
             _ => NeighbourState::None,
         };
         self.probed.retain(|_, at| now.duration_since(*at) < FORGET);
+        self.answered
+            .retain(|known| self.probed.contains_key(known));
+        self.answered
+            .extend((state == Reachable).then_some(neighbour));
         let is_due = |at: &Instant| now.duration_since(*at) >= PROBE_INTERVAL;
         let mut request = message(neighbour);
         match state {
@@ -124,6 +131,59 @@ impl UplinkProbe {
             tracing::debug!(address = %neighbour.address, %error, "cannot probe a neighbour");
         }
         state == Failed
+    }
+
+    /// Whether a neighbour has answered at any call of [`Self::is_silent`].
+    pub fn has_answered(&self, neighbour: Neighbour) -> bool {
+        self.answered.contains(&neighbour)
+    }
+
+    /// The addresses in the kernel's cache of a link's neighbours, the confirmed ones first.
+    pub fn cached_neighbours(&mut self, device: u32) -> Vec<IpAddr> {
+        let all = self
+            .rtnl
+            .dump(Message::GetNeighbour(NeighbourMessage::default()));
+        let entry = |message| match message {
+            Message::NewNeighbour(entry) if entry.header.ifindex == device => Some(entry),
+            _ => None,
+        };
+        let mut entries: Vec<_> = all.into_iter().flatten().filter_map(entry).collect();
+        entries.retain(|entry| entry.header.state != NeighbourState::Noarp);
+        entries.sort_by_key(|entry| match entry.header.state {
+            NeighbourState::Reachable => 0,
+            NeighbourState::Failed | NeighbourState::Incomplete => 2,
+            _ => 1,
+        });
+        let address = |attribute| match attribute {
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(a)) => Some(IpAddr::V4(a)),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(a)) => Some(IpAddr::V6(a)),
+            _ => None,
+        };
+        entries
+            .into_iter()
+            .flat_map(|entry| entry.attributes)
+            .filter_map(address)
+            .collect()
+    }
+
+    /// The routers that this host's routes name.
+    ///
+    /// # Errors
+    /// If the kernel returns an error.
+    pub fn routers(&mut self) -> io::Result<BTreeSet<IpAddr>> {
+        let mut routers = BTreeSet::new();
+        self.rtnl.each_route(None, |route| {
+            routers.extend(
+                route
+                    .attributes
+                    .iter()
+                    .filter_map(|attribute| match attribute {
+                        RouteAttribute::Gateway(gateway) => ip(gateway),
+                        _ => None,
+                    }),
+            );
+        })?;
+        Ok(routers)
     }
 }
 

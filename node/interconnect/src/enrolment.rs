@@ -111,7 +111,8 @@ impl Invitation {
     ///
     /// # Errors
     /// If the connection fails, or the other end has no pinned key
-    /// ([`io::ErrorKind::InvalidData`]).
+    /// ([`io::ErrorKind::InvalidData`]). A connection that fails before the request is sent gives
+    /// [`io::ErrorKind::ConnectionRefused`].
     pub async fn ask(
         &self,
         mut link: BoxStream,
@@ -138,9 +139,13 @@ impl Invitation {
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
         // The verifier accepts the name of any member.
         let name = ServerName::try_from("member").map_err(io::Error::other)?;
-        link.write_all(LABEL).await?;
+        let unsent = |error: io::Error| match error.kind() {
+            io::ErrorKind::InvalidData => error,
+            _ => io::Error::new(io::ErrorKind::ConnectionRefused, error),
+        };
+        link.write_all(LABEL).await.map_err(unsent)?;
         let connector = TlsConnector::from(Arc::new(config));
-        let mut stream = connector.connect(name, link).await?;
+        let mut stream = connector.connect(name, link).await.map_err(unsent)?;
         send(&mut stream, request).await?;
         receive(&mut stream, MAX_REPLY).await
     }

@@ -83,7 +83,7 @@ impl HandshakeLimiter {
     }
 
     /// Whether a member has this IP address. Host names are not resolved.
-    fn has_member(&self, address: IpAddr) -> bool {
+    pub fn has_member(&self, address: IpAddr) -> bool {
         let members = (self.members)();
         let mut addresses = members.iter().filter_map(|at| at.parse().ok());
         addresses.any(|at: SocketAddr| at.ip().to_canonical() == address)

@@ -48,6 +48,11 @@ pub trait Interconnect: fmt::Debug + Send + Sync {
     /// time.
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>>;
 
+    /// Whether a connection was accepted at an address that admits only the addresses of members.
+    fn is_for_members_only(&self, _accepted: &BoxStream) -> bool {
+        false
+    }
+
     /// Connects to a member at `host:port`, within a bounded time.
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<BoxStream>>;
 }
@@ -56,6 +61,7 @@ pub trait Interconnect: fmt::Debug + Send + Sync {
 #[derive(Debug)]
 pub struct TcpInterconnect {
     listeners: Vec<TcpListener>,
+    members_only: Vec<SocketAddr>,
     /// The listeners' firewall mark. Accepted connections inherit it, and it is set on outgoing
     /// ones.
     mark: u32,
@@ -81,7 +87,17 @@ impl TcpInterconnect {
             listeners: listeners.collect::<io::Result<_>>()?,
             mark,
             book,
+            members_only: Vec::new(),
         })
+    }
+
+    /// Names the listeners that are [for members only](Interconnect::is_for_members_only).
+    #[must_use]
+    pub fn with_members_only(self, members_only: Vec<SocketAddr>) -> Self {
+        Self {
+            members_only,
+            ..self
+        }
     }
 }
 
@@ -95,6 +111,14 @@ impl Interconnect for TcpInterconnect {
             Ok((Box::new(tcp) as BoxStream, Some(from.ip())))
         };
         accepted.boxed()
+    }
+
+    fn is_for_members_only(&self, accepted: &BoxStream) -> bool {
+        let accepted: &dyn Any = &**accepted;
+        let local = accepted
+            .downcast_ref::<TcpStream>()
+            .and_then(|tcp| tcp.local_addr().ok());
+        local.is_none_or(|local| self.members_only.contains(&local))
     }
 
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<BoxStream>> {

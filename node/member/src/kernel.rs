@@ -11,6 +11,7 @@ use crate::{
     routed::RoutedAddresses,
     streamed::{RecentEdges, Streams},
     translation::Translation,
+    uplinks::{Checker, LinkSensor},
 };
 use anyhow::Context;
 use evergate_catalog::log;
@@ -177,6 +178,11 @@ impl Machine for LinuxMachine<'_> {
         true
     }
 
+    fn link_sensor(&self) -> io::Result<Box<dyn LinkSensor>> {
+        let mark = self.config.dataplane.mark.value;
+        Ok(Box::new(Checker::open(self.member, mark)?))
+    }
+
     fn conflict_detector(&self) -> Option<Box<dyn ConflictDetector>> {
         Some(Box::new(self.gateway_links.clone()))
     }
@@ -241,7 +247,10 @@ pub(crate) fn interconnect(
     };
     let listeners = config.listen.iter().map(listen);
     Ok((
-        InterconnectSource::Tcp(listeners.collect::<Result<_, _>>()?),
+        InterconnectSource::Tcp(
+            listeners.collect::<Result<_, _>>()?,
+            config.members_only.clone(),
+        ),
         credentials,
     ))
 }

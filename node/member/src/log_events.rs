@@ -130,6 +130,10 @@ evergate_catalog::events! {
     WARN Holdover = "holdover",
     /// The holdover of a gateway has ended, for the reason given.
     INFO HoldoverEnded = "holdover-ended",
+    /// This member does not take a gateway over, or has stopped serving it, because it does not
+    /// reach the peers or the protected network, and another member may still serve them: see
+    /// [splits](../how-to/holdover.md#splits). Remedy: Repair the link that the line names.
+    WARN GatewayDeclined = "gateway-declined",
     /// The dead-man switch could not be refreshed, so nothing can be sent from the gateway
     /// addresses. If this persists, the member gives up its gateways. Remedy: Check that nf_tables
     /// works, and that no other program removes the tables named `evergate`.

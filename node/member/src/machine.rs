@@ -4,6 +4,7 @@
 use crate::{
     privileges::Privileges,
     streamed::{RecentEdges, Streams},
+    uplinks::LinkSensor,
 };
 use evergate_cluster::{Replica, raft::InterconnectSource};
 use evergate_dataplane::{DataPlane, PlaneError, PlaneEvent};
@@ -93,6 +94,12 @@ pub trait Machine: Send + Sync {
     ) -> Streams {
         Streams::default()
     }
+
+    /// Opens the sensor for the links of a cluster's member.
+    ///
+    /// # Errors
+    /// If the system refuses an operation.
+    fn link_sensor(&self) -> io::Result<Box<dyn LinkSensor>>;
 
     /// Creates the manager that moves virtual gateway addresses, and the switch that blocks them
     /// without a lease. A member that is `alone` needs no switch if no address moves.

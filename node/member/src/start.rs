@@ -111,13 +111,6 @@ pub async fn start(
         let me = running.coordinator.me.clone();
         let reports = own_addresses::report(Arc::clone(&running.gateways), me, ports);
         tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
-        uplinks::watch(
-            running.context(),
-            running.streams.clone(),
-            member,
-            config.dataplane.mark.value,
-            stop.clone(),
-        );
     }
     let radius = Arc::clone(&running.radius).run(Arc::clone(&running.gateways));
     tasks.spawn(stop.clone().run_until_cancelled_owned(radius));
@@ -183,6 +176,9 @@ pub async fn start_on(
     let enforcement = (machine.carries_packets()).then(|| Enforcement::start(&context));
     let settings = config.cluster.as_ref();
     let streams = machine.streams(&context.replica, parts, own.process.edges.clone());
+    if settings.is_some() {
+        uplinks::watch(&context, &streams, machine.link_sensor(), stop.clone());
+    }
     let over = cluster::serve(
         &context, settings, &streams, machine, decorator, &stop, &tasks,
     )?;

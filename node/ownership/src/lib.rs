@@ -2,6 +2,7 @@
 //!
 //! The elected leader ([`election`], [`Acks`]) chooses each gateway's owner ([`placement`]) and
 //! grants it a time-limited right to serve the gateway ([`lease`]); [`leadership`] decides when.
+//! While an owner may be in holdover, a [`survey`] of the links shows who could serve instead.
 //! Peers are spread over the gateways by the load of their owners ([`balance`]). Timers follow the
 //! round trips on the [`paths`] between members.
 //!
@@ -17,6 +18,7 @@ pub mod paths;
 pub mod placement;
 mod promises;
 mod raft_node;
+pub mod survey;
 mod tie_break;
 mod vote_hold;
 

@@ -30,7 +30,7 @@ evergate_catalog::limits! {
 const LONGEST: Duration = Duration::from_secs(600);
 
 /// A voter's answer to an owner, or what several have answered together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Promise {
     /// The promise's duration.
     pub lasts: Duration,
@@ -58,7 +58,7 @@ impl Promise {
 
 /// The promises that a member has made or, as a leader, has learnt of. Callers pass only the names
 /// of members, which bounds their number.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Promises {
     /// The end of the last promise to each owner, by its member's name.
     until: BTreeMap<String, Instant>,

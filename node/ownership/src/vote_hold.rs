@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// A member's promise, and the leaders to which it can still make one.
 ///
 /// Every vote of the member must pass through this type, including votes for itself.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct VoteHold {
     lasts: Duration,
     /// Leaders of earlier terms may have been replaced with this member's vote.

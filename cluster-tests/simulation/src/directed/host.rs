@@ -1,6 +1,6 @@
 //! What a test can do to a host, and see of it.
 
-use super::nanos;
+use super::{Port, Side, nanos};
 use crate::{
     conductor,
     fencer::FencerFault,
@@ -114,6 +114,11 @@ impl SimulatedHost {
     pub fn cut_towards(self, other: Self) {
         let ways = vec![(self.0, other.0)];
         Act::Cut { ways, cut: true }.perform(world());
+    }
+
+    /// Connects one of its ports to something else, until [`heal`](super::heal).
+    pub fn connect(self, side: Side, port: Port) {
+        crate::splits::connect(world(), self.0, side, port);
     }
 
     /// Has the routers send all packets of the tunnel to this host from now on.

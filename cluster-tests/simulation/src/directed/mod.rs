@@ -6,6 +6,7 @@
 mod host;
 mod traffic;
 
+pub use crate::links::{Port, Side};
 pub use host::SimulatedHost;
 pub use traffic::{Report, Traffic};
 

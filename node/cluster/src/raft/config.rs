@@ -62,8 +62,9 @@ pub struct JoinConfig {
 /// Source of connections to other members.
 #[derive(Debug)]
 pub enum InterconnectSource {
-    /// TCP, with these listeners for incoming connections.
-    Tcp(Vec<std::net::TcpListener>),
+    /// TCP, with these listeners for incoming connections, and the addresses of those that admit
+    /// only members.
+    Tcp(Vec<std::net::TcpListener>, Vec<std::net::SocketAddr>),
     /// A custom transport.
     Other(Arc<dyn Interconnect>),
 }

@@ -484,10 +484,10 @@ fn spawn_membership_tasks(
 
 fn open_interconnect(source: InterconnectSource) -> Result<Arc<dyn Interconnect>, JoinError> {
     match source {
-        InterconnectSource::Tcp(listeners) => {
+        InterconnectSource::Tcp(listeners, members_only) => {
             let tcp = TcpInterconnect::new(listeners)
                 .map_err(|e| JoinError::System("member listener", e))?;
-            Ok(Arc::new(tcp))
+            Ok(Arc::new(tcp.with_members_only(members_only)))
         }
         InterconnectSource::Other(interconnect) => Ok(interconnect),
     }

@@ -119,7 +119,7 @@ impl Lab {
             },
             storage: Storage::Directory(self.dir.path().join(format!("m{n}"))),
             name: format!("m{n}"),
-            interconnect: Some(InterconnectSource::Tcp(vec![listener])),
+            interconnect: Some(InterconnectSource::Tcp(vec![listener], Vec::new())),
             members: self.members.clone(),
             arbiters: self.arbiters.clone(),
             may_found: true,

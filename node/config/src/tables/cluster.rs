@@ -29,6 +29,9 @@ table! {
         /// Addresses to listen on for other members.
         #[range(items(1..=usize::MAX))]
         listen: OneOrMore<SocketAddr>,
+        /// Those addresses of `listen` that admit only the IP addresses of members, for [a second
+        /// path](../how-to/cluster.md#a-second-path) on the outer network. No host can join there.
+        members_only: Vec<SocketAddr>,
         /// Certificate of the CA that issued the members' certificates. Relative paths start from
         /// the configuration file's directory.
         ca: Spanned<PathBuf>,
@@ -153,6 +156,8 @@ pub enum RealtimeSetting {
 pub struct ClusterConfig {
     /// Listen addresses for other members; at least one.
     pub listen: Vec<SocketAddr>,
+    /// The listen addresses that admit only the addresses of members; never all of them.
+    pub members_only: Vec<SocketAddr>,
     /// The certificate of the cluster CA.
     pub ca: PathBuf,
     /// This member's certificate.
@@ -219,6 +224,7 @@ impl Validator<'_> {
         // All members must have them in the same order.
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let mut wrong = Self::member_problems(&members, &cluster.join, member);
+        wrong.extend(listen_problem(&cluster.listen.0, &cluster.members_only));
         if cluster.lease.as_secs() >= 100 {
             let what = "lease is 100 s or more: a number without a unit means seconds, not \"ms\"";
             self.problem(span.clone(), crate::Severity::Warning, what);
@@ -248,6 +254,7 @@ impl Validator<'_> {
         let is_short = lease.grant < LeaseTiming::default().grant;
         Some(ClusterConfig {
             listen: cluster.listen.0,
+            members_only: cluster.members_only,
             ca: self.map.path(&cluster.ca),
             cert: self.map.path(&cluster.cert),
             key: self.private_path(&cluster.key),
@@ -399,6 +406,18 @@ fn is_endpoint(address: &str) -> bool {
     parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p != 0))
 }
 
+/// What is wrong with `members_only`, if anything.
+fn listen_problem(listen: &[SocketAddr], members_only: &[SocketAddr]) -> Option<String> {
+    let is_wrong = |at: &&SocketAddr| !listen.contains(at) || at.ip().is_unspecified();
+    if let Some(at) = members_only.iter().find(is_wrong) {
+        return Some(format!(
+            "members_only has {at}, expected an address of this host that is in listen"
+        ));
+    }
+    let is_closed = !listen.is_empty() && listen.iter().all(|at| members_only.contains(at));
+    is_closed.then(|| "members_only has all addresses of listen, expected one to be left at which hosts can join".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::RealtimeSetting::Required;
@@ -449,6 +468,18 @@ mod tests {
         for wrong in ["[]", "['198.51.100.1:4510', '198.51.100.9']", &many] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn some_listen_addresses_may_admit_only_members() {
+        let is_valid = |list: &str| {
+            let text = document(&format!("members_only = [{list}]"), GATEWAYS);
+            let both = "= ['198.51.100.1:4510', '192.0.2.11:4510']";
+            parse(&text.replace("= '198.51.100.1:4510'", both), Path::new(".")).is_ok()
+        };
+        assert!(is_valid("'192.0.2.11:4510'"));
+        assert!(!is_valid("'192.0.2.12:4510'"));
+        assert!(!is_valid("'192.0.2.11:4510', '198.51.100.1:4510'"));
     }
 
     #[test]

@@ -14,6 +14,9 @@ use std::{
     os::fd::{AsFd, AsRawFd, BorrowedFd},
 };
 
+/// The offset and bytes of ICMPv6 that no router has forwarded (RFC 4861 §7.1.2).
+pub(super) const ON_LINK: (u32, &[u8]) = (6, &[58, 255]);
+
 /// The packets about an address that a [`ConflictSocket`] receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressUse {
@@ -26,12 +29,7 @@ pub enum AddressUse {
 /// A non-blocking packet socket for one address on its link. Closing the socket blocks for some
 /// milliseconds.
 #[derive(Debug)]
-pub struct ConflictSocket {
-    socket: Socket,
-    address: IpAddr,
-    device: u32,
-    mac: [u8; 6],
-}
+pub struct ConflictSocket(LinkSocket);
 
 impl ConflictSocket {
     /// Opens the socket. Returns `None` if the address is reached by a route and not by ARP or
@@ -40,6 +38,64 @@ impl ConflictSocket {
     /// # Errors
     /// If the process lacks `CAP_NET_RAW`, or the interface is gone.
     pub fn open(place: &AssignedAddress, wanted: AddressUse) -> io::Result<Option<Self>> {
+        let filter = filter(place.address.addr(), wanted);
+        Ok(LinkSocket::open(place, &filter)?.map(Self))
+    }
+
+    /// The address that is watched.
+    pub fn address(&self) -> IpAddr {
+        self.0.address
+    }
+
+    /// Asks the other hosts on the link whether one of them has the address.
+    ///
+    /// # Errors
+    /// If the interface is gone or has no carrier, or a filter or a full queue drops the probe.
+    pub fn probe(&self) -> io::Result<()> {
+        let (packet, to) = match self.0.address {
+            IpAddr::V4(target) => {
+                let nobody = (self.0.mac, Ipv4Addr::UNSPECIFIED);
+                (arp(Operation::Request, nobody, ([0; 6], target)), BROADCAST)
+            }
+            IpAddr::V6(target) => solicitation(None, target),
+        };
+        self.0.send(&packet, to)
+    }
+
+    /// Reads one packet, and returns whether another host has sent it. This host answers its own
+    /// probes if it has two interfaces on the link, and a switch may answer in its name.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::WouldBlock`] if there is no packet; others if the interface went down.
+    pub fn receive(&self) -> io::Result<bool> {
+        let mut packet = [0; 14];
+        let (_, from) = self.0.receive(&mut packet)?;
+        let sender = match self.0.address {
+            IpAddr::V4(_) => packet.last_chunk().copied(),
+            IpAddr::V6(_) => from.and_then(|from| from.addr()),
+        };
+        Ok(sender.is_some_and(|mac| mac != self.0.mac && !is_of_this_host(mac)))
+    }
+}
+
+impl AsFd for ConflictSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.socket.as_fd()
+    }
+}
+
+/// A packet socket for the family and the link of an address.
+#[derive(Debug)]
+pub(super) struct LinkSocket {
+    socket: Socket,
+    pub(super) address: IpAddr,
+    device: u32,
+    pub(super) mac: [u8; 6],
+}
+
+impl LinkSocket {
+    /// See [`ConflictSocket::open`].
+    pub(super) fn open(place: &AssignedAddress, filter: &[SockFilter]) -> io::Result<Option<Self>> {
         let (net, device) = (place.address, place.device);
         let query = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
         let resolves = sys::link_flags(query.as_fd(), device)? & libc::IFF_NOARP == 0;
@@ -50,7 +106,7 @@ impl ConflictSocket {
         let address = net.addr();
         let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
         socket.set_nonblocking(true)?;
-        socket.attach_filter(&filter(address, wanted))?;
+        socket.attach_filter(filter)?;
         socket.bind(&sys::link_address(ethertype(address), device, [0; 6])?)?;
         Ok(Some(Self {
             socket,
@@ -60,49 +116,16 @@ impl ConflictSocket {
         }))
     }
 
-    /// The address that is watched.
-    pub fn address(&self) -> IpAddr {
-        self.address
-    }
-
-    /// Asks the other hosts on the link whether one of them has the address.
-    ///
-    /// # Errors
-    /// If the interface is gone or has no carrier, or a filter or a full queue drops the probe.
-    pub fn probe(&self) -> io::Result<()> {
+    pub(super) fn send(&self, packet: &[u8], to: [u8; 6]) -> io::Result<()> {
         if sys::link_flags(self.socket.as_fd(), self.device)? & libc::IFF_RUNNING == 0 {
             return Err(io::ErrorKind::NetworkDown.into());
         }
-        let (packet, to) = match self.address {
-            IpAddr::V4(target) => {
-                let nobody = (self.mac, Ipv4Addr::UNSPECIFIED);
-                (arp(Operation::Request, nobody, ([0; 6], target)), BROADCAST)
-            }
-            IpAddr::V6(target) => solicitation(target),
-        };
         let to = sys::link_address(ethertype(self.address), self.device, to)?;
-        self.socket.send_to(&packet, &to).map(drop)
+        self.socket.send_to(packet, &to).map(drop)
     }
 
-    /// Reads one packet, and returns whether another host has sent it. This host answers its own
-    /// probes if it has two interfaces on the link, and a switch may answer in its name.
-    ///
-    /// # Errors
-    /// [`io::ErrorKind::WouldBlock`] if there is no packet; others if the interface went down.
-    pub fn receive(&self) -> io::Result<bool> {
-        let mut packet = [0; 14];
-        let (_, from) = recvfrom::<LinkAddr>(self.socket.as_raw_fd(), &mut packet)?;
-        let sender = match self.address {
-            IpAddr::V4(_) => packet.last_chunk().copied(),
-            IpAddr::V6(_) => from.and_then(|from| from.addr()),
-        };
-        Ok(sender.is_some_and(|mac| mac != self.mac && !is_of_this_host(mac)))
-    }
-}
-
-impl AsFd for ConflictSocket {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
+    pub(super) fn receive(&self, packet: &mut [u8]) -> io::Result<(usize, Option<LinkAddr>)> {
+        Ok(recvfrom(self.socket.as_raw_fd(), packet)?)
     }
 }
 
@@ -119,26 +142,32 @@ fn ethertype(address: IpAddr) -> u16 {
     }
 }
 
-/// A probe for an IPv6 address, and the Ethernet address of its solicited-node group (RFC 4291
-/// §2.7.1, RFC 2464 §7).
-fn solicitation(target: Ipv6Addr) -> (Vec<u8>, [u8; 6]) {
+/// A solicitation for an IPv6 address, and the Ethernet address of its solicited-node group (RFC
+/// 4291 §2.7.1, RFC 2464 §7). Without a `sender` it is a probe.
+pub(super) fn solicitation(
+    sender: Option<(Ipv6Addr, [u8; 6])>,
+    target: Ipv6Addr,
+) -> (Vec<u8>, [u8; 6]) {
     let [.., a, b, c] = target.octets();
     let group = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c];
-    let message = [&[135, 0, 0, 0, 0, 0, 0, 0], &target.octets()[..]].concat();
-    let packet = icmpv6((Ipv6Addr::UNSPECIFIED, group.into()), message);
+    let mut message = [&[135, 0, 0, 0, 0, 0, 0, 0], &target.octets()[..]].concat();
+    if let Some((_, mac)) = sender {
+        // Source link-layer address, one unit of eight bytes.
+        message.extend([1, 1].into_iter().chain(mac));
+    }
+    let source = sender.map_or(Ipv6Addr::UNSPECIFIED, |(address, _)| address);
+    let packet = icmpv6((source, group.into()), message);
     (packet, [0x33, 0x33, 0xff, a, b, c])
 }
 
 /// A socket filter that leaves all other packets in the kernel.
 fn filter(address: IpAddr, wanted: AddressUse) -> Vec<SockFilter> {
-    // ICMPv6 that no router has forwarded (RFC 4861 §7.1.2).
-    let on_link = (6, &[58, 255][..]);
     match (address, wanted) {
         (IpAddr::V4(a), AddressUse::Claim) => matching(&[(14, &a.octets())]),
         (IpAddr::V4(a), AddressUse::Probe) => matching(&[(14, &[0; 4]), (24, &a.octets())]),
-        (IpAddr::V6(a), AddressUse::Claim) => matching(&[on_link, (40, &[136]), (48, &a.octets())]),
+        (IpAddr::V6(a), AddressUse::Claim) => matching(&[ON_LINK, (40, &[136]), (48, &a.octets())]),
         (IpAddr::V6(a), AddressUse::Probe) => {
-            matching(&[on_link, (8, &[0; 16]), (40, &[135]), (48, &a.octets())])
+            matching(&[ON_LINK, (8, &[0; 16]), (40, &[135]), (48, &a.octets())])
         }
     }
 }

@@ -7,6 +7,7 @@
 
 pub(crate) mod announce;
 pub(crate) mod conflict;
+pub(crate) mod resolution;
 
 pub use announce::{ANNOUNCEMENTS, Announcer};
 

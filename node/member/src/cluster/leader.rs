@@ -16,6 +16,7 @@ use evergate_ownership::{
     leadership::{LeaderSettings, Leadership, MoveRefusal, PERIOD},
     lease::{BootTime, Grantor, RenewalRequest},
     placement::{PlacementAction, UplinkHealth},
+    survey::Verdicts,
 };
 use evergate_state::{Command, Outcome, Owner, State};
 use evergate_sync::{Mutex, MutexGuard};
@@ -103,10 +104,10 @@ async fn respond(
 ) -> Result<Bytes, CoordinationError> {
     let coordinator = coordinator.upgrade().ok_or(CoordinationError::Stopping)?;
     match decode(&request)? {
-        LeaderRequest::Leases(request, uplink_health) => {
+        LeaderRequest::Leases(request, uplink_health, verdicts) => {
             is_own(&name, &request.owner)?;
             until_elected(&coordinator).await;
-            grant(&coordinator, &request, uplink_health)
+            grant(&coordinator, &request, uplink_health, verdicts.0)
         }
         LeaderRequest::Move { gateway, member } => {
             let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
@@ -143,6 +144,7 @@ fn grant(
     coordinator: &Coordinator,
     request: &RenewalRequest,
     uplink_health: UplinkHealth,
+    verdicts: Option<Verdicts>,
 ) -> Result<Bytes, CoordinationError> {
     let until = coordinator
         .quorum_until()
@@ -156,6 +158,7 @@ fn grant(
     let leading = leading.as_mut().filter(|l| Some(l.term) == term);
     let leading = leading.ok_or(CoordinationError::NotGranting)?;
     let owner = &request.owner;
+    let has_news = verdicts.is_some_and(|verdicts| leading.leadership.report(owner, verdicts));
     let is_known = leading.leadership.is_live(owner, now())
         && leading.leadership.has_report(owner, &uplink_health);
     let owned = coordinator.owners.of(owner);
@@ -164,7 +167,7 @@ fn grant(
     let renewed = renewal.grant.gateways.iter();
     let renewed = renewed.map(|(gateway, _)| (*gateway, Instant::now()));
     leading.renewed.extend(renewed);
-    if !is_known {
+    if has_news || !is_known {
         coordinator.leader.replan();
     }
     encode(&renewal)
@@ -321,6 +324,7 @@ async fn elected(
         // A member's first request only shows that the member can reach this leader.
         contact: coordinator.timing.renew + measured.round_trip * 4,
         rebalance,
+        holdover: coordinator.leases.holdover,
     };
     *coordinator.leader.state() = Some(LeaderState {
         term,
@@ -339,7 +343,7 @@ fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<A
     let quorum_until = coordinator.quorum_until().filter(|until| now() < *until)?;
     let members = coordinator.cluster.serving_members().len();
     let returned = (coordinator.quorum.returned()).filter(|_| coordinator.holds_over());
-    let (term, chosen, assignments) = replica.read(|state| {
+    let (term, chosen, former_owners, assignments) = replica.read(|state| {
         let mut leading = coordinator.leader.state();
         let leading = leading.as_mut()?;
         if let Some(returned) = returned {
@@ -359,7 +363,11 @@ fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<A
         let chosen: Vec<_> = chosen.collect();
         let timed = chosen.iter().map(|one| leading.timed(state, &fenced, one));
         let assignments: Vec<Assignment> = timed.collect();
-        (!chosen.is_empty()).then_some((leading.term, chosen, assignments))
+        let former = chosen.iter().filter_map(|(gateway, epoch, _)| {
+            leading.leadership.former_owner(state, *gateway, *epoch)
+        });
+        let former: Vec<Command> = former.collect();
+        (!chosen.is_empty()).then_some((leading.term, chosen, former, assignments))
     })?;
     let gateways = chosen.iter().map(|(g, e, _)| (*g, *e)).collect();
     let command = |(gateway, epoch, to): (GatewayId, u32, Owner)| Command::AssignInTerm {
@@ -369,7 +377,11 @@ fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<A
         incarnation: to.incarnation,
         expected_epoch: epoch,
     };
-    let commands: Vec<Command> = chosen.into_iter().map(command).collect();
+    let commands: Vec<Command> = chosen
+        .into_iter()
+        .map(command)
+        .chain(former_owners)
+        .collect();
     let (replica, coordinator) = (replica.clone(), Arc::clone(coordinator));
     let done = async move {
         let outcomes = replica.propose(commands).await;

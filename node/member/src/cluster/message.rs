@@ -2,15 +2,15 @@
 
 use super::CoordinationError;
 use evergate_model::{GatewayId, wire};
-use evergate_ownership::{lease::RenewalRequest, placement::UplinkHealth};
+use evergate_ownership::{lease::RenewalRequest, placement::UplinkHealth, survey::Verdicts};
 use evergate_state::Owner;
 use serde::{Deserialize, Serialize};
 
 /// A member's request to the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum LeaderRequest {
-    /// Renew the member's leases, and note the state of its links.
-    Leases(RenewalRequest, UplinkHealth),
+    /// Renew the member's leases, and note the state of its links and the results of its surveys.
+    Leases(RenewalRequest, UplinkHealth, wire::Added<Verdicts>),
     /// Move a gateway.
     Move {
         /// The gateway to move.
@@ -39,6 +39,7 @@ mod tests {
         leadership::{HandOver, Renewal},
         lease::Grant,
         placement::{Condition, Impairment},
+        survey::Verdict,
     };
     use evergate_testkit::frozen::{Sample, check_samples};
     use serde::de::DeserializeOwned;
@@ -77,7 +78,11 @@ mod tests {
             is_observed: true,
             gateways: [(GatewayId(5), condition)].into(),
         };
-        LeaderRequest::Leases(request, uplink_health)
+        LeaderRequest::Leases(
+            request,
+            uplink_health,
+            wire::Added(Some([(GatewayId(5), Verdict::Abstain)].into())),
+        )
     }
 
     #[test]
@@ -101,6 +106,7 @@ mod tests {
                 epoch: 6,
                 to: owner("m3"),
             }],
+            contested: wire::Added(Some([GatewayId(8)].into())),
         };
         let (gateway, member) = (GatewayId(5), "m3".to_owned());
         let samples = [

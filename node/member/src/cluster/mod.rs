@@ -26,8 +26,12 @@ mod timeline;
 
 use crate::certificate_periods::CertificatePeriods;
 use crate::{
-    decorator::PartDecorator, gateways::Gateways, health::Health, machine::Machine,
-    streamed::Streams, uplinks::Uplinks,
+    decorator::PartDecorator,
+    gateways::Gateways,
+    health::Health,
+    machine::Machine,
+    streamed::Streams,
+    uplinks::{Surveys, Uplinks},
 };
 use arc_swap::ArcSwap;
 use deaths::Deaths;
@@ -104,6 +108,8 @@ pub struct Coordinator {
     pub quorum: Quorum,
     /// The state of this member's links.
     pub uplinks: Uplinks,
+    /// Whether this member could serve the gateways that are contested.
+    pub surveys: Surveys,
     /// Times the phases of takeovers and handovers.
     pub timeline: Timeline,
     /// The number of IKE SA changes that the firewall rules for pools reflect.
@@ -137,6 +143,7 @@ impl Coordinator {
             certificates: ArcSwap::default(),
             quorum: Quorum::default(),
             uplinks: Uplinks::default(),
+            surveys: Surveys::default(),
             timeline: Timeline::new(replica.cluster().clone()),
             ruled: watch::Sender::new(0),
             changing: tokio::sync::Mutex::default(),
@@ -157,6 +164,16 @@ impl Coordinator {
     /// state.
     pub(crate) fn look_at_fitness(&self) {
         self.supervisor.send(SupervisorMessage::FitnessChanged);
+    }
+
+    /// Signals that a survey has a new verdict, which the leader and the gates wait for.
+    pub(crate) fn look_at_surveys(&self) {
+        self.leases.renew();
+    }
+
+    /// Announces a gateway's addresses again, if this process serves it.
+    pub(crate) fn announce(&self, gateway: GatewayId) {
+        self.supervisor.send(SupervisorMessage::Announce(gateway));
     }
 
     /// Whether there is no other member that could own a gateway.
@@ -245,8 +262,7 @@ impl Coordinator {
     /// Whether the configuration lets a gateway go on without a majority and without promises: the
     /// gateway is neither forwarded nor routed. The gateway's links must resolve addresses too.
     pub fn watches_for_successor(&self, gateway: &GatewayConfig) -> bool {
-        let is_on_link = |net: &ipnet::IpNet| net.prefix_len() < net.max_prefix_len();
-        self.holds_over() && gateway.forwarded.is_none() && gateway.outer.iter().all(is_on_link)
+        self.holds_over() && gateway.is_on_link()
     }
 
     /// Whether a gateway forwards although it has no lease.

@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, time::Duration};
 const HOLD_DOWN: Duration = Duration::from_secs(120);
 
 /// The reconnection times of each process that has had a lease in this term.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Flapping(BTreeMap<Owner, Returns>);
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Returns {
     last: Option<BootTime>,
     held_until: BootTime,

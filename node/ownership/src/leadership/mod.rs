@@ -3,6 +3,7 @@
 //!
 //! The caller commits assignments, passes handovers on, and reports the outcomes.
 
+mod contests;
 mod flapping;
 #[cfg(test)]
 mod tests;
@@ -12,9 +13,11 @@ use crate::{
     placement::{
         Candidate, GatewayPlacement, Holding, PlacementAction, UplinkHealth, plan, spread_siblings,
     },
+    survey::Verdicts,
 };
-use evergate_model::GatewayId;
-use evergate_state::{Owner, State};
+use contests::Contests;
+use evergate_model::{GatewayId, wire::Added};
+use evergate_state::{Command, Owner, State, Tenure};
 use flapping::Flapping;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -53,7 +56,7 @@ evergate_catalog::limits! {
 }
 
 /// A gateway that should go to another process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HandOver {
     /// The gateway to hand over.
     pub gateway: GatewayId,
@@ -70,6 +73,8 @@ pub struct Renewal {
     pub grant: Grant,
     /// The gateways to hand over.
     pub hand_over: Vec<HandOver>,
+    /// The gateways to [survey](crate::survey).
+    pub contested: Added<BTreeSet<GatewayId>>,
 }
 
 /// The reason why a gateway is not moved to the member that an operator has named.
@@ -78,21 +83,23 @@ pub enum MoveRefusal {
     /// The member has no lease.
     Down,
     /// The member's uplink health is worse than another member's, so the gateway would move on at
-    /// once.
+    /// once; or its survey says that it cannot serve the gateway.
     Unfit,
 }
 
 /// The inputs of a leader's decisions, apart from the replicated state.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub struct LeaderSettings {
     /// The time in which every live member has asked a new leader for leases.
     pub contact: Duration,
     /// Whether gateways move to even out the members' shares.
     pub rebalance: bool,
+    /// The time for which an owner goes on without a lease.
+    pub holdover: Duration,
 }
 
 /// The leader's state for one term.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Leadership {
     settings: LeaderSettings,
     /// The time from which requests were granted.
@@ -111,6 +118,7 @@ pub struct Leadership {
     leaving: BTreeSet<Owner>,
     /// Each process's last report on its links.
     uplink_health: BTreeMap<Owner, UplinkHealth>,
+    contests: Contests,
     flapping: Flapping,
     rebalancing: Rebalancing,
     /// Whether placement was stable at the last decision.
@@ -121,7 +129,7 @@ pub struct Leadership {
 
 /// Decides when gateways are rebalanced: once after each change among the candidates, so that
 /// rebalancing does not undo an operator's move.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 struct Rebalancing {
     /// The candidates at the last decision, without their uplink health, and the time of their last
     /// change.
@@ -165,6 +173,19 @@ fn are_equally_fit(live: &[Candidate]) -> bool {
     pairs.all(|(a, b)| a.uplink_health.gateways == b.uplink_health.gateways)
 }
 
+/// Whether a member would serve some gateway better than all `others`.
+fn is_needed(member: &Candidate, others: &[Candidate]) -> bool {
+    let mut impaired = others.iter().flat_map(|c| c.uplink_health.gateways.keys());
+    impaired.any(|gateway| {
+        let relieves = |other: &Candidate| {
+            member
+                .uplink_health
+                .relieves(&other.uplink_health, *gateway)
+        };
+        others.iter().all(relieves)
+    })
+}
+
 impl Leadership {
     /// Creates the state of a leader that has applied all entries of earlier terms, and grants from
     /// `now` on.
@@ -179,6 +200,7 @@ impl Leadership {
             assigning: BTreeSet::new(),
             leaving: BTreeSet::new(),
             uplink_health: BTreeMap::new(),
+            contests: Contests::default(),
             flapping: Flapping::default(),
             rebalancing: Rebalancing {
                 changed: now,
@@ -222,7 +244,20 @@ impl Leadership {
             |h: &&HandOver| request.gateways.contains(&(h.gateway, h.epoch)) && h.to != *owner;
         let moving = self.moving.values().map(|(hand_over, _)| hand_over);
         let hand_over = moving.filter(is_theirs).cloned().collect();
-        Ok(Renewal { grant, hand_over })
+        self.contests
+            .renewed(request, self.grantor.silent_from(owner));
+        let contested = Added(Some(self.contests.contested(now)));
+        Ok(Renewal {
+            grant,
+            hand_over,
+            contested,
+        })
+    }
+
+    /// Notes the results of a process's surveys, and returns whether they need a decision. A
+    /// process that never reports, such as one of release 0.1.0, counts as able to serve.
+    pub fn report(&mut self, owner: &Owner, verdicts: Verdicts) -> bool {
+        self.contests.report(owner, verdicts)
     }
 
     /// Notes that there was no majority until `returned`. Owners that have gone on forwarding then
@@ -264,7 +299,7 @@ impl Leadership {
         let target = target.ok_or(MoveRefusal::Down)?;
         let relieves =
             |c: &Candidate| !c.draining && c.uplink_health.relieves(&target.uplink_health, gateway);
-        if live.iter().any(relieves) {
+        if live.iter().any(relieves) || self.contests.abstains(&target.owner, gateway) {
             return Err(MoveRefusal::Unfit);
         }
         let (epoch, to) = (state.epoch(gateway), target.owner.clone());
@@ -285,6 +320,8 @@ impl Leadership {
     ) -> Vec<PlacementAction> {
         self.decided = now;
         self.grantor.set_fenced(fenced);
+        self.contests
+            .update(state, &self.grantor, self.settings.holdover, now);
         let live = self.candidates(state, now);
         let complete = live.len() >= members;
         self.forget(state, &live, now);
@@ -304,10 +341,11 @@ impl Leadership {
         let may_begin = complete || has_waited(GATHER);
         let may_succeed = all_known || (has_waited(self.settings.contact) && !unheard);
         actions.retain(|action| match action {
-            PlacementAction::Assign { gateway, epoch, .. } => {
+            PlacementAction::Assign { gateway, epoch, to } => {
                 let owner = state.gateway(*gateway).and_then(|g| g.owner.as_ref());
                 let is_due = if *epoch == 0 { may_begin } else { may_succeed };
                 is_due
+                    && self.contests.admits(to, *gateway, now)
                     && self.grantor.reassign(*gateway, *epoch, owner, now)
                     && self.assigning.insert(*gateway)
             }
@@ -323,6 +361,19 @@ impl Leadership {
             }
         });
         actions
+    }
+
+    /// The command that must follow an assignment of the last decision in the same entry, if the
+    /// gateway's owner may go on in holdover. `epoch` is the epoch that ends.
+    pub fn former_owner(&self, state: &State, gateway: GatewayId, epoch: u32) -> Option<Command> {
+        let owner = self.contests.rival(gateway)?.clone();
+        let tenure = Tenure {
+            gateway,
+            epoch,
+            owner,
+        };
+        let command = Command::NoteFormerOwner(tenure, self.settings.holdover);
+        (command.format_version() <= state.format_version()).then_some(command)
     }
 
     /// Notes the end of an assignment's proposal. If its outcome is not `decided`, it may be
@@ -390,6 +441,7 @@ impl Leadership {
         self.moving.retain(|gateway, (hand_over, asked)| {
             state.epoch(*gateway) == hand_over.epoch
                 && live.iter().any(|c| c.owner == hand_over.to)
+                && !self.contests.abstains(&hand_over.to, *gateway)
                 && now < asked.after(HANDOVER)
         });
         self.grantor.forget(now, |owner| {
@@ -399,13 +451,15 @@ impl Leadership {
     }
 
     /// Returns the live processes. A process that flaps gets no gateway while another process can
-    /// take it, but keeps the gateways that it has.
+    /// take it, but keeps the gateways that it has. Neither that nor a drain keeps a gateway from
+    /// the only member that can serve it.
     fn candidates(&self, state: &State, now: BootTime) -> Vec<Candidate> {
         let live = self.grantor.live(now).filter(|o| state.is_current(o));
+        let reported = |owner: &Owner| self.uplink_health.get(owner).cloned().unwrap_or_default();
         let candidate = |owner: &Owner| Candidate {
             owner: owner.clone(),
             placement: state.placement(&owner.member),
-            uplink_health: self.uplink_health.get(owner).cloned().unwrap_or_default(),
+            uplink_health: self.contests.impair(owner, reported(owner)),
             draining: self.leaving.contains(owner)
                 || state.member(&owner.member).is_some_and(|m| m.draining),
         };
@@ -417,6 +471,11 @@ impl Leadership {
             for candidate in &mut live {
                 candidate.draining |= flaps(candidate);
             }
+        }
+        let willing: Vec<Candidate> = live.iter().filter(|c| !c.draining).cloned().collect();
+        for candidate in &mut live {
+            candidate.draining &=
+                self.leaving.contains(&candidate.owner) || !is_needed(candidate, &willing);
         }
         live
     }

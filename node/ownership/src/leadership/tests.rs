@@ -1,13 +1,14 @@
 //! A leader's decisions among three members that do as they are told.
 
 use super::*;
-use crate::lease::LeaseTiming;
+use crate::{lease::LeaseTiming, survey::Verdict};
 use evergate_ike::policy::{GatewayConfig, Policy};
 use evergate_model::UnixMillis;
-use evergate_state::{Command, Entry, Outcome};
+use evergate_state::{Entry, Outcome};
 
 const ALL: [&str; 3] = ["a", "b", "c"];
 const STEP: Duration = Duration::from_millis(10);
+const HOLDOVER: Duration = Duration::from_secs(20);
 
 fn owner(member: &str) -> Owner {
     Owner {
@@ -28,10 +29,14 @@ impl Scene {
     fn new(rebalance: bool) -> Self {
         let (timing, now) = (LeaseTiming::default(), BootTime(Duration::from_secs(1)));
         let grantor = Grantor::new(timing, 1, owner("a"), None, timing.terms(), now);
-        let contact = timing.renew;
+        let settings = LeaderSettings {
+            contact: timing.renew,
+            rebalance,
+            holdover: HOLDOVER,
+        };
         let mut scene = Self {
             state: State::new(),
-            leadership: Leadership::new(grantor, LeaderSettings { contact, rebalance }, now),
+            leadership: Leadership::new(grantor, settings, now),
             now,
             fenced: BTreeSet::new(),
         };
@@ -97,7 +102,11 @@ impl Scene {
             unheard: Duration::ZERO,
             lease: LeaseTiming::default().grant,
         };
-        let asked = (&request, UplinkHealth::default());
+        let health = UplinkHealth {
+            is_observed: true,
+            ..UplinkHealth::default()
+        };
+        let asked = (&request, health);
         let renewal = self
             .leadership
             .renew(asked, self.now, BootTime::FOREVER, epoch_of);
@@ -266,4 +275,59 @@ fn an_idle_leader_decides_again_when_the_first_lease_could_end() {
     scene.renew("a");
     scene.decide();
     assert_eq!(scene.leadership.idle_pause(end, end), None);
+}
+
+/// A settled cluster in which `a` and `b` have these verdicts on the gateway of `c`.
+fn surveyed(verdicts: [Option<Verdict>; 2]) -> Scene {
+    let mut scene = Scene::settled(true);
+    for (member, verdict) in ALL.into_iter().zip(verdicts) {
+        let verdicts = Verdicts::from_iter(verdict.map(|verdict| (GatewayId(3), verdict)));
+        scene.leadership.report(&owner(member), verdicts);
+    }
+    scene
+}
+
+#[test]
+fn a_survey_begins_within_the_lease_and_is_awaited_for_a_while() {
+    let mut scene = surveyed([None, None]);
+    scene.run(150, &["a", "b"]);
+    assert_eq!(scene.renew("a").contested.0, Some([].into()));
+    scene.run(50, &["a", "b"]);
+    assert_eq!(scene.renew("a").contested.0, Some([GatewayId(3)].into()));
+    assert_eq!(scene.run(3000, &["a", "b"]), [1, 1, 1]);
+    assert_eq!(scene.run(300, &["a", "b"]), [2, 1, 0]);
+}
+
+#[test]
+fn a_member_that_abstains_gets_a_gateway_only_when_its_owner_cannot_be_in_holdover() {
+    let mut scene = surveyed([Some(Verdict::Abstain); 2]);
+    assert_eq!(scene.run(20_000, &["a", "b"]), [1, 1, 1]);
+    let moved = scene
+        .leadership
+        .move_to(&scene.state, GatewayId(3), "a", scene.now);
+    assert_eq!(moved, Err(MoveRefusal::Unfit));
+    assert_eq!(scene.run(400, &["a", "b"]), [2, 1, 0]);
+
+    let mut scene = surveyed([Some(Verdict::Abstain); 2]);
+    scene.fenced.insert(owner("c"));
+    assert_eq!(scene.run(10, &["a", "b"]), [2, 1, 0]);
+}
+
+#[test]
+fn being_able_to_serve_outranks_a_drain_and_a_requested_move() {
+    let mut scene = surveyed([None, Some(Verdict::Serve)]);
+    scene.commit(Command::SetDraining {
+        member: "b".into(),
+        draining: true,
+    });
+    assert_eq!(scene.run(100, &ALL), [2, 0, 1]);
+    let gateway = GatewayId(3);
+    scene
+        .leadership
+        .move_to(&scene.state, gateway, "a", scene.now)
+        .unwrap();
+    scene
+        .leadership
+        .report(&owner("a"), [(gateway, Verdict::Abstain)].into());
+    assert_eq!(scene.run(400, &["a", "b"]), [2, 1, 0]);
 }

@@ -20,7 +20,7 @@ pub enum Denied {
 ///
 /// Created once the leader has applied an entry of its own term, so that its state includes all
 /// assignments by its predecessors. Dropped when it loses leadership.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Grantor {
     timing: LeaseTiming,
     term: u64,

@@ -14,7 +14,7 @@ use std::{
 const OUTSTANDING: usize = 16;
 
 /// The leases held by a process.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Holder {
     timing: LeaseTiming,
     me: Owner,
@@ -32,7 +32,7 @@ pub struct Holder {
     leading: Option<BootTime>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct HeldLease {
     epoch: u32,
     until: BootTime,

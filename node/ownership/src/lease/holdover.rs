@@ -5,8 +5,11 @@
 //! end of the lease. The owner is permitted to send for one lease duration at a time, so the
 //! dead-man switch still blocks a stopped process from sending. An owner that cannot watch goes on
 //! only for as long as voters [promise](crate::Promises) that it has no successor.
+//!
+//! A [survey](crate::survey) makes a successor withdraw, and lets a former owner resume.
 
 use super::{BootTime, LeaseTiming};
+use crate::survey::Verdict;
 use std::time::Duration;
 
 evergate_catalog::limits! {
@@ -15,8 +18,11 @@ evergate_catalog::limits! {
     const PROBING: Duration = Duration::from_millis(300);
 }
 
+/// Pause before a link that could not be watched is tried again.
+const RETRY: Duration = Duration::from_secs(1);
+
 /// What an owner may do for a gateway.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Permission {
     /// The owner may send for this long, on its lease alone.
     Lease(Duration),
@@ -26,12 +32,39 @@ pub enum Permission {
     Promised(Duration),
     /// The owner must not send yet, and must watch for a successor.
     Probing,
-    /// The owner must not send until it has a lease.
+    /// The owner must not send, because it has no lease and no holdover.
     Silent,
+    /// The owner must not send even with a lease: it is cut off, and a former owner may not be.
+    Withdrawn,
+}
+
+impl Permission {
+    /// The time for which the owner may send, if it may.
+    pub fn span(self) -> Option<Duration> {
+        match self {
+            Self::Lease(span) | Self::Watched(span) | Self::Promised(span) => Some(span),
+            Self::Probing | Self::Silent | Self::Withdrawn => None,
+        }
+    }
+}
+
+/// The state of the watch for a successor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Watch {
+    /// No watch is needed.
+    Off,
+    /// The links are watched.
+    On,
+    /// A link has failed at this time.
+    Blind(BootTime),
+    /// The gateway's links could not show a successor.
+    Impossible,
+    /// A successor was seen.
+    Yielded,
 }
 
 /// The holdover of one gateway in one epoch.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Holdover {
     timing: LeaseTiming,
     limit: Duration,
@@ -40,7 +73,19 @@ pub struct Holdover {
     /// The end of the last permission. A later call shows that the process was suspended.
     permitted_until: BootTime,
     probing_until: BootTime,
-    is_ruled_out: bool,
+    watch: Watch,
+}
+
+/// What an owner knows when it decides on a [`Permission`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Standing {
+    /// The time left of its lease.
+    pub lease: Duration,
+    /// The time for which voters have promised that it has no successor.
+    pub promised: Duration,
+    /// The verdict of its survey: as a former owner if it [has yielded](Watch::Yielded), and
+    /// otherwise as a successor.
+    pub verdict: Option<Verdict>,
 }
 
 impl Holdover {
@@ -53,57 +98,90 @@ impl Holdover {
             lease_end: None,
             permitted_until: BootTime::default(),
             probing_until: BootTime::default(),
-            is_ruled_out: false,
+            watch: Watch::Off,
         }
     }
 
-    /// Decides what the owner may do from `now` on, with this much of its `lease` left. This
-    /// function must be called at every renewal interval.
-    pub fn permission(&mut self, now: BootTime, lease: Duration) -> Permission {
-        let is_late = lease <= (self.timing.renew * 3).min(self.timing.grant / 2);
-        self.is_ruled_out &= is_late;
+    /// The state of the watch. The caller stops watching unless it is [`Watch::On`].
+    pub fn watch(&self) -> Watch {
+        self.watch
+    }
+
+    /// Decides what the owner may do from `now` on. This function must be called at every renewal
+    /// interval. `start_watch` begins a watch, or returns false if none could show a successor.
+    pub fn permission(
+        &mut self,
+        now: BootTime,
+        standing: Standing,
+        start_watch: impl FnOnce() -> bool,
+    ) -> Permission {
+        let Standing {
+            lease,
+            promised,
+            verdict,
+        } = standing;
         if !lease.is_zero() {
-            (self.lease_end, self.probing_until) = (Some(now.after(lease)), now);
+            self.lease_end = Some(now.after(lease));
         }
-        let end = self.lease_end.map_or(now, |end| end.after(self.limit));
-        if !is_late || self.is_ruled_out || now.until(end) <= lease {
-            self.permitted_until = now.after(lease);
-            return match lease.is_zero() {
-                true => Permission::Silent,
-                false => Permission::Lease(lease),
+        let left = now.until(self.lease_end.map_or(now, |end| end.after(self.limit)));
+        let is_late = lease <= (self.timing.renew * 3).min(self.timing.grant / 2);
+        let withdraws = self.watch != Watch::Yielded && verdict == Some(Verdict::Abstain);
+        if is_late && left > lease && !withdraws {
+            self.keep_watching(now, standing, start_watch);
+        } else {
+            self.watch = Watch::Off;
+        }
+        let promised = promised.min(left);
+        match self.watch {
+            _ if withdraws => Permission::Withdrawn,
+            Watch::On => self.while_watching(now, lease, left),
+            Watch::Off | Watch::Impossible if promised > lease => Permission::Promised(promised),
+            _ if !lease.is_zero() => Permission::Lease(lease),
+            Watch::Blind(_) => Permission::Probing,
+            Watch::Off | Watch::Impossible | Watch::Yielded => Permission::Silent,
+        }
+    }
+
+    /// Notes that another host uses an address of the gateway.
+    pub fn saw_successor(&mut self) {
+        self.watch = Watch::Yielded;
+    }
+
+    /// Notes that a link cannot be watched from `now` on, so an announcement may be missed.
+    pub fn went_blind(&mut self, now: BootTime) {
+        self.watch = Watch::Blind(now);
+    }
+
+    fn keep_watching(&mut self, now: BootTime, standing: Standing, start: impl FnOnce() -> bool) {
+        let is_due = match self.watch {
+            Watch::Off => true,
+            Watch::Blind(since) => now >= since.after(RETRY),
+            Watch::Yielded => standing.verdict == Some(Verdict::Serve),
+            Watch::On | Watch::Impossible => false,
+        };
+        if is_due {
+            self.watch = if start() {
+                Watch::On
+            } else {
+                Watch::Impossible
             };
+            self.permitted_until = now;
         }
-        if lease.is_zero() && now >= self.permitted_until {
-            self.probe_again(now);
+    }
+
+    /// The permission of an owner that watches, and has this much of its holdover `left`.
+    fn while_watching(&mut self, now: BootTime, lease: Duration, left: Duration) -> Permission {
+        if !lease.is_zero() {
+            self.probing_until = now;
+        } else if now >= self.permitted_until {
+            self.probing_until = now.after(PROBING);
         }
-        let span = self.timing.grant.min(now.until(end));
+        let span = self.timing.grant.min(left);
         self.permitted_until = now.after(span);
         match now < self.probing_until {
             true => Permission::Probing,
             false => Permission::Watched(span),
         }
-    }
-
-    /// The permission of an owner that does not watch, if what is `promised` outlasts its `lease`.
-    pub fn by_promises(
-        &self,
-        now: BootTime,
-        lease: Duration,
-        promised: Duration,
-    ) -> Option<Permission> {
-        let span = promised.min(now.until(self.lease_end?.after(self.limit)));
-        (span > lease).then_some(Permission::Promised(span))
-    }
-
-    /// Notes that the links were not watched until `now`, so an announcement may have been missed.
-    pub fn probe_again(&mut self, now: BootTime) {
-        self.probing_until = now.after(PROBING);
-    }
-
-    /// Forbids holdover until leases are renewed in time again: there is a successor, or a
-    /// successor could not be seen.
-    pub fn rule_out(&mut self) {
-        self.is_ruled_out = true;
     }
 }
 
@@ -117,7 +195,16 @@ mod tests {
 
     /// The permission at a time, for an owner whose only lease lasts from 0 to 350 ms.
     fn at(holdover: &mut Holdover, now: u64) -> Permission {
-        holdover.permission(BootTime(ms(now)), ms(350_u64.saturating_sub(now)))
+        with(holdover, now, 350_u64.saturating_sub(now), None)
+    }
+
+    fn with(holdover: &mut Holdover, now: u64, lease: u64, verdict: Option<Verdict>) -> Permission {
+        let standing = Standing {
+            lease: ms(lease),
+            verdict,
+            ..Standing::default()
+        };
+        holdover.permission(BootTime(ms(now)), standing, || true)
     }
 
     fn limited_to(limit: u64) -> Holdover {
@@ -146,8 +233,12 @@ mod tests {
     fn promises_hold_up_to_the_limit() {
         let mut holdover = limited_to(500);
         at(&mut holdover, 0);
-        let promised = |now| holdover.by_promises(BootTime(ms(now)), Duration::ZERO, ms(300));
-        let expected = [Some(Promised(ms(300))), Some(Promised(ms(50))), None];
+        let standing = Standing {
+            promised: ms(300),
+            ..Standing::default()
+        };
+        let promised = |now| holdover.permission(BootTime(ms(now)), standing, || false);
+        let expected = [Promised(ms(300)), Promised(ms(50)), Silent];
         assert_eq!([400, 800, 850].map(promised), expected);
     }
 
@@ -155,14 +246,42 @@ mod tests {
     fn a_successor_silences_the_owner_until_its_next_lease() {
         let mut holdover = limited_to(9000);
         at(&mut holdover, 240);
-        holdover.rule_out();
+        holdover.saw_successor();
         let all = [300, 400, 2000].map(|now| at(&mut holdover, now));
         assert_eq!(all, [Lease(ms(50)), Silent, Silent]);
-        holdover.permission(BootTime(ms(3000)), ms(350));
+        with(&mut holdover, 3000, 350, None);
+        assert_eq!(with(&mut holdover, 3300, 50, None), Watched(ms(350)));
+    }
+
+    #[test]
+    fn a_former_owner_probes_and_resumes_once_its_successor_is_gone() {
+        let mut holdover = limited_to(9000);
+        at(&mut holdover, 240);
+        holdover.saw_successor();
+        assert_eq!(with(&mut holdover, 400, 0, Some(Verdict::Abstain)), Silent);
+        assert_eq!(with(&mut holdover, 500, 0, Some(Verdict::Serve)), Probing);
+        assert_eq!(at(&mut holdover, 800), Watched(ms(350)));
+        holdover.saw_successor();
+        assert_eq!(with(&mut holdover, 9350, 0, Some(Verdict::Serve)), Silent);
+    }
+
+    #[test]
+    fn a_successor_that_is_cut_off_does_not_use_its_lease() {
+        let mut holdover = limited_to(9000);
         assert_eq!(
-            holdover.permission(BootTime(ms(3300)), ms(50)),
-            Watched(ms(350))
+            with(&mut holdover, 0, 350, Some(Verdict::Abstain)),
+            Withdrawn
         );
+        assert_eq!(with(&mut holdover, 40, 350, None), Lease(ms(350)));
+    }
+
+    #[test]
+    fn a_failed_link_is_watched_again_after_a_pause() {
+        let mut holdover = limited_to(9000);
+        at(&mut holdover, 240);
+        holdover.went_blind(BootTime(ms(250)));
+        let all = [300, 400, 1250, 1550].map(|now| at(&mut holdover, now));
+        assert_eq!(all, [Lease(ms(50)), Probing, Probing, Watched(ms(350))]);
     }
 
     #[test]

@@ -58,7 +58,7 @@ mod tests;
 pub use delays::{Delays, recommended_ms};
 pub use grantor::{Denied, Grantor};
 pub use holder::Holder;
-pub use holdover::{Holdover, Permission};
+pub use holdover::{Holdover, Permission, Standing, Watch};
 
 use evergate_model::GatewayId;
 use evergate_state::{LeaseTerms, Owner};
@@ -73,7 +73,7 @@ const LENGTHENING_STEP: Duration = Duration::from_millis(100);
 const MAX_LENGTHENING: Duration = Duration::from_secs(7);
 
 /// A point in time on the boot-time clock of one machine.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(pub Duration);
 
 impl BootTime {
@@ -93,7 +93,7 @@ impl BootTime {
 }
 
 /// The lease timing of one process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LeaseTiming {
     /// Lease duration. It determines the service gap after a kill. It must outlast an election, or
@@ -224,7 +224,7 @@ impl LeaseTiming {
 }
 
 /// A lease request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RenewalRequest {
     /// Increases with each request of the process; echoed in the response.
     pub id: u64,
@@ -248,7 +248,7 @@ impl RenewalRequest {
 }
 
 /// The response to a lease request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grant {
     /// The request's ID.
     pub id: u64,

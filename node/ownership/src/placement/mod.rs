@@ -41,7 +41,7 @@ pub enum Holding {
 }
 
 /// A live process of a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Candidate {
     /// The process.
     pub owner: Owner,

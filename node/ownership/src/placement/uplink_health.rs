@@ -21,7 +21,9 @@ const REACH_GRACE: Duration = Duration::from_secs(3);
 const HOLD_DOWN: Duration = Duration::from_secs(10);
 
 /// The faults on a member's path to a gateway's peers. Less is better, and links weigh most.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Impairment {
     /// The gateway's addresses whose link is down or missing.
     pub links: u8,
@@ -32,7 +34,9 @@ pub struct Impairment {
 }
 
 /// A member's impairment for one gateway, over time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct Condition {
     /// The part of the impairment that has persisted.
     pub lasting: Impairment,
@@ -41,7 +45,7 @@ pub struct Condition {
 }
 
 /// A member's condition for all gateways.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct UplinkHealth {
     /// Whether the member has run its checks for long enough to have found any existing fault, and
     /// to have the owners' streamed state.

@@ -59,6 +59,12 @@ pub(crate) async fn serve(
                     continue;
                 }
             };
+            if interconnect.is_for_members_only(&link)
+                && !from.is_some_and(|from| handshakes.has_member(from.to_canonical()))
+            {
+                tracing::debug!(?from, "this path admits only the addresses of members");
+                continue;
+            }
             let Some(permit) = handshakes.try_acquire(from) else {
                 tracing::debug!(?from, "too many member connections are pending");
                 continue;

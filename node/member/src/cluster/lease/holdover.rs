@@ -1,16 +1,25 @@
 //! Carries out the [`Holdover`] of this process's gateways: watches for successors while leases are
 //! late, and determines how long each gateway may send.
 
-use crate::machine::{Conflict, ConflictDetector};
+use crate::{
+    machine::{Conflict, ConflictDetector},
+    uplinks::Surveys,
+};
 use evergate_catalog::log;
 use evergate_gateway::service::GatewayService;
 use evergate_model::GatewayId;
-use evergate_ownership::lease::{BootTime, Holdover, LeaseTiming, Permission};
+use evergate_ownership::{
+    lease::{BootTime, Holdover, LeaseTiming, Permission, Standing, Watch},
+    survey::Role,
+};
 use futures::{FutureExt, future::BoxFuture};
-use std::{collections::BTreeMap, future::poll_fn, sync::Arc, task::Poll, time::Duration};
-
-/// Pause before a link that could not be watched is tried again.
-const RETRY: Duration = Duration::from_secs(1);
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::poll_fn,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
 /// The holdover of each served gateway, by gateway and epoch.
 pub(super) struct Holdovers {
@@ -22,19 +31,16 @@ pub(super) struct Holdovers {
 
 struct GatewayHoldover {
     rules: Holdover,
-    watch: Watch,
+    watch: Option<BoxFuture<'static, Conflict>>,
+    /// What has ended the last watch.
+    conflict: Option<Conflict>,
     permission: Permission,
     /// Whether the watch has turned out to be unable to detect a successor.
     is_unwatchable: bool,
     /// Whether the gateway sends without a lease.
     is_active: bool,
-}
-
-/// The watch for a gateway's successor.
-enum Watch {
-    Off,
-    On(BoxFuture<'static, Conflict>),
-    Ended(Conflict, BootTime),
+    /// Whether the gateway has given way to another member, and has not been announced since.
+    has_given_way: bool,
 }
 
 impl Holdovers {
@@ -66,28 +72,48 @@ impl Holdovers {
         service: &GatewayService,
         now: BootTime,
         (lease, promised): (Duration, Duration),
+        surveys: &Surveys,
     ) -> Permission {
         let gateway = self.gateways.entry((service.gateway, service.epoch));
         let gateway = gateway.or_insert_with(|| GatewayHoldover {
             rules: Holdover::new(self.timing, self.limit),
-            watch: Watch::Off,
+            watch: None,
+            conflict: None,
             permission: Permission::Silent,
             is_unwatchable: false,
             is_active: false,
+            has_given_way: false,
         });
-        gateway.permission = gateway.decide(now, lease, || {
+        let verdict = surveys.verdict(service.gateway, gateway.role());
+        let standing = Standing {
+            lease,
+            promised,
+            verdict,
+        };
+        gateway.decide(now, standing, || {
             let policy = service.parts.policy.load();
             let is_announced = !policy.is_forwarded(service.gateway);
             let config = policy.gateway(service.gateway).filter(|_| is_announced)?;
             self.detector.as_mut()?.watch(config)
         });
-        if matches!(gateway.watch, Watch::Off)
-            && let Some(permission) = gateway.rules.by_promises(now, lease, promised)
-        {
-            gateway.permission = permission;
-        }
         gateway.log_change(service, lease);
         gateway.permission
+    }
+
+    /// The surveys that are needed, given the gateways that the leader has called `contested`.
+    pub(super) fn roles(&self, contested: &BTreeSet<GatewayId>) -> BTreeMap<GatewayId, Role> {
+        let mut roles: BTreeMap<_, _> = contested.iter().map(|id| (*id, Role::Standby)).collect();
+        let own = self.gateways.iter().map(|((id, _), g)| (*id, g.role()));
+        roles.extend(own.filter(|(id, role)| *role == Role::FormerOwner || contested.contains(id)));
+        roles
+    }
+
+    /// Returns, once, the gateways that may send again after they had given way to another member.
+    pub(super) fn take_resumed(&mut self) -> impl Iterator<Item = GatewayId> {
+        self.gateways.iter_mut().filter_map(|((id, _), g)| {
+            let sends = g.permission.span().is_some() && g.role() != Role::FormerOwner;
+            (sends && std::mem::take(&mut g.has_given_way)).then_some(*id)
+        })
     }
 
     /// Whether an attempt to watch for a successor has shown that a gateway needs promises.
@@ -98,7 +124,9 @@ impl Holdovers {
     /// Whether a gateway sends without a lease, or may do so in a moment.
     pub(super) fn is_any_active(&self) -> bool {
         let mut all = self.gateways.values();
-        all.any(|g| g.is_active || g.permission == Permission::Probing)
+        all.any(|g| {
+            g.is_active || g.permission == Permission::Probing || g.role() == Role::FormerOwner
+        })
     }
 
     /// Waits until a watch ends, which changes its gateway's permission.
@@ -106,13 +134,15 @@ impl Holdovers {
         poll_fn(|context| {
             let mut found = Poll::Pending;
             for gateway in self.gateways.values_mut() {
-                if let Watch::On(watch) = &mut gateway.watch
+                if let Some(watch) = &mut gateway.watch
                     && let Poll::Ready(conflict) = watch.poll_unpin(context)
                 {
-                    if matches!(conflict, Conflict::InUse(_)) {
-                        gateway.rules.rule_out();
+                    match conflict {
+                        Conflict::InUse(_) => gateway.rules.saw_successor(),
+                        Conflict::Blind(_) => gateway.rules.went_blind(super::now()),
                     }
-                    gateway.watch = Watch::Ended(conflict, super::now());
+                    gateway.watch = None;
+                    gateway.conflict = Some(conflict);
                     found = Poll::Ready(());
                 }
             }
@@ -123,37 +153,31 @@ impl Holdovers {
 }
 
 impl GatewayHoldover {
+    fn role(&self) -> Role {
+        match self.rules.watch() {
+            Watch::Yielded => Role::FormerOwner,
+            _ => Role::Successor,
+        }
+    }
+
     /// Evaluates the holdover rules, and starts or ends the watch that the result depends on.
     fn decide(
         &mut self,
         now: BootTime,
-        lease: Duration,
+        standing: Standing,
         start: impl FnOnce() -> Option<BoxFuture<'static, Conflict>>,
-    ) -> Permission {
-        let permission = self.rules.permission(now, lease);
-        let needs_watch = matches!(permission, Permission::Watched(_) | Permission::Probing);
-        match &self.watch {
-            Watch::Ended(..) if permission == Permission::Silent => {}
-            _ if !needs_watch => self.watch = Watch::Off,
-            Watch::On(_) => {}
-            Watch::Ended(_, at) if now < at.after(RETRY) => {
-                return match lease.is_zero() {
-                    true => Permission::Probing,
-                    false => Permission::Lease(lease),
-                };
-            }
-            Watch::Off | Watch::Ended(..) => {
-                let watch = start();
-                self.is_unwatchable = watch.is_none();
-                match watch {
-                    Some(watch) => self.watch = Watch::On(watch),
-                    None => self.rules.rule_out(),
-                }
-                self.rules.probe_again(now);
-                return self.rules.permission(now, lease);
-            }
+    ) {
+        self.permission = self.rules.permission(now, standing, || {
+            self.watch = start();
+            self.conflict = None;
+            self.is_unwatchable = self.watch.is_none();
+            self.watch.is_some()
+        });
+        if self.rules.watch() != Watch::On {
+            self.watch = None;
         }
-        permission
+        self.has_given_way |=
+            self.permission == Permission::Withdrawn || self.role() == Role::FormerOwner;
     }
 
     fn log_change(&mut self, service: &GatewayService, lease: Duration) {
@@ -175,9 +199,10 @@ impl GatewayHoldover {
                 "gateway {gateway} has no lease: established tunnels go on until a successor appears; new tunnels and rekeys wait"
             );
         }
-        let why = match (&self.watch, self.permission) {
+        let why = match (&self.conflict, self.permission) {
             _ if !lease.is_zero() => "the lease is renewed".to_owned(),
-            (Watch::Ended(conflict, _), _) => conflict.to_string(),
+            (_, Permission::Withdrawn) => "this member is cut off".to_owned(),
+            (Some(conflict), _) => conflict.to_string(),
             (_, Permission::Probing) => "this process was suspended".to_owned(),
             _ if self.is_unwatchable => {
                 "too few voters promise that the gateway has no successor, or holdover_time is over"

@@ -89,6 +89,7 @@ pub(in crate::cluster) fn spawn(
         health: context.health.clone(),
         carried: CarriedRequests::new(context),
         switch,
+        contested: BTreeSet::new(),
         guarded: BTreeSet::new(),
         live: BTreeMap::new(),
         refreshed: None,
@@ -169,6 +170,8 @@ struct LeaseKeeper {
     /// The dead-man switch, absent if there is no address to block.
     switch: Option<Box<dyn Switch>>,
     holdovers: Holdovers,
+    /// The gateways that the leader has last asked to be surveyed.
+    contested: BTreeSet<GatewayId>,
     /// The addresses that the switch guards.
     guarded: BTreeSet<IpAddr>,
     /// The addresses that the switch allows to send, by gateway.
@@ -350,6 +353,7 @@ impl LeaseKeeper {
                 self.in_contact = self.in_contact.max(asked_for.until);
                 self.note_delay(answer.grant.term);
                 self.coordinator.leases.holder().granted(&answer.grant);
+                self.contested = answer.contested.0.unwrap_or_default();
                 if !answer.hand_over.is_empty() {
                     // Stalled workers cannot drain, and may block the task that hands over.
                     if self.coordinator.uplinks.progress().is_stalled {
@@ -420,6 +424,11 @@ impl LeaseKeeper {
             gate.open_until(until.0);
         }
         self.live = live;
+        for gateway in self.holdovers.take_resumed() {
+            self.coordinator.announce(gateway);
+        }
+        let roles = self.holdovers.roles(&self.contested);
+        self.coordinator.surveys.set_roles(roles);
         if news {
             self.coordinator
                 .supervisor
@@ -437,18 +446,16 @@ impl LeaseKeeper {
         let lease = holder.remaining(service.gateway, service.epoch, at);
         let promised = holder.promised_for(service.gateway, service.epoch, at);
         drop(holder);
-        match self.holdovers.permission(service, at, (lease, promised)) {
-            Permission::Lease(left) | Permission::Watched(left) | Permission::Promised(left) => {
-                Some(at.after(left))
-            }
-            // A member whose log has failed gets no further lease, and would not learn of a
-            // successor from the log.
-            Permission::Silent if self.health.has_failed() => {
-                service.stop_sending();
-                None
-            }
-            Permission::Silent | Permission::Probing => None,
+        let surveys = &self.coordinator.surveys;
+        let permission = self
+            .holdovers
+            .permission(service, at, (lease, promised), surveys);
+        // A member whose log has failed gets no further lease, and would not learn of a successor
+        // from the log.
+        if permission == Permission::Silent && self.health.has_failed() {
+            service.stop_sending();
         }
+        permission.span().map(|span| at.after(span))
     }
 
     /// Notifies the IKE workers when commits become impossible, and possible again.
@@ -475,7 +482,8 @@ impl LeaseKeeper {
                 self.live.contains_key(&gateway),
                 live.contains_key(&gateway),
             );
-            if was && !is && !service.passive.is_cancelled() {
+            let has_lease = || !self.coordinator.lease_left(gateway, epoch).is_zero();
+            if was && !is && !service.passive.is_cancelled() && !has_lease() {
                 self.silent.insert(gateway);
                 let name = service.name();
                 log!(
@@ -484,7 +492,8 @@ impl LeaseKeeper {
                     epoch,
                     "the lease for gateway {name} expired: nothing is sent for the gateway until the lease is renewed"
                 );
-            } else if is && self.silent.remove(&gateway) {
+            } else if is && self.silent.contains(&gateway) && has_lease() {
+                self.silent.remove(&gateway);
                 let name = service.name();
                 log!(
                     LeaseRestored,

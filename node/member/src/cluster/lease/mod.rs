@@ -43,7 +43,7 @@ pub(super) struct Leases {
     holder: Mutex<Holder>,
     delays: Mutex<Delays>,
     /// The longest time for which a gateway sends without a lease.
-    holdover: Duration,
+    pub(super) holdover: Duration,
     can_commit: watch::Sender<bool>,
     leaving: AtomicBool,
     mailbox: Mailbox<KeeperMessage>,

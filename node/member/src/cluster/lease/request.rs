@@ -8,6 +8,7 @@ use crate::cluster::{
 use crate::health::Health;
 use bytes::Bytes;
 use evergate_cluster::raft::GrantHandler;
+use evergate_model::wire::Added;
 use evergate_ownership::{election::RaftNode, lease::BootTime};
 use evergate_sync::Mutex;
 use std::{sync::Arc, time::Duration};
@@ -40,7 +41,8 @@ pub(super) fn prepare(coordinator: &Coordinator, leader: &str) -> Option<(Asked,
         .unheard
         .saturating_sub(under_way.min(request.lease / 3));
     let uplink_health = coordinator.uplinks.uplink_health();
-    let encoded = encode(&LeaderRequest::Leases(request, uplink_health)).ok()?;
+    let verdicts = Added(coordinator.surveys.report());
+    let encoded = encode(&LeaderRequest::Leases(request, uplink_health, verdicts)).ok()?;
     Some((asked, encoded))
 }
 

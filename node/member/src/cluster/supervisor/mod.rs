@@ -30,7 +30,7 @@ use evergate_gateway::{
 use evergate_host::drift::{DriftPart, DriftTracker};
 use evergate_model::GatewayId;
 use evergate_ownership::leadership::HandOver;
-use evergate_state::{Command, MemberCapabilities};
+use evergate_state::{Command, MemberCapabilities, Tenure};
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -54,6 +54,8 @@ pub(super) enum SupervisorMessage {
     FitnessChanged,
     /// Another program has changed this host's addresses, possibly those of gateways.
     AddressesChanged,
+    /// Neighbours may take another member for the owner of this gateway.
+    Announce(GatewayId),
     /// The leader asks for these handovers.
     HandOver(Vec<HandOver>),
 }
@@ -95,6 +97,8 @@ struct GatewaySupervisor {
     begun: BTreeMap<GatewayId, u32>,
     /// The last epoch this process released, by gateway.
     given_back: BTreeMap<GatewayId, u32>,
+    /// The last epoch that this process lost to a takeover and has reported as ended, by gateway.
+    conceded: BTreeMap<GatewayId, u32>,
     /// Notified when a gateway has stopped sending, and when its tasks have ended.
     ended: Arc<Notify>,
     /// Whether the process is stopping and accepts no new gateways.
@@ -139,6 +143,7 @@ pub(super) async fn run(
         lingering: BTreeMap::new(),
         begun: BTreeMap::new(),
         given_back: BTreeMap::new(),
+        conceded: BTreeMap::new(),
         ended: Arc::new(Notify::new()),
         leaving: false,
         leased: None,
@@ -196,6 +201,7 @@ impl GatewaySupervisor {
         crate::balance::moves::complete(&self.gateways);
         self.lose(&own);
         self.clear();
+        self.concede();
         self.end_lingering();
         let failed = self.health.has_failed();
         for (gateway, epoch) in own {
@@ -222,6 +228,7 @@ impl GatewaySupervisor {
         match message {
             SupervisorMessage::LeasesChanged | SupervisorMessage::FitnessChanged => {}
             SupervisorMessage::AddressesChanged => self.restore_addresses(),
+            SupervisorMessage::Announce(gateway) => self.announce(gateway),
             SupervisorMessage::HandOver(all) => {
                 for wanted in all {
                     self.hand_over(wanted).await;
@@ -256,6 +263,20 @@ impl GatewaySupervisor {
         let in_use = &self.gateways.parts.admission.cookies;
         if let Some(cookies) = cookies.filter(|c| *c != **in_use.load()) {
             in_use.store(Arc::new(cookies));
+        }
+    }
+
+    fn announce(&mut self, gateway: GatewayId) {
+        if let Some(AssignedGateway {
+            service,
+            stage: GatewayStage::Served,
+            ..
+        }) = self.assigned.get(&gateway)
+            && service.may_send()
+        {
+            let policy = self.gateways.parts.policy.load();
+            self.address_manager
+                .take(&policy, gateway, &service.passive);
         }
     }
 
@@ -348,6 +369,26 @@ impl GatewaySupervisor {
             tasks.wait().await;
             ended.notify_one();
         });
+    }
+
+    /// Tells the cluster that this process no longer forwards for the gateways that were taken from
+    /// it.
+    fn concede(&mut self) {
+        let tenures: Vec<Tenure> = self.replica.read(|state| {
+            let all = state.former_owners(state.clock()).map(|(tenure, _)| tenure);
+            all.filter(|tenure| tenure.owner == self.coordinator.me)
+                .cloned()
+                .collect()
+        });
+        for tenure in tenures {
+            let assignment = self.assigned.get(&tenure.gateway);
+            let has_ended = assignment.is_none_or(|a| a.service.epoch != tenure.epoch);
+            if has_ended && self.conceded.get(&tenure.gateway) < Some(&tenure.epoch) {
+                self.conceded.insert(tenure.gateway, tenure.epoch);
+                let stopped = Command::NoteFormerOwner(tenure, Duration::ZERO);
+                tokio::spawn(self.gateways.parts.log.propose(stopped));
+            }
+        }
     }
 
     /// Forgets gateways that have fully stopped.

@@ -55,9 +55,12 @@ impl GatewaySupervisor {
         });
         if let Some(service) = assignment.map(|assignment| Arc::clone(&assignment.service)) {
             let name = service.name();
-            // The successor may have died together with the majority.
-            let caught_up = self.streams.flush(&to.member, CATCH_UP_TIMEOUT);
-            self.while_leased(&service, caught_up).await;
+            // Nobody serves while an owner that has withdrawn waits.
+            if service.may_send() {
+                // The successor may have died together with the majority.
+                let caught_up = self.streams.flush(&to.member, CATCH_UP_TIMEOUT);
+                self.while_leased(&service, caught_up).await;
+            }
             let command = Command::AssignGateway {
                 gateway,
                 member: to.member.clone(),
