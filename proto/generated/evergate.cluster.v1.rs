@@ -118,6 +118,9 @@ pub struct EnrolReply {
     pub cluster_keys: ::prost::bytes::Bytes,
     #[prost(string, repeated, tag = "9")]
     pub gateway_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For other members: `inner_probes` of \[member\], so that all members check the same hosts.
+    #[prost(string, repeated, tag = "10")]
+    pub inner_probes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {

@@ -29,6 +29,8 @@ struct SharedFiles {
     ca_key: PathBuf,
     crl: Option<PathBuf>,
     key_file: PathBuf,
+    /// The one setting of the configuration file that the new member gets.
+    inner_probes: Vec<std::net::IpAddr>,
 }
 
 impl SharedFiles {
@@ -39,6 +41,7 @@ impl SharedFiles {
             ca_key: cluster.ca_key.clone()?,
             crl: cluster.crl.clone(),
             key_file: config.member.as_ref()?.key_file.clone(),
+            inner_probes: config.member.as_ref()?.inner_probes.clone(),
         })
     }
 }
@@ -168,6 +171,7 @@ fn credentials(
         let policy = node.gateways.parts.policy.load();
         let on_link = policy.gateways.iter().filter(|g| g.forwarded.is_none());
         let addresses = on_link.flat_map(|g| g.outer.iter().chain(&g.inner));
+        reply.inner_probes = files.inner_probes.iter().map(ToString::to_string).collect();
         reply.gateway_addresses = addresses.map(ToString::to_string).collect();
     } else {
         let authority = PemPair::read(&files.ca, &files.ca_key).map_err(unreadable)?;

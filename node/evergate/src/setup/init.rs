@@ -5,11 +5,12 @@ use super::{
     files::{self, CLUSTER, CLUSTER_KEY, CONSOLE_SETTINGS, Pending, WRITTEN},
     invite_next_host, member_name,
     network::{self, CLUSTER_PORT, Networks},
+    paths::Paths,
     say, service, templates,
 };
 use crate::run::DEFAULT_CONFIG;
 use anyhow::{Context, ensure};
-use evergate_host::{Addresses, AddressesConfig};
+use evergate_host::{Addresses, AddressesConfig, uplink::UplinkProbe};
 use evergate_provision::pki;
 use evergate_store::ClusterKey;
 use ipnet::IpNet;
@@ -74,7 +75,7 @@ impl GatewayArgs {
 struct Founding {
     outer: Vec<IpNet>,
     inner: Vec<IpNet>,
-    listen: SocketAddr,
+    paths: Paths,
     shared: bool,
 }
 
@@ -101,20 +102,22 @@ impl Founding {
                 CLUSTER_PORT,
             ),
         };
+        ensure!(
+            !all.contains(&listen.ip()),
+            "{} would move between members: give --listen with an address that stays",
+            listen.ip()
+        );
+        // The addresses of a routed gateway say nothing about the networks that members share.
+        let is_routed = gateway.routed || gateway.shared;
+        let moving = gateway.inner.iter().chain(&gateway.address);
+        let others = moving.filter_map(|address| networks.own_beside(*address));
+        let others = others.chain(networks.in_shared_networks().filter(|_| is_routed));
         let founding = Self {
-            outer: place(&gateway.address, gateway.routed || gateway.shared)?,
+            outer: place(&gateway.address, is_routed)?,
             inner: place(&gateway.inner, gateway.routed)?,
-            listen,
+            paths: Paths::plan(networks, listen, others.filter(|own| !all.contains(own)))?,
             shared: gateway.shared,
         };
-        ensure!(
-            founding
-                .addresses()
-                .all(|net| net.addr() != founding.listen.ip()),
-            "{} would move between members: give --listen with an address that stays",
-            founding.listen.ip()
-        );
-        network::check_listen(founding.listen)?;
         if !gateway.routed {
             let outer = founding.outer.iter().filter(|_| !gateway.shared);
             (outer.chain(&founding.inner)).try_for_each(|address| networks.check_free(*address))?;
@@ -126,13 +129,34 @@ impl Founding {
         self.outer.iter().chain(&self.inner).copied()
     }
 
+    /// Returns the line of `[member]` that makes a router of each inner network its probe.
+    fn inner_probes(&self) -> anyhow::Result<String> {
+        let routers = UplinkProbe::open(0).and_then(|mut probe| probe.routers());
+        let mut routers = routers.context("cannot read this host's routes")?;
+        routers.retain(|router| self.addresses().all(|net| net.addr() != *router));
+        let router_in = |net: &IpNet| routers.iter().find(|router| net.contains(*router));
+        let probes: Vec<&IpAddr> = self.inner.iter().filter_map(router_in).collect();
+        let has_link = |net: &IpNet| net.prefix_len() < net.max_prefix_len();
+        match probes.first() {
+            Some(router) => say(&format!(
+                "Members check their inner link by the router {router}."
+            )),
+            None if self.inner.iter().any(has_link) => say(
+                "The inner network has no router by which members could check their link: name a host that is always on in inner_probes of [member].",
+            ),
+            None => {}
+        }
+        Ok(templates::inner_probes(&probes))
+    }
+
     /// Makes the CA, the member's key and the permit, and returns the tables for the configuration.
     fn write(&self, name: &str) -> anyhow::Result<String> {
         pki::init(Path::new(CLUSTER))?;
         files::write_credential(templates::OWN_KEY, pki::generate_key()?.as_bytes())?;
         files::permit_founding()?;
         files::enable_forwarding(self.addresses().any(|net| net.addr().is_ipv6()))?;
-        let tables = templates::founder(name, self.listen, &self.outer, &self.inner);
+        self.paths.describe();
+        let tables = templates::founder(name, self.paths, &self.outer, &self.inner);
         Ok(tables + if self.shared { "shared = true\n" } else { "" })
     }
 }
@@ -166,7 +190,7 @@ pub(crate) fn init(mut arguments: InitArgs) -> anyhow::Result<()> {
         pending.begin(&WRITTEN)?;
         ClusterKey::create_file(Path::new(CLUSTER_KEY))?;
         let tables = match &founding {
-            Some(founding) => founding.write(&name)?,
+            Some(founding) => founding.inner_probes()? + &founding.write(&name)?,
             None => files::enable_forwarding(false).map(|()| String::new())?,
         };
         files::write_config(&(templates::member(&name) + &tables))?;
@@ -204,7 +228,11 @@ pub(crate) fn grow(GrowArgs { gateway, host }: &GrowArgs) -> anyhow::Result<()> 
     let networks = Networks::of_host()?;
     let founding = Founding::plan(&networks, gateway, host)?;
     pending.begin(&[CLUSTER])?;
-    let text = fs::read_to_string(DEFAULT_CONFIG).context(DEFAULT_CONFIG)?;
+    let mut text = fs::read_to_string(DEFAULT_CONFIG).context(DEFAULT_CONFIG)?;
+    let header = "\n[member]\n";
+    if let Some(at) = text.find(header).filter(|_| !text.contains("inner_probes")) {
+        text.insert_str(at + header.len(), &founding.inner_probes()?);
+    }
     let text = zeroize::Zeroizing::new(text + &founding.write(&name)?);
     files::write_config(&text)?;
     start(pending, &name, gateway, host, has_console)

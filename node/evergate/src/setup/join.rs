@@ -5,6 +5,7 @@ use super::{
     files::{self, CLUSTER_KEY, Pending, WRITTEN},
     invite_next_host, member_name,
     network::{self, CLUSTER_PORT, Networks},
+    paths::Paths,
     say, service, templates,
 };
 use crate::{ctl, secrecy::keep_secrets};
@@ -176,7 +177,7 @@ impl Applicant<'_> {
         if !self.may_be_bound.get() {
             files::remove(files::JOINING_KEY)?;
         }
-        let (listen, reply) = asked?;
+        let (paths, reply) = asked?;
         let networks = Networks::of_host()?;
         let mut has_ipv6 = false;
         for address in &reply.gateway_addresses {
@@ -210,18 +211,20 @@ impl Applicant<'_> {
             write_private(Path::new(CLUSTER_KEY), &reply.cluster_keys)?;
             files::enable_forwarding(has_ipv6)?;
         }
-        let table = templates::joiner(listen, &reply.addresses, self.is_arbiter, has_crl);
-        files::write_config(&(templates::member(&self.name) + &table))
+        let table = templates::joiner(paths, &reply.addresses, self.is_arbiter, has_crl);
+        paths.describe();
+        let probes = templates::inner_probes(&reply.inner_probes);
+        files::write_config(&(templates::member(&self.name) + &probes + &table))
     }
 
-    /// Asks the members in turn. Returns the address that this host has given, and the first reply
-    /// that is no refusal.
-    async fn ask_members(&self, key: &[u8]) -> anyhow::Result<(SocketAddr, EnrolReply)> {
+    /// Asks the members in turn. Returns the addresses that this host has given, and the first
+    /// reply that is no refusal.
+    async fn ask_members(&self, key: &[u8]) -> anyhow::Result<(Paths, EnrolReply)> {
         let (mut refusal, mut failures) = (None, Vec::new());
         for address in &self.invitation.addresses {
             let asked = timeout(ANSWER_TIMEOUT, self.ask(address, key)).await;
             match asked.context("no answer").flatten() {
-                Ok((listen, reply)) if reply.refusal.is_empty() => return Ok((listen, reply)),
+                Ok((paths, reply)) if reply.refusal.is_empty() => return Ok((paths, reply)),
                 Ok((_, reply)) if reply.may_retry => {
                     failures.push(format!("{address}: {}", reply.refusal))
                 }
@@ -242,7 +245,7 @@ impl Applicant<'_> {
         }
     }
 
-    async fn ask(&self, address: &str, key: &[u8]) -> anyhow::Result<(SocketAddr, EnrolReply)> {
+    async fn ask(&self, address: &str, key: &[u8]) -> anyhow::Result<(Paths, EnrolReply)> {
         let (host, port) = address.rsplit_once(':').context("no port")?;
         let link = connect(
             (host.trim_matches(['[', ']']), port.parse()?),
@@ -251,12 +254,18 @@ impl Applicant<'_> {
         )
         .await?;
         let own = SocketAddr::new(link.local_addr()?.ip(), CLUSTER_PORT);
-        let listen = self.host.listen.unwrap_or(own);
-        network::check_listen(listen)?;
+        let networks = Networks::of_host()?;
+        let members = self
+            .invitation
+            .addresses
+            .iter()
+            .filter_map(|at| at.parse().ok());
+        let shared = members.filter_map(|member: SocketAddr| networks.own_beside(member.ip()));
+        let paths = Paths::plan(&networks, self.host.listen.unwrap_or(own), shared)?;
         let request = EnrolRequest {
             token: Bytes::copy_from_slice(self.invitation.token.expose()),
             name: self.name.clone(),
-            address: listen.to_string(),
+            address: paths.all().join(","),
             arbiter: self.is_arbiter,
             ..EnrolRequest::default()
         };
@@ -269,10 +278,16 @@ impl Applicant<'_> {
                     "the token is for another cluster, or the member there has another key or runs an earlier release ({error})"
                 )
             }
-            reply => reply.context("the member there is starting, or has no ca_key")?,
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                self.may_be_bound.set(was_bound);
+                bail!(
+                    "the member there is starting, has no ca_key, or admits only members on this path ({error})"
+                )
+            }
+            reply => reply.context("the member there has not answered")?,
         };
         let reply = EnrolReply::decode(Bytes::from_owner(reply))?;
         (self.may_be_bound).set(was_bound || reply.refusal.is_empty() || reply.may_retry);
-        Ok((listen, reply))
+        Ok((paths, reply))
     }
 }

@@ -10,6 +10,7 @@ mod files;
 pub(crate) mod init;
 pub(crate) mod join;
 mod network;
+mod paths;
 pub(crate) mod reset;
 mod service;
 mod templates;

@@ -71,10 +71,38 @@ impl Networks {
 
     /// The first private IPv4 address. An IPv6 address may be a temporary one.
     pub(super) fn private_address(&self) -> Option<IpAddr> {
-        let is_internal = |name: &str| INTERNAL_INTERFACES.iter().any(|i| name.starts_with(*i));
-        let external = self.0.iter().filter(|(name, _)| !is_internal(name));
-        let mut addresses = external.map(|(_, net)| net.addr());
+        let mut addresses = self.external().map(|net| net.addr());
         addresses.find(|address| address.is_ipv4() && is_private(*address))
+    }
+
+    /// The addresses in IPv4 networks that have room for further members.
+    pub(super) fn in_shared_networks(&self) -> impl Iterator<Item = IpAddr> {
+        let wide = self
+            .external()
+            .filter(|net| net.addr().is_ipv4() && net.prefix_len() < 30);
+        wide.map(|net| net.addr())
+    }
+
+    fn external(&self) -> impl Iterator<Item = IpNet> {
+        let is_internal = |name: &str| INTERNAL_INTERFACES.iter().any(|i| name.starts_with(*i));
+        let external = self.0.iter().filter(move |(name, _)| !is_internal(name));
+        external.map(|(_, net)| *net)
+    }
+
+    /// Whether two addresses of this host are on the same interface.
+    pub(super) fn share_a_link(&self, one: IpAddr, other: IpAddr) -> bool {
+        let link = |address| {
+            self.0
+                .iter()
+                .find(|(_, net)| net.addr() == address)
+                .map(|(name, _)| name)
+        };
+        link(one) == link(other)
+    }
+
+    /// This host's address in the network of another address, if it has one.
+    pub(super) fn own_beside(&self, address: IpAddr) -> Option<IpAddr> {
+        self.beside(address).ok().map(|(_, own)| own.addr())
     }
 
     /// Another address of this host in the same network, with its interface.

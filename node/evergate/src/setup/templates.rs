@@ -1,8 +1,8 @@
 //! The configurations that the commands write. They have no connections: those are replicated.
 
+use super::paths::Paths;
 use evergate_ike::policy::DEFAULT_GATEWAY;
 use ipnet::IpNet;
-use std::net::SocketAddr;
 
 /// The files in [`CLUSTER`](super::files::CLUSTER), beside those of `evergate pki init`.
 pub(super) const OWN_KEY: &str = "member.key";
@@ -23,7 +23,15 @@ pub(super) fn member(name: &str) -> String {
     )
 }
 
-fn cluster(listen: SocketAddr, is_arbiter: bool, has_crl: bool) -> String {
+/// The line of `[member]` that names these probes, if there are any.
+pub(super) fn inner_probes(probes: &[impl ToString]) -> String {
+    match probes.is_empty() {
+        true => String::new(),
+        false => format!("inner_probes = {}\n", list(probes)),
+    }
+}
+
+fn cluster(paths: Paths, is_arbiter: bool, has_crl: bool) -> String {
     let role = match is_arbiter {
         true => format!("arbiter = true\ncert = \"cluster/{ARBITER_CERTIFICATE}\""),
         false => format!(
@@ -36,34 +44,35 @@ fn cluster(listen: SocketAddr, is_arbiter: bool, has_crl: bool) -> String {
     } else {
         ""
     };
+    let listen = list(&paths.all());
+    let second = paths
+        .second
+        .map(|at| format!("members_only = [\"{at}\"]\n"));
+    let second = second.unwrap_or_default();
     format!(
-        "\n[cluster]\nlisten = \"{listen}\"\nca = \"cluster/ca.pem\"\n{crl}{role}\n\
+        "\n[cluster]\nlisten = {listen}\n{second}ca = \"cluster/ca.pem\"\n{crl}{role}\n\
          key = \"cluster/{OWN_KEY}\"\n"
     )
 }
 
 /// The tables with which a member founds a cluster.
-pub(super) fn founder(name: &str, listen: SocketAddr, outer: &[IpNet], inner: &[IpNet]) -> String {
+pub(super) fn founder(name: &str, paths: Paths, outer: &[IpNet], inner: &[IpNet]) -> String {
     format!(
-        "{}members = [{{ name = \"{name}\", address = \"{listen}\" }}]\n\n\
+        "{}members = [{{ name = \"{name}\", address = {} }}]\n\n\
          # Read at the first start only; `evergate ctl set gateway` changes it later.\n\
          [gateways.{DEFAULT_GATEWAY}]\nouter = {}\ninner = {}\n",
-        cluster(listen, false, true),
+        cluster(paths, false, true),
+        list(&paths.all()),
         list(outer),
         list(inner)
     )
 }
 
 /// The table with which a member joins the members at these addresses.
-pub(super) fn joiner(
-    listen: SocketAddr,
-    members: &[String],
-    is_arbiter: bool,
-    has_crl: bool,
-) -> String {
+pub(super) fn joiner(paths: Paths, members: &[String], is_arbiter: bool, has_crl: bool) -> String {
     format!(
         "{}join = {}\njoin_token_file = \"cluster/{JOIN_TOKEN}\"\n",
-        cluster(listen, is_arbiter, has_crl),
+        cluster(paths, is_arbiter, has_crl),
         list(members)
     )
 }
@@ -74,16 +83,19 @@ mod tests {
 
     #[test]
     fn each_kind_of_configuration_is_valid_and_has_no_warning() {
-        let listen = "[2001:db8::11]:4510".parse().unwrap();
+        let paths = Paths {
+            first: "[2001:db8::11]:4510".parse().unwrap(),
+            second: "192.0.2.11:4510".parse().ok(),
+        };
         let (outer, members) = (
             ["192.0.2.2/24".parse().unwrap()],
             ["192.0.2.11:4510".into()],
         );
         for rest in [
             String::new(),
-            founder("m1", listen, &outer, &[]),
-            joiner(listen, &members, false, true),
-            joiner(listen, &members, true, false),
+            inner_probes(&["10.0.0.1"]) + &founder("m1", paths, &outer, &[]),
+            joiner(paths, &members, false, true),
+            joiner(paths, &members, true, false),
         ] {
             let config = evergate_config::parse(&(member("m1") + &rest), "/nowhere".as_ref());
             assert!(config.unwrap().warnings.is_empty(), "{rest}");
