@@ -212,7 +212,8 @@ pub(super) fn is_silent(path: &PathStatus) -> bool {
     path.down_for.is_some_and(|time| time >= UNREACHABLE_AFTER)
 }
 
-fn is_unreachable(node: &RunningMember, member: &str) -> bool {
+/// Whether all paths to a member are silent.
+pub(super) fn is_unreachable(node: &RunningMember, member: &str) -> bool {
     let paths = node.replica.cluster().paths();
     paths
         .get(member)

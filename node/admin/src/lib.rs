@@ -50,6 +50,7 @@ mod server;
 mod service;
 mod subject;
 mod terminate;
+mod unheard;
 mod upgrade;
 mod users;
 mod walk;

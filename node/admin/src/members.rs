@@ -463,6 +463,7 @@ impl MembershipEditor<'_> {
             force,
             "removing {name:?} at an operator's request"
         );
+        let unheard = crate::unheard::removal_warning(self.node, name);
         let had_secrets = nodes.is_empty() || !nodes.iter().all(|node| is_arbiter(*node));
         let known_secrets = self.give_up_secrets(had_secrets).await?;
         if nodes.is_empty() {
@@ -485,7 +486,11 @@ impl MembershipEditor<'_> {
         Ok(RemoveMemberResponse {
             moved,
             withdrawn: false,
-            warnings: even(voters).into_iter().chain(unrevoked).collect(),
+            warnings: even(voters)
+                .into_iter()
+                .chain(unrevoked)
+                .chain(unheard)
+                .collect(),
             known_secrets,
         })
     }

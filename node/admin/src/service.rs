@@ -17,7 +17,7 @@ use crate::{
     peer_settings::{self, VENDORS},
     pools, redirect,
     reload::{self, Reloader},
-    sas, served,
+    sas, served, unheard,
     upgrade::{self, Upgrade},
 };
 use evergate_ike::policy::CONSOLE_CERTIFICATE;
@@ -65,11 +65,31 @@ impl AdminService {
         request: Request<R>,
         run: impl FnOnce(&'a Arc<RunningMember>, R) -> F,
     ) -> Reply<T> {
-        let (node, call, request) = (self.active()?, Call::of(&request)?, request.into_inner());
+        self.active()?;
+        self.audited_even_if_failed(request, run).await
+    }
+
+    async fn audited_even_if_failed<
+        'a,
+        R: Arguments,
+        T,
+        F: Future<Output = Result<T, AdminError>>,
+    >(
+        &'a self,
+        request: Request<R>,
+        run: impl FnOnce(&'a Arc<RunningMember>, R) -> F,
+    ) -> Reply<T> {
+        let (node, call, request) = (&self.node, Call::of(&request)?, request.into_inner());
         let audited = Audited::begin(node, &call, &request.arguments()).await?;
         let result = run(node, request).await;
         audited.end_with(&result);
         Ok(Response::new(result?))
+    }
+
+    /// Answers a call that has taken access away, unless a member may go on forwarding as before.
+    fn confirm_withdrawal<T>(&self, done: Response<T>) -> Reply<T> {
+        unheard::ensure_none(&self.node, |_| true)?;
+        Ok(done)
     }
 
     /// Begins a call that may change the policy.
@@ -85,11 +105,16 @@ impl AdminService {
     /// Answers a call that may have changed the policy.
     async fn conclude_change(
         &self,
-        done: ApplyConfigResponse,
+        mut done: ApplyConfigResponse,
         is_dry_run: bool,
     ) -> Reply<ApplyConfigResponse> {
         if done.changed && !is_dry_run {
             reload::outdate_file(&self.node, self.doctor.environment.as_ref()).await;
+            match unheard::ensure_none(&self.node, |_| true) {
+                Err(unconfirmed) if done.loss_count > 0 => return Err(unconfirmed.into()),
+                Err(unconfirmed) => done.warnings.push(format!("warning: {unconfirmed}")),
+                Ok(()) => {}
+            }
         }
         Ok(Response::new(done))
     }
@@ -129,7 +154,9 @@ impl Admin for AdminService {
     }
 
     async fn terminate(&self, request: Request<TerminateRequest>) -> Reply<TerminateResponse> {
-        self.audited(request, crate::terminate::terminate).await
+        // A member whose disk has failed may be in holdover.
+        self.audited_even_if_failed(request, crate::terminate::terminate)
+            .await
     }
 
     async fn rekey(&self, request: Request<RekeyRequest>) -> Reply<RekeyResponse> {
@@ -504,13 +531,24 @@ impl Admin for AdminService {
     }
 
     async fn update_user(&self, request: Request<UpdateUserRequest>) -> Reply<User> {
-        self.audited(request, |node, r| crate::users::update(node, r))
-            .await
+        let wanted = request.get_ref();
+        let withdraws = wanted.disabled == Some(true)
+            || wanted.groups.is_some()
+            || wanted.expires_at_ms.is_some();
+        let done = self.audited(request, |node, r| crate::users::update(node, r));
+        match withdraws {
+            true => self.confirm_withdrawal(done.await?),
+            false => done.await,
+        }
     }
 
     async fn remove_user(&self, request: Request<RemoveUserRequest>) -> Reply<RemoveUserResponse> {
-        self.audited(request, |node, r| crate::users::remove(node, r))
-            .await
+        let withdraws = !request.get_ref().forget;
+        let done = self.audited(request, |node, r| crate::users::remove(node, r));
+        match withdraws {
+            true => self.confirm_withdrawal(done.await?),
+            false => done.await,
+        }
     }
 
     async fn invite_user(&self, request: Request<InviteUserRequest>) -> Reply<InviteUserResponse> {
@@ -527,21 +565,21 @@ impl Admin for AdminService {
         &self,
         request: Request<RemoveDeviceRequest>,
     ) -> Reply<RemoveDeviceResponse> {
-        self.audited(request, |node, r| crate::people::remove_device(node, r))
-            .await
+        let done = self.audited(request, |node, r| crate::people::remove_device(node, r));
+        self.confirm_withdrawal(done.await?)
     }
 
     async fn end_sign_in(&self, request: Request<EndSignInRequest>) -> Reply<EndSignInResponse> {
-        self.audited(request, |node, r| crate::people::end_sign_in(node, r))
-            .await
+        let done = self.audited(request, |node, r| crate::people::end_sign_in(node, r));
+        self.confirm_withdrawal(done.await?)
     }
 
     async fn reset_accounts(
         &self,
         request: Request<ResetAccountsRequest>,
     ) -> Reply<ResetAccountsResponse> {
-        self.audited(request, |node, _| crate::people::reset_accounts(node))
-            .await
+        let done = self.audited(request, |node, _| crate::people::reset_accounts(node));
+        self.confirm_withdrawal(done.await?)
     }
 
     type ListUsersStream = Items<User>;

@@ -1,11 +1,12 @@
 //! Ends SAs at an operator's request. The decision is committed wherever the call arrives, so it
 //! holds even if the member that serves the SAs dies before it has acted.
 
-use crate::{AdminError, lookup, sas::pattern, walk};
+use crate::{AdminError, lookup, sas::pattern, unheard, walk};
+use evergate_gateway::lifetimes::terminations;
 use evergate_ike::{
     identity::IdPattern,
     policy::{barred_user, local_user},
-    record::{AnyPhase, Phase, Record},
+    record::{AnyPhase, CloseReason, Deadline, Phase, Record},
 };
 use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId, UnixMillis};
@@ -67,6 +68,22 @@ impl Selector {
 /// Ends the selected SAs, and waits until they are closed.
 pub(super) async fn terminate(
     node: &Arc<RunningMember>,
+    request: TerminateRequest,
+) -> Result<TerminateResponse, AdminError> {
+    match end_target(node, request).await {
+        // An SA that the majority has closed may still exist at a former owner.
+        Err(AdminError::NotFound(mut text)) => {
+            if let Some(owner) = unheard::former_owners(node, |_| true).first() {
+                text += &format!("; but {owner}: {}", unheard::ADVICE);
+            }
+            Err(AdminError::NotFound(text))
+        }
+        outcome => outcome,
+    }
+}
+
+async fn end_target(
+    node: &RunningMember,
     request: TerminateRequest,
 ) -> Result<TerminateResponse, AdminError> {
     let nothing = || AdminError::Invalid("specify what to terminate".into());
@@ -134,23 +151,54 @@ async fn end_all(node: &RunningMember, selector: &Selector, what: &str) -> Resul
     Ok(count)
 }
 
-/// Commits that SAs end.
+/// Commits that SAs end. Without a majority, those that this member serves end here all the same.
 async fn decide(node: &RunningMember, sas: &[SaKey]) -> Result<(), AdminError> {
-    for some in sas.chunks(AT_ONCE) {
-        let proposal = node
-            .replica
-            .propose(vec![Command::Terminate(some.to_vec())]);
-        let no_majority = |_| {
-            AdminError::Unavailable(
-                "the termination is not committed, because this member reaches no majority: \
-                 the SAs may still carry traffic; try again at another member"
-                    .into(),
-            )
-        };
-        (timeout(PATIENCE, proposal).await.map_err(no_majority)?)
-            .map_err(|error| AdminError::Unavailable(error.to_string()))?;
+    let replica = node.replica.clone();
+    let commands = Vec::from_iter(
+        sas.chunks(AT_ONCE)
+            .map(|some| Command::Terminate(some.to_vec())),
+    );
+    // The task outlasts the call, so that a successor too ends the SAs when the majority is back.
+    let commit = tokio::spawn(async move {
+        for command in commands {
+            replica.propose(vec![command]).await.ok()?;
+        }
+        Some(())
+    });
+    let has_majority = node.coordinator.quorum.lost_for().is_none();
+    if has_majority && matches!(timeout(PATIENCE, commit).await, Ok(Ok(Some(())))) {
+        return Ok(());
     }
-    Ok(())
+    let effect = match cut_off(node, sas).await {
+        0 => "the SAs may still carry traffic; try again at another member".to_owned(),
+        count => format!(
+            "it has cut off {count} of {} SAs itself; repeat the command at a member with a majority, \
+             which may serve them too",
+            sas.len()
+        ),
+    };
+    Err(AdminError::Unavailable(format!(
+        "the termination is not committed, because this member reaches no majority: {effect}"
+    )))
+}
+
+/// Stops the packets of those SAs that this member serves, and returns their number.
+async fn cut_off(node: &RunningMember, sas: &[SaKey]) -> usize {
+    let now = node.gateways.parts.local.clock.now();
+    let deadline = Deadline::after_delete(now, CloseReason::DeletedByUs);
+    let mut count = 0;
+    for &key in sas {
+        let record = node
+            .replica
+            .read(|state| state.sa(state.ike_sa_of(key)?).cloned());
+        if let Some(record) = record
+            && let Some(service) = node.gateways.get(record.gateway)
+        {
+            terminations::end(&service, record.id, key, deadline).await;
+            count += 1;
+        }
+    }
+    count
 }
 
 /// Waits until these gateways have closed the SAs that were terminated so far.
@@ -171,18 +219,21 @@ async fn until_closed(
     let closed = async { while late().is_some() && applied.changed().await.is_ok() {} };
     let _ = timeout(PATIENCE, closed).await;
     let Some(gateway) = late() else {
-        return Ok(());
+        return unheard::ensure_none(node, |gateway| gateways.contains(&gateway));
     };
     let owner = (node.replica).read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
     let name = lookup::name_of(node, gateway);
     let why = match owner {
         Some(member) => {
-            format!("the gateway's owner {member} cannot be reached, or does not answer")
+            format!(
+                "the gateway's owner {member} cannot be reached, or does not answer, and may still forward"
+            )
         }
         None => "the gateway has no owner".to_owned(),
     };
     Err(AdminError::Unavailable(format!(
         "the termination is committed, but gateway {name:?} has not confirmed it, because {why}; \
-         the member that serves it next ends the SAs"
+         the member that serves it next ends the SAs, and `evergate ctl terminate` on the owner's \
+         host cuts a peer off at once"
     )))
 }

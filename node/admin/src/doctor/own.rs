@@ -71,6 +71,8 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     let failing = failing.map(|text| (Severity::Error, text));
     add(Subject::RouteHook, failing.collect());
     add(Subject::Lease, holdovers(node, &policy));
+    add(Subject::Lease, former_owners(node));
+    add(Subject::Link, abstentions(node, &policy));
     let refusals = node.coordinator.realtime.refusals().into_iter();
     add(
         Subject::Lease,
@@ -268,6 +270,36 @@ fn holdovers(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
         (node.coordinator.is_in_holdover(&service)).then_some((Severity::Error, text))
     });
     found.collect()
+}
+
+/// Reports the members that may still forward for the gateways that this member serves.
+fn former_owners(node: &RunningMember) -> Vec<(Severity, String)> {
+    let own: BTreeSet<_> = node.gateways.all().iter().map(|s| s.gateway).collect();
+    let all = crate::unheard::former_owners(node, |gateway| own.contains(&gateway));
+    let warn = |text| {
+        format!(
+            "{text}, also for peers that have lost their access: {}",
+            crate::unheard::ADVICE
+        )
+    };
+    all.into_iter()
+        .map(|text| (Severity::Warning, warn(text)))
+        .collect()
+}
+
+/// Reports the gateways that this member could not serve in place of an owner that is not heard.
+fn abstentions(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
+    let say = |(id, why)| {
+        let name = policy.gateway_name(id);
+        let text =
+            format!("the member leaves gateway {name} to a member that may be in holdover: {why}");
+        (Severity::Error, text)
+    };
+    let mut all = node.coordinator.surveys.abstentions();
+    // After a takeover, only the successor's verdict decides whether the gateway is served.
+    let is_taken_over = |id| node.replica.read(|s| s.has_former_owner(id, s.clock()));
+    all.retain(|(id, _)| node.gateways.get(*id).is_some() || !is_taken_over(*id));
+    all.into_iter().map(say).collect()
 }
 
 /// Reports the uplink failures that keep gateways off this member. A link without carrier is found
