@@ -11,4 +11,5 @@ mod operators;
 mod placement;
 mod policy;
 mod shared;
+mod splits;
 mod takeover;

@@ -15,12 +15,14 @@ mod firewall;
 mod rollout;
 mod setup;
 mod sites;
+mod splits;
 mod succession;
 
 pub use conditions::{Conditions, ImpairedCluster};
 pub use rollout::{Build, Losses, Rollout};
 pub(crate) use setup::{configure, wire};
 pub use sites::TwoSites;
+pub use splits::Network;
 
 use crate::Verdict;
 use crate::capture::Capture;

@@ -1,7 +1,7 @@
 //! Faults that a single gateway does not have, or does not notice. All settings are the defaults.
 
 use anyhow::{Context, ensure};
-use evergate_cluster_tests::cluster::{Conditions, MEMBERS, Trio, host};
+use evergate_cluster_tests::cluster::{Conditions, Trio, host};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::binary;
@@ -58,12 +58,7 @@ fn members_that_are_far_apart_commit_and_take_over() -> Result<()> {
 #[drill(timed)]
 fn the_switch_between_members_fails_and_their_second_path_carries_everything() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
-    for member in &trio.members {
-        for n in 11..11 + MEMBERS {
-            let both = format!("[\"10.77.0.{n}:4510\", \"10.10.2.{n}:4510\"]");
-            member.reconfigure(&format!("\"10.77.0.{n}:4510\""), &both)?;
-        }
-    }
+    trio.add_second_path()?;
     trio.start_members(&[])?;
     let owner = evergate_cluster_tests::cluster::place(&mut trio.members, G, false)?;
     let up = trio.up(G)?;

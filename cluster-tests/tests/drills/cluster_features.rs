@@ -9,6 +9,7 @@ use evergate_cluster_tests::capture::now;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::connection::{Auth, Connection};
 use evergate_cluster_tests::duo::C1;
+use evergate_cluster_tests::fencer::logged;
 use evergate_cluster_tests::lab::Family::{V4, V6};
 use evergate_cluster_tests::lab::{PROTECTED, inside};
 use evergate_cluster_tests::ocsp::{Responder, Status, name_responder};
@@ -232,7 +233,7 @@ fn an_attempt_at_an_address_that_is_dead() -> Result<()> {
 }
 
 /// The member dies while detecting a dead peer. Its successor detects it too and reinitiates
-/// (`dpd_action`).
+/// (`dpd_action`). It keeps the old SA for as long as the member could be serving it in holdover.
 #[drill]
 fn liveness_checks_that_nobody_answers() -> Result<()> {
     let change = |c: &mut Connection| {
@@ -250,15 +251,21 @@ fn liveness_checks_that_nobody_answers() -> Result<()> {
             .wait_for(&gateway, Exchange::Informational, Kind::Request)?;
     }
     let active = trio.active(G)?;
+    let killed = now();
     trio.members[active].kill9()?;
     let successor = trio.active(G)?;
-    until(secs(30), "the silent peer is given up", || {
-        Ok(Spis::of(&trio.members[successor].sas()?).child.is_empty())
-    })?;
+    logged(&trio.members[successor], "negotiation-failed", killed)?;
     std::fs::remove_file(trio.lab.dir_of("peer1")?.join("vici.sock"))?;
     let mut connection = Connection::peer(1, V4);
     change(&mut connection);
     trio.peer = StrongSwan::start(&trio.lab, "peer1", Esp::InUdp, &[connection])?;
+    until(secs(40), "there is a new SA beside the old one", || {
+        Ok(Spis::of(&trio.members[successor].sas()?).child.len() == 2)
+    })?;
+    let flow = trio.traffic(V4, 10)?;
+    flow.runs(20, secs(10))?;
+    flow.stop().has_no_duplicate()?;
+    trio.start_again(active)?;
     up_again(&mut trio, &before)?;
     trio.finish().map(drop)
 }

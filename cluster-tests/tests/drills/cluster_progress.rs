@@ -21,8 +21,10 @@ fn stalled_workers_cost_the_gateway_once_another_member_can_take_it() -> Result<
         .try_for_each(|m| m.spawn(&[]))?;
     trio.all_serve()?;
     trio.move_to(1, G, 0)?;
-    for other in ["m2", "m3"] {
-        trio.members[1].ctl(&["drain", other])?;
+    // A drain does not keep a gateway from the only member that can serve it.
+    trio.members[1].ctl(&["drain", "m2"])?;
+    for port in ["p12", "p13"] {
+        trio.lab.ip("inet", &format!("link set {port} down"))?;
     }
     let up = trio.up(G)?;
     let flow = trio.traffic(V4, 10)?;
@@ -33,7 +35,7 @@ fn stalled_workers_cost_the_gateway_once_another_member_can_take_it() -> Result<
     flow.runs(100, secs(10))?;
     ensure!(trio.active(G)? == 0);
 
-    trio.members[1].ctl(&["drain", "m2", "--undo"])?;
+    trio.lab.ip("inet", "link set p12 up")?;
     until(secs(20), "m2 takes over", || trio.serves(1, G))?;
     trio.members[0].wait_for_end()?;
     let rekeyed = trio.agree_on(G, 1, |now| now.child != up.child)?;

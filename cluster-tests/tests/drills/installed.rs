@@ -59,6 +59,32 @@ fn is_well(hosts: &mut Hosts, name: &str) -> Result<()> {
         .map(drop)
 }
 
+/// The members have the inner router as their probe, and a path on the outer network for
+/// themselves.
+fn no_switch_separates_the_members(hosts: &mut Hosts) -> Result<()> {
+    hosts.run(
+        "m3",
+        "grep 'inner_probes.*10.10.2.10' /etc/evergate/evergate.toml",
+    )?;
+    let hello = "timeout 20 openssl s_client -connect $0:4510 </dev/null 2>&1; true";
+    let answers = |from, at| {
+        anyhow::Ok(
+            hosts
+                .lab
+                .exec(from, &["sh", "-c", hello, at])?
+                .contains("Server certificate"),
+        )
+    };
+    ensure!(answers("host", "10.10.2.13")? && !answers("peer3", "192.0.2.13")?);
+    hosts.lab.ip("gw", "link set inner down")?;
+    until(secs(30), "the members commit on their second path", || {
+        hosts
+            .run("m3", "evergate ctl --timeout 5 user disable nobody")
+            .map(|_| true)
+    })?;
+    hosts.lab.ip("gw", "link set inner up")
+}
+
 /// A user connects by password and by certificate, and loses each way in.
 fn people_come_and_go(hosts: &mut Hosts) -> Result<()> {
     for heading in [
@@ -115,6 +141,7 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
     let mut hosts = Hosts::boot()?;
     ALL.into_iter()
         .try_for_each(|name| install(&mut hosts, name))?;
+    hosts.run("m1", "ip route add 10.50.0.0/16 via 10.10.2.10")?;
     let mut typed = ALL.len();
     for heading in [
         "Start the first member",
@@ -128,6 +155,7 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
     }
     ensure!(typed <= 8, "the first cluster takes {typed} commands");
     hosts.run("m1", "[ ! -e /var/lib/evergate/may-found ]")?;
+    no_switch_separates_the_members(&mut hosts)?;
     let branch = Branch::connect(&hosts)?;
     hosts.run("m2", "evergate ctl move default m1")?;
     let said = hosts.follow("", CLUSTER, "Kill the active member")?;

@@ -49,6 +49,7 @@ mod cluster_routed;
 mod cluster_secrets;
 mod cluster_shared;
 mod cluster_shared_bgp;
+mod cluster_splits;
 mod cluster_takeover;
 mod cluster_tcp;
 mod cluster_translation;
