@@ -3,7 +3,7 @@
 use super::built::Suite;
 use super::task::{Lane, Part, Task};
 use crate::project::{ALL_PACKAGES, head, script_path, top, xtask};
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use evergate_cluster_tests::Result;
 use evergate_cluster_tests::class::{Class, Kernel, Plant, Tier, Timing};
 use evergate_cluster_tests::invariant::Invariant;
@@ -27,7 +27,7 @@ pub(crate) fn tasks(suites: &[Suite], tier: Tier) -> Result<Vec<Task>> {
     match tier {
         Tier::Quick => tasks.extend(of_quick()),
         Tier::Ci => tasks.extend(of_ci()),
-        Tier::Everything => tasks.extend(of_everything()?),
+        Tier::Everything => tasks.extend(of_everything(suites)?),
     }
     for invariant in Invariant::ALL.map(Invariant::name) {
         let is_planted = tasks.iter().any(|t| t.breaks() == Some(invariant));
@@ -129,7 +129,7 @@ fn of_ci() -> Vec<Task> {
 }
 
 /// Each commit has seeds of its own, so a finding can be repeated.
-fn of_everything() -> Result<Vec<Task>> {
+fn of_everything(suites: &[Suite]) -> Result<Vec<Task>> {
     let fresh = u32::from_str_radix(&head()?[..8], 16)?;
     let guest = script_path("guest").display().to_string();
     let binaries = crate::project::target("release").display().to_string();
@@ -138,6 +138,7 @@ fn of_everything() -> Result<Vec<Task>> {
         planted_in_simulation(),
         seeds(1, 200),
         seeds(fresh, 800),
+        model_check(suites)?,
         check(Part::Guest, "the guest itself", &[&guest, "--self-check"]),
         of_xtask(Part::Fuzzing, "all targets", &["fuzz"]),
         alone(Part::Upgrade, &["upgrade-from", FIRST_RELEASE]),
@@ -178,6 +179,15 @@ fn seeds(from: u32, count: u32) -> Task {
         &name,
         &["simulate", &options[0], &options[1]],
     )
+}
+
+/// The large bound. The small one is among the unit tests.
+fn model_check(suites: &[Suite]) -> Result<Task> {
+    let suite = suites.iter().find(|suite| suite.is("model_check"));
+    let suite = suite.context("cargo has not built the model check")?;
+    let program = suite.program.display().to_string();
+    let command = [program.as_str(), "--ignored", "--nocapture"];
+    Ok(check(Part::Simulation, "the model check", &command))
 }
 
 /// The examples in the comments of all crates.
