@@ -255,7 +255,9 @@ fn built_in_clients_connect_although_a_member_dies_in_the_middle_of_eap() -> Res
     let certified = [("profile-apple-certificate", "ke1_mlkem768")];
     office.devices("peer3", &certified)?.have_reported()?;
 
-    office.run("evergate ctl user disable carol")?;
+    // The change is in force, but no member can tell that the former owner is dead.
+    let said = office.run("! evergate ctl user disable carol")?;
+    ensure!(said.contains("has not been heard"), "{said}");
     office
         .devices("peer3", &[("ios", "refused")])?
         .have_reported()?;
