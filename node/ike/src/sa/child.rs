@@ -547,14 +547,19 @@ impl<'e> EstablishedContext<'_, 'e> {
         }
         let mut children = self.record.children().iter();
         if let Some(child) = children.find(|c| c.spi_in == spi_in) {
-            self.effects.push(Effect::InstallChild {
-                ike: self.record.id,
-                child: Box::new(child.clone()),
-                path: self.record.children_path(),
-                connection: self.record.connection.clone(),
-                is_new,
-            });
+            self.install_in_plane(child.clone(), is_new);
         }
+    }
+
+    /// Installs or updates a Child SA in the data plane, whatever the record says of it.
+    pub(super) fn install_in_plane(&mut self, child: ChildRecord, is_new: bool) {
+        self.effects.push(Effect::InstallChild {
+            ike: self.record.id,
+            child: Box::new(child),
+            path: self.record.children_path(),
+            connection: self.record.connection.clone(),
+            is_new,
+        });
     }
 
     /// Removes a Child SA from the record and the data plane. A replacement created by the peer

@@ -13,7 +13,7 @@ use super::{
     runtime::SaRuntime,
 };
 use crate::{
-    record::{AnyPhase, Record},
+    record::{AnyPhase, ChildRecord, ChildState, Record},
     wire::{Delete, ExchangeType, NotifyType, Payload},
 };
 use evergate_model::{Endpoints, UnixMillis};
@@ -169,11 +169,29 @@ impl EstablishedContext<'_, '_> {
         Some(vec![notify(NotifyType::TEMPORARY_FAILURE, Vec::new())])
     }
 
+    /// The peer drops these Child SAs on any response. So their replacements send from now on,
+    /// although the record changes only later.
     fn note_deletions(&mut self, request: &[Payload]) {
         let named = super::informational::deleted_children(request);
-        let ours = self.record.children().iter().map(|child| child.spi_out);
-        let deleted: Vec<u32> = ours.filter(|spi| named.contains(spi)).collect();
-        self.postponed().deleted.extend(deleted);
+        let children = self.record.children().to_vec();
+        for old in children.iter().filter(|c| named.contains(&c.spi_out)) {
+            self.postponed().deleted.insert(old.spi_out);
+            let replacement = children
+                .iter()
+                .find(|c| c.replaces == Some(old.spi_in) && c.state == ChildState::Standby);
+            if let Some(new) = replacement {
+                self.set_state_in_plane(new, ChildState::Live);
+            }
+            self.set_state_in_plane(old, ChildState::Replaced);
+        }
+    }
+
+    fn set_state_in_plane(&mut self, child: &ChildRecord, state: ChildState) {
+        let child = ChildRecord {
+            state,
+            ..child.clone()
+        };
+        self.install_in_plane(child, false);
     }
 
     fn postponed(&mut self) -> &mut Postponed {

@@ -47,10 +47,29 @@ async fn a_deletion_is_carried_out_when_the_majority_is_back() {
     b.set_majority(false);
     command(&a, SaCommand::DeleteChild(a.only().1)).await;
     until_answered(&net, ExchangeType::INFORMATIONAL).await;
+    assert_eq!(b.sending(), []);
     b.set_majority(true);
-    until("the Child SA is removed", || b.sending().is_empty()).await;
+    until("the Child SA is removed", || {
+        b.established()[0].children().is_empty()
+    })
+    .await;
     let inbound = &b.established()[0].inbound;
     assert!(inbound.response(2).is_some(), "a successor has the refusal");
+}
+
+/// No packet of the peer shows the data plane that the new Child SA is in use.
+#[tokio::test]
+async fn the_new_child_sa_sends_once_the_peer_has_deleted_the_old_one() {
+    let (net, a, b) = tunnel().await;
+    let before = a.sending();
+    command(&a, SaCommand::RekeyChild(a.only().1)).await;
+    until("the peer has the new Child SA", || a.sending() != before).await;
+    b.set_majority(false);
+    until_answered(&net, ExchangeType::INFORMATIONAL).await;
+    let (spi_in, spi_out) = a.sending()[0];
+    assert_eq!(b.sending(), [(spi_out, spi_in)]);
+    b.set_majority(true);
+    agree(&a, &b).await;
 }
 
 #[tokio::test]
