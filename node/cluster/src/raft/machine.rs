@@ -409,7 +409,11 @@ impl StateMachine {
     fn follow_format(&self, before: (FormatVersion, Option<KeyId>)) -> io::Result<()> {
         let (version, key) = self.shared.read(|s| (s.format_version(), s.sealing_key()));
         if version != before.0 {
-            log!(FormatRaised, %version, "the replicated format is at {version}");
+            log!(
+                FormatRaised,
+                version = version.0,
+                "the replicated format is at {version}"
+            );
         }
         if version > self.shared.format_version {
             // This process is not a member, or was mistaken for another program version.
