@@ -180,7 +180,7 @@ subjects! {
     /// No symptom. Members have different cluster keys, or a key file is unusable.
     Keys = "keys",
         "Give all members the same key files.";
-    /// No symptom. A member is drained, so it gets no gateways.
+    /// No symptom. A member is drained, so it gets no gateway that another can serve.
     Placement = "placement",
         "Undo the drain when the maintenance is over.";
 }
