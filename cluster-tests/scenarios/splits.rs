@@ -63,11 +63,10 @@ fn a_withdrawal_names_the_member_that_may_still_forward() -> Result<()> {
         let owner = cluster.owner(G)?;
         let [other, _] = cluster.others(owner);
         split(cluster, owner, Port::Isolated, Port::Isolated);
-        other.doctor_says(&["leaves gateway g1 to a member that may be in holdover: no router"])?;
         let unreached = format!("{} cannot be reached, and may still forward", owner.name());
-        until(secs(5), "the owner is missed", || {
-            refused(disable_a_user(other), &unreached)
-        })?;
+        // No member has missed the owner yet.
+        refused(disable_a_user(other), &unreached)?;
+        other.doctor_says(&["leaves gateway g1 to a member that may be in holdover: no router"])?;
 
         split(cluster, owner, Port::OtherRoom, Port::OtherRoom);
         successor(cluster, owner)?;
@@ -87,12 +86,34 @@ fn a_withdrawal_names_the_member_that_may_still_forward() -> Result<()> {
 }
 
 #[test]
+fn a_withdrawal_is_not_confirmed_by_an_owner_that_answers_but_lacks_the_entry() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        cluster.start()?;
+        let leader = cluster.leader()?;
+        let [owner, third] = cluster.others(leader);
+        cluster.move_to(G, owner)?;
+        for standby in [leader, third] {
+            standby.connect(Side::Inner, Port::Isolated);
+        }
+        leader.cut_towards(*owner);
+        let behind = format!("{} has not applied it", owner.name());
+        refused(disable_a_user(third), &behind)?;
+        heal();
+        until(secs(10), "the owner has caught up", || {
+            Ok(disable_a_user(third)?)
+        })
+    })
+}
+
+#[test]
 fn a_peer_that_is_cut_off_in_holdover_does_not_return_with_the_successor() -> Result<()> {
     scenario(Setup::default(), |cluster| {
         let tunnel = cluster.start()?;
         let owner = cluster.owner(G)?;
         split(cluster, owner, Port::OtherRoom, Port::OtherRoom);
         let successor = successor(cluster, owner)?;
+        owner.logs("majority-lost", Duration::ZERO)?;
+        refused(disable_a_user(owner), "nothing was changed")?;
         refused(terminate(owner), "it has cut off 1 of 1 SAs")?;
         pass(secs(1));
         carries_nothing()?;

@@ -287,6 +287,9 @@ pub struct Readiness {
     /// The IDs of the virtual gateways that the member serves with a valid lease.
     #[prost(uint32, repeated, tag = "2")]
     pub gateways: ::prost::alloc::vec::Vec<u32>,
+    /// The number of log entries that the member has applied; unset in version 0.1.0.
+    #[prost(uint64, optional, tag = "3")]
+    pub applied: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExamineRequest {}

@@ -213,7 +213,7 @@ pub(super) fn is_silent(path: &PathStatus) -> bool {
 }
 
 /// Whether all paths to a member are silent.
-pub(super) fn is_unreachable(node: &RunningMember, member: &str) -> bool {
+fn is_unreachable(node: &RunningMember, member: &str) -> bool {
     let paths = node.replica.cluster().paths();
     paths
         .get(member)

@@ -86,10 +86,24 @@ impl AdminService {
         Ok(Response::new(result?))
     }
 
-    /// Answers a call that has taken access away, unless a member may go on forwarding as before.
-    fn confirm_withdrawal<T>(&self, done: Response<T>) -> Reply<T> {
-        unheard::ensure_none(&self.node, |_| true)?;
-        Ok(done)
+    /// Like [`Self::audited`], for a call that takes access away. The call fails if a member may go
+    /// on forwarding as before.
+    async fn withdrawal<'a, R: Arguments, T, F: Future<Output = Result<T, AdminError>>>(
+        &'a self,
+        request: Request<R>,
+        run: impl FnOnce(&'a RunningMember, R) -> F,
+    ) -> Reply<T> {
+        if self.node.coordinator.quorum.lost_for().is_some() {
+            return self
+                .audited(request, |_, _| async { Err(unheard::no_majority()) })
+                .await;
+        }
+        self.audited(request, |node, request| async move {
+            let done = run(node, request).await?;
+            unheard::ensure_none(node, |_| true).await?;
+            Ok(done)
+        })
+        .await
     }
 
     /// Begins a call that may change the policy.
@@ -110,7 +124,7 @@ impl AdminService {
     ) -> Reply<ApplyConfigResponse> {
         if done.changed && !is_dry_run {
             reload::outdate_file(&self.node, self.doctor.environment.as_ref()).await;
-            match unheard::ensure_none(&self.node, |_| true) {
+            match unheard::ensure_none(&self.node, |_| true).await {
                 Err(unconfirmed) if done.loss_count > 0 => return Err(unconfirmed.into()),
                 Err(unconfirmed) => done.warnings.push(format!("warning: {unconfirmed}")),
                 Ok(()) => {}
@@ -132,7 +146,11 @@ impl AdminService {
     }
 
     async fn reload(&self) -> Result<ReloadCredentialsResponse, AdminError> {
-        let policy = self.reloader.reload().await?;
+        let mut policy = self.reloader.reload().await?;
+        // The files may revoke a certificate.
+        if let Some(owner) = unheard::former_owners(&self.node, |_| true).first() {
+            policy += &format!("; warning: {owner}");
+        }
         Ok(ReloadCredentialsResponse { policy })
     }
 }
@@ -535,19 +553,23 @@ impl Admin for AdminService {
         let withdraws = wanted.disabled == Some(true)
             || wanted.groups.is_some()
             || wanted.expires_at_ms.is_some();
-        let done = self.audited(request, |node, r| crate::users::update(node, r));
         match withdraws {
-            true => self.confirm_withdrawal(done.await?),
-            false => done.await,
+            true => self.withdrawal(request, crate::users::update).await,
+            false => {
+                self.audited(request, |node, r| crate::users::update(node, r))
+                    .await
+            }
         }
     }
 
     async fn remove_user(&self, request: Request<RemoveUserRequest>) -> Reply<RemoveUserResponse> {
         let withdraws = !request.get_ref().forget;
-        let done = self.audited(request, |node, r| crate::users::remove(node, r));
         match withdraws {
-            true => self.confirm_withdrawal(done.await?),
-            false => done.await,
+            true => self.withdrawal(request, crate::users::remove).await,
+            false => {
+                self.audited(request, |node, r| crate::users::remove(node, r))
+                    .await
+            }
         }
     }
 
@@ -565,21 +587,19 @@ impl Admin for AdminService {
         &self,
         request: Request<RemoveDeviceRequest>,
     ) -> Reply<RemoveDeviceResponse> {
-        let done = self.audited(request, |node, r| crate::people::remove_device(node, r));
-        self.confirm_withdrawal(done.await?)
+        self.withdrawal(request, crate::people::remove_device).await
     }
 
     async fn end_sign_in(&self, request: Request<EndSignInRequest>) -> Reply<EndSignInResponse> {
-        let done = self.audited(request, |node, r| crate::people::end_sign_in(node, r));
-        self.confirm_withdrawal(done.await?)
+        self.withdrawal(request, crate::people::end_sign_in).await
     }
 
     async fn reset_accounts(
         &self,
         request: Request<ResetAccountsRequest>,
     ) -> Reply<ResetAccountsResponse> {
-        let done = self.audited(request, |node, _| crate::people::reset_accounts(node));
-        self.confirm_withdrawal(done.await?)
+        self.withdrawal(request, |node, _| crate::people::reset_accounts(node))
+            .await
     }
 
     type ListUsersStream = Items<User>;

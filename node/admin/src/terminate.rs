@@ -219,7 +219,7 @@ async fn until_closed(
     let closed = async { while late().is_some() && applied.changed().await.is_ok() {} };
     let _ = timeout(PATIENCE, closed).await;
     let Some(gateway) = late() else {
-        return unheard::ensure_none(node, |gateway| gateways.contains(&gateway));
+        return unheard::ensure_none(node, |gateway| gateways.contains(&gateway)).await;
     };
     let owner = (node.replica).read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
     let name = lookup::name_of(node, gateway);

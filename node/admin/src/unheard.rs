@@ -1,12 +1,33 @@
-//! The members that may be forwarding in holdover, and do not learn of a withdrawal (invariant 11).
+//! The members that may be forwarding, and have not learnt of a withdrawal (invariant 11).
 
-use crate::{AdminError, forward::is_unreachable};
+use crate::{AdminError, forward::probe};
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
-use std::time::Duration;
+use evergate_proto::forward::{ReadinessRequest, call_reply::Result as Answer, call_request::Call};
+use futures::future::join_all;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::{Instant, sleep};
+
+evergate_catalog::limits! {
+    /// Wait for the owners of gateways to apply a change that may take access away. It outlasts a
+    /// takeover.
+    const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+}
+
+/// The pause before the owners are asked again.
+const RETRY: Duration = Duration::from_millis(25);
 
 /// What an operator can do about such a member.
 pub(crate) const ADVICE: &str = "if that member runs, `evergate ctl terminate` on its host cuts a peer off; if it is gone for good, remove it";
+
+/// The error of a withdrawal at a member that could not commit it.
+pub(crate) fn no_majority() -> AdminError {
+    AdminError::Unavailable(
+        "nothing was changed, because this member reaches no majority: repeat the command at a \
+         member that does; `evergate ctl terminate` cuts off a peer that this member serves"
+            .into(),
+    )
+}
 
 /// Describes each former owner of the `concerned` gateways that has not said that it has stopped.
 pub(crate) fn former_owners(
@@ -40,36 +61,55 @@ pub(crate) fn removal_warning(node: &RunningMember, member: &str) -> Option<Stri
     })
 }
 
-/// Describes each owner that cannot be reached, and that no member has replaced.
-fn unreachable_owners(node: &RunningMember, concerned: impl Fn(GatewayId) -> bool) -> Vec<String> {
-    let owners: Vec<(String, String)> = node.replica.read(|state| {
-        let gateways = state.policy().gateways.iter();
-        let gateways =
-            gateways.filter(|g| concerned(g.id) && node.coordinator.watches_for_successor(g));
+/// Describes each owner of the `concerned` gateways that does not confirm that it has applied the
+/// log up to `index`.
+async fn unconfirmed_owners(
+    node: &RunningMember,
+    concerned: impl Fn(GatewayId) -> bool,
+    index: u64,
+) -> Vec<String> {
+    let mut owners: BTreeMap<String, String> = node.replica.read(|state| {
+        let gateways = state.policy().gateways.iter().filter(|g| concerned(g.id));
         let owner = |id| Some(state.gateway(id)?.owner.as_ref()?.member.clone());
         gateways
             .filter_map(|g| Some((owner(g.id)?, g.name.clone())))
             .collect()
     });
-    let unreachable = owners
-        .into_iter()
-        .filter(|(member, _)| is_unreachable(node, member));
-    let describe = |(member, gateway)| {
-        format!("{member} cannot be reached, and may still forward for gateway {gateway:?}")
-    };
-    unreachable.map(describe).collect()
+    owners.remove(&node.name);
+    let asked = owners.into_iter().map(|(member, gateway)| async move {
+        let why = match probe(node, &member, Call::Readiness(ReadinessRequest {})).await {
+            Ok(Some(Answer::Readiness(answer))) if answer.applied.is_none_or(|at| at >= index) => {
+                return None;
+            }
+            Ok(_) => "has not applied it",
+            Err(_) => "cannot be reached",
+        };
+        Some(format!(
+            "{member} {why}, and may still forward for gateway {gateway:?}"
+        ))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Checks that a committed change is in force wherever the `concerned` gateways may be served.
+/// Waits until what this member has applied is in force wherever the `concerned` gateways may be
+/// served.
 ///
 /// # Errors
 /// If a member may go on forwarding as before. The error names the member.
-pub(crate) fn ensure_none(
+pub(crate) async fn ensure_none(
     node: &RunningMember,
     concerned: impl Fn(GatewayId) -> bool,
 ) -> Result<(), AdminError> {
-    let mut all = former_owners(node, &concerned);
-    all.extend(unreachable_owners(node, concerned));
+    let index = *node.replica.applied().borrow();
+    let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
+    let all = loop {
+        let present = unconfirmed_owners(node, &concerned, index).await;
+        let former = former_owners(node, &concerned);
+        if present.is_empty() || !former.is_empty() || Instant::now() >= deadline {
+            break [former, present].concat();
+        }
+        sleep(RETRY).await;
+    };
     let Some(first) = all.first() else {
         return Ok(());
     };

@@ -29,6 +29,7 @@ pub(crate) fn readiness(node: &RunningMember) -> Readiness {
     Readiness {
         not_ready: node.why_not_ready().map(str::to_owned),
         gateways: served.map(|service| service.gateway.0).collect(),
+        applied: Some(*node.replica.applied().borrow()),
     }
 }
 
@@ -50,7 +51,10 @@ pub(crate) async fn check(node: &RunningMember) -> GetClusterHealthResponse {
     let policy = node.gateways.parts.policy.load_full();
     for id in policy.gateway_ids() {
         if !answers.values().any(|a| a.gateways.contains(&id.0)) {
-            problems.push(format!("gateway {} is not served", policy.gateway_name(id)));
+            problems.push(format!(
+                "gateway {} has no owner that confirms a lease",
+                policy.gateway_name(id)
+            ));
         }
     }
     GetClusterHealthResponse {
@@ -68,7 +72,7 @@ async fn ask(node: &RunningMember, member: &str) -> Readiness {
     };
     Readiness {
         not_ready: Some(why),
-        gateways: Vec::new(),
+        ..Readiness::default()
     }
 }
 
