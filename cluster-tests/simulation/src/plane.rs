@@ -291,6 +291,7 @@ impl Plane {
         if !authentic || !child.admits(esp.sequence) || !child.covers(esp.to, esp.from) {
             return;
         }
+        child.sa.outbound_active |= !child.received && !child.sa.defer_for.is_zero();
         child.received = true;
         child.stats.packets_in += 1;
         child.stats.last_inbound = Some(wall);
@@ -424,6 +425,7 @@ impl DataPlane for Plane {
                 child.order = order;
             }
             child.sa.outbound_active = active;
+            child.sa.defer_for = Duration::ZERO;
         })
     }
 
