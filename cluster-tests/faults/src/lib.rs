@@ -72,6 +72,11 @@ impl Faults {
         })
     }
 
+    /// Whether members that share an address are to be set up with one path between them.
+    pub fn omits_second_path(&self) -> bool {
+        self.plant == Some(Plant::Path)
+    }
+
     /// Wraps the post of a fencer.
     pub fn fencer(&self, fence_host: Box<dyn FenceHost>) -> Box<dyn FenceHost> {
         match self.plant {

@@ -82,8 +82,11 @@ pub(crate) enum Plant {
     Patient,
     /// A member takes a gateway over whatever its links are like.
     Survey,
-    /// A successor ends the SAs of the peers that a former owner serves, because they are silent.
+    /// The majority forgets a former owner: it ends the SAs of that owner's peers because they are
+    /// silent, and confirms withdrawals.
     Silence,
+    /// Members that share an address are set up with one path between them.
+    Path,
     /// A successor takes seconds for each Child SA that it inherits.
     Takeover,
     /// The owner drops the packets that other members relay.
@@ -123,6 +126,7 @@ impl Plant {
             "patient" => Self::Patient,
             "survey" => Self::Survey,
             "silence" => Self::Silence,
+            "path" => Self::Path,
             "takeover" => Self::Takeover,
             "relay" => Self::Relay,
             "twice" => Self::Twice,
@@ -170,6 +174,7 @@ impl Plant {
             | Self::Holdover
             | Self::Survey
             | Self::Silence
+            | Self::Path
             | Self::Lease
             | Self::Fencer
             | Self::Apply

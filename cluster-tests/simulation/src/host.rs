@@ -23,7 +23,10 @@ use evergate_dataplane::PlaneError;
 use evergate_faults::Faults;
 use evergate_gateway::operations::{self, RekeyKind};
 use evergate_host::{HostError, Switch};
-use evergate_ike::{policy::Policy, record::ChildState};
+use evergate_ike::{
+    policy::Policy,
+    record::{AnyPhase, ChildState},
+};
 use evergate_interconnect::{FenceProof, TlsCredentials};
 use evergate_member::{
     arbiter, failure,
@@ -455,8 +458,17 @@ async fn remove(member: Arc<RunningMember>, host: HostId) {
 
 /// Does what `ctl terminate --identity` does.
 async fn terminate(member: Arc<RunningMember>, identity: String) {
+    let spis = member.replica.read(|state| {
+        let all = state.sas().filter_map(|record| record.phase.established());
+        let selected = all.filter(|e| e.remote_id.to_string() == identity);
+        let children = selected.flat_map(|e| &e.children);
+        children.flat_map(|c| [c.spi_in, c.spi_out]).collect()
+    });
     match evergate_admin::terminate_identity(&member, &identity).await {
-        Ok(()) => world().count("termination"),
+        Ok(()) => {
+            world().scene().resistance.confirm(spis);
+            world().count("termination");
+        }
         Err(e) => say!("{identity} is not terminated: {e}"),
     }
 }

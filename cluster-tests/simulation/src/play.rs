@@ -17,6 +17,7 @@ use crate::{
     world::{Event, World},
 };
 use anyhow::Context;
+use evergate_faults::Faults;
 use evergate_interconnect::TlsCredentials;
 use evergate_provision::pki;
 use evergate_store::Disk;
@@ -111,9 +112,9 @@ fn begin(
     if let Some(trial) = trial {
         trial.prepare(&mut layout);
     }
-    let has_split = Split::of(seed).is_some();
-    if has_split {
-        Split::prepare(&mut layout);
+    let split = Split::of(seed);
+    if let Some(split) = split {
+        split.prepare(&mut layout, &Faults::from_env()?);
     }
     let first = layout.first;
     // A cluster of three has a spare host that may join.
@@ -125,12 +126,9 @@ fn begin(
     };
     let peers: Vec<Peer> = (1..=u8::try_from(random.range(2, 4))?)
         .map(|n| Peer::draw(n, &gateways, random))
-        .map(|peer| {
-            if has_split {
-                peer.outlasting_splits()
-            } else {
-                peer
-            }
+        .map(|peer| match split {
+            Some(split) => split.prepare_peer(peer),
+            None => peer,
         })
         .collect();
     let mut hosts = member_hosts(members, &layout, &gateways, &peers, directory, random)?;
@@ -150,7 +148,7 @@ fn begin(
         from: 0,
         to: random.range(
             FAULTS.0,
-            if trial.is_some() || has_split {
+            if trial.is_some() || split.is_some() {
                 FAULTS.0 + 1
             } else {
                 FAULTS.1

@@ -52,13 +52,16 @@ pub(crate) struct Resistance {
     terminated: BTreeMap<SaId, Session>,
     /// When each process was first seen to have applied the termination of a session.
     known: BTreeMap<(Pid, Session), u64>,
+    /// When an operator was told that a Child SA has ended, by both of its SPIs.
+    confirmed: BTreeMap<u32, u64>,
 }
 
 impl Resistance {
     /// Checks invariant 11 for an ESP packet that a process sends or accepts.
     pub(crate) fn carried(&self, process: Pid, spi: u32) {
         let known = |session: &Session| self.known.get(&(process, *session));
-        let Some(since) = self.children.get(&spi).and_then(known) else {
+        let applied = self.children.get(&spi).and_then(known);
+        let Some(since) = applied.into_iter().chain(self.confirmed.get(&spi)).min() else {
             return;
         };
         let after = conductor::now() - since;
@@ -69,6 +72,13 @@ impl Resistance {
             );
             violated("11, what is taken away is gone", &what);
         }
+    }
+
+    /// Notes that a termination of the Child SAs with these SPIs has reported success. It binds
+    /// every process from then on, whatever that process knows.
+    pub(crate) fn confirm(&mut self, spis: Vec<u32>) {
+        self.confirmed
+            .extend(spis.into_iter().map(|spi| (spi, conductor::now())));
     }
 
     /// Whether a datagram for `host` is a Delete that the peer ignores.
@@ -237,7 +247,7 @@ fn synchronise(world: &World, host: HostId, record: &Record) {
 }
 
 /// Replaces the peer by a new device, which knows no SA.
-fn give_up(world: &World, host: HostId) {
+pub(crate) fn give_up(world: &World, host: HostId) {
     Act::Kill {
         host,
         machine: true,

@@ -3,18 +3,25 @@
 
 use crate::{
     availability::Oracle,
-    conductor::{MILLI, Random, SECOND},
+    conductor::{self, MILLI, Random, SECOND},
+    config::Peer,
+    host::Order,
     layout::Layout,
     links::{Port, Side},
     network::HostId,
-    script::Act,
+    resistance,
+    script::{self, Act},
     trace::say,
     trial::{cut_off, owner_of},
     world::World,
 };
+use evergate_faults::Faults;
 
 /// The duration of a long split: more than a request takes to use up its retransmissions.
 const LONG: u64 = 30 * SECOND;
+
+/// The duration of a short split: more than a lease and a takeover.
+const SHORT: u64 = 5 * SECOND;
 
 /// The time for which the oracle watches after the repair.
 const AFTERWARDS: u64 = 16 * SECOND;
@@ -30,12 +37,17 @@ pub(crate) enum Split {
     InnerSwitch,
     /// The other members have no outer carrier, and then the owner loses its path to them.
     NoCarrier,
+    /// The other members are in an inhabited room, where an operator terminates the first peer.
+    Withdrawal,
+    /// The members share an address, and the switch of their first path fails.
+    MembersSwitch,
     /// One to three random faults, each of several ports and paths at once.
     Random,
 }
 
 impl Split {
-    /// Every eighth seed from 101 on has a split. Every second split is random.
+    /// Every eighth seed from 101 on has a split of the links, and half of those are random. One
+    /// seed in 32 has a withdrawal, and one the failure of the members' switch.
     pub(crate) fn of(seed: u64) -> Option<Self> {
         const NAMED: [Split; 4] = [
             Split::InnerSwitch,
@@ -45,13 +57,27 @@ impl Split {
         ];
         let offset = usize::try_from(seed.checked_sub(101)?).ok()?;
         let split = NAMED.get(offset / 8 % 8).copied().unwrap_or(Self::Random);
-        offset.is_multiple_of(8).then_some(split)
+        match offset % 32 {
+            2 => Some(Self::Withdrawal),
+            14 => Some(Self::MembersSwitch),
+            _ => offset.is_multiple_of(8).then_some(split),
+        }
     }
 
-    /// Gives a cluster the holdover that the oracle expects.
-    pub(crate) fn prepare(layout: &mut Layout) {
+    /// Gives a cluster the holdover or the second path that the oracle expects.
+    pub(crate) fn prepare(self, layout: &mut Layout, faults: &Faults) {
         layout.holds_over = true;
-        layout.is_routed = false;
+        layout.is_routed = layout.is_shared;
+        if self == Self::MembersSwitch {
+            layout.paths = if faults.omits_second_path() { 1 } else { 2 };
+        }
+    }
+
+    /// Adapts a peer. The cluster does not call a peer again that its operator has terminated.
+    pub(crate) fn prepare_peer(self, peer: Peer) -> Peer {
+        let mut peer = peer.outlasting_splits();
+        peer.called &= self != Self::Withdrawal;
+        peer
     }
 
     /// Injects the faults, and repairs them.
@@ -61,21 +87,26 @@ impl Split {
         let mut oracle = Oracle::new(world);
         // Members relieve each other only after they have checked their links for a while.
         oracle.watch(world, 3 * SECOND);
-        let owner = owner_of(world, 0).expect("all tunnels are up");
-        let others = || (0..world.layout.first).filter(|host| *host != owner);
         let (sides, port): (&[Side], Port) = match self {
             Self::EmptyRoom => (&Side::BOTH, Port::Isolated),
-            Self::InhabitedRoom => (&Side::BOTH, Port::OtherRoom),
+            Self::InhabitedRoom | Self::Withdrawal => (&Side::BOTH, Port::OtherRoom),
             Self::InnerSwitch => (&[Side::Inner], Port::Isolated),
             Self::NoCarrier => (&[Side::Outer], Port::Down),
+            Self::MembersSwitch => {
+                Act::LostPath(Some(0)).perform(world);
+                oracle.watch(world, SHORT);
+                return repair(world, &mut oracle, SHORT);
+            }
             Self::Random => {
                 for _ in 0..random.range(1, 4) {
                     random_fault(world, random);
                     oracle.watch(world, *random.pick(&[300, 2000, 8000, 16_000]) * MILLI);
                 }
-                return repair(world, &mut oracle);
+                return repair(world, &mut oracle, AFTERWARDS);
             }
         };
+        let owner = owner_of(world, 0).expect("all tunnels are up");
+        let others = || (0..world.layout.first).filter(|host| *host != owner);
         for side in sides {
             others().for_each(|host| connect(world, host, *side, port));
         }
@@ -83,9 +114,22 @@ impl Split {
             oracle.watch(world, 4 * SECOND);
         }
         cut_off(world, owner);
+        if self == Self::Withdrawal {
+            oracle.watch(world, SHORT);
+            let other = others().next().expect("there are several members");
+            return terminate_first_peer(world, other);
+        }
         oracle.watch(world, LONG);
-        repair(world, &mut oracle);
+        repair(world, &mut oracle, AFTERWARDS);
     }
+}
+
+/// Lets a member terminate the first peer. The command must fail, or the peer's packets must stop.
+fn terminate_first_peer(world: &World, at: HostId) {
+    script::order(world, at, Order::Terminate("peer1".to_owned()));
+    world.run_until(conductor::now() + SHORT);
+    let host = world.scene().members;
+    resistance::give_up(world, host);
 }
 
 /// Connects a member's port to something else.
@@ -115,8 +159,8 @@ fn random_fault(world: &World, random: &mut Random) {
     .perform(world);
 }
 
-fn repair(world: &World, oracle: &mut Oracle) {
+fn repair(world: &World, oracle: &mut Oracle, afterwards: u64) {
     say!("the split ends");
     world.scene().cuts.heal();
-    oracle.watch(world, AFTERWARDS);
+    oracle.watch(world, afterwards);
 }

@@ -112,9 +112,10 @@ pub(crate) struct WorldState {
 }
 
 impl WorldState {
-    /// Checks an ESP packet that a host sends or accepts.
+    /// Checks an ESP packet that a host sends or accepts, unless the host is a peer.
     fn carried(&self, host: HostId, esp: &Esp) {
-        if let Some(process) = self.hosts[host].process {
+        let host = &self.hosts[host];
+        if let Some(process) = host.process.filter(|_| host.is_member) {
             self.resistance.carried(process, esp.spi);
         }
     }

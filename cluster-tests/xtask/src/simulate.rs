@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Each planted bug, and the start of the name of the invariant whose checker must find it.
-const PLANTS: [(&str, &str); 25] = [
+const PLANTS: [(&str, &str); 27] = [
     ("reservation", "1,"),
     ("iv", "1,"),
     ("lease", "2"),
@@ -25,7 +25,9 @@ const PLANTS: [(&str, &str); 25] = [
     ("gate", "8"),
     ("greed", "9"),
     ("deadline", "11"),
+    ("silence", "11"),
     ("holdover", "12"),
+    ("path", "12"),
     ("patient", "12, an answer"),
     ("survey", "12"),
     ("silence", "12"),
@@ -77,8 +79,10 @@ fn find_plants(program: &Path) -> Result<()> {
         print!("{plant}: ");
         stdout().flush()?;
         // The first hundred seeds have no split, and no shared address on which SAs move.
-        let from = match plant {
-            "move" | "survey" | "silence" => "101",
+        let from = match (plant, invariant) {
+            ("silence", "11") => "103",
+            ("path", _) => "115",
+            ("move" | "survey" | "silence", _) => "101",
             _ => "1",
         };
         let status = command(program)
