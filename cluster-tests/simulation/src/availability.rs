@@ -92,7 +92,7 @@ impl Tunnel {
         let (invariant, limit) = match carrier {
             Carrier::Nobody(_) => return,
             Carrier::Holder if delivered > self.since => {
-                ("12, a working tunnel goes on", INTERRUPTION)
+                ("12, a working tunnel goes on", interruption(world))
             }
             Carrier::Holder | Carrier::Majority => ("13, a tunnel that could work does", RECOVERY),
         };
@@ -106,6 +106,15 @@ impl Tunnel {
                 ),
             );
         }
+    }
+}
+
+/// The longest gap in a tunnel that works. Packets for a shared address also depend on a path
+/// between the members: it takes two round trips to miss an answer, and one to open another path.
+fn interruption(world: &World) -> u64 {
+    match world.layout.is_shared {
+        true => INTERRUPTION + 3 * world.layout.round_trip,
+        false => INTERRUPTION,
     }
 }
 
