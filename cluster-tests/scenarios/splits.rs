@@ -7,7 +7,8 @@ use crate::harness::{
 };
 use anyhow::{Context, ensure};
 use evergate_proto::admin::{
-    TerminateRequest, TerminateResponse, UpdateUserRequest, terminate_request::Target,
+    ListUsersRequest, TerminateRequest, TerminateResponse, UpdateUserRequest,
+    terminate_request::Target,
 };
 use evergate_simulation::directed::{self, Port, Side};
 use std::time::Duration;
@@ -40,9 +41,13 @@ fn terminate(at: Member) -> Result<TerminateResponse, Status> {
 }
 
 fn disable_a_user(at: Member) -> Result<(), Status> {
+    set_disabled(at, true)
+}
+
+fn set_disabled(at: Member, disabled: bool) -> Result<(), Status> {
     let request = UpdateUserRequest {
         name: "carol".to_owned(),
-        disabled: Some(true),
+        disabled: Some(disabled),
         ..UpdateUserRequest::default()
     };
     at.call(async |api| api.update_user(request).await)
@@ -96,12 +101,34 @@ fn a_withdrawal_is_not_confirmed_by_an_owner_that_answers_but_lacks_the_entry() 
             standby.connect(Side::Inner, Port::Isolated);
         }
         leader.cut_towards(*owner);
-        let behind = format!("{} has not applied it", owner.name());
+        let behind = format!("{} is behind the log", owner.name());
         refused(disable_a_user(third), &behind)?;
         heal();
         until(secs(10), "the owner has caught up", || {
             Ok(disable_a_user(third)?)
         })
+    })
+}
+
+#[test]
+fn a_repair_does_not_bring_back_a_grant_that_was_tried_without_a_majority() -> Result<()> {
+    scenario(Setup::default(), |cluster| {
+        cluster.start()?;
+        let owner = cluster.owner(G)?;
+        let [alone, _] = cluster.others(owner);
+        disable_a_user(alone)?;
+        cluster.cut(alone, Cut::Both);
+        refused(set_disabled(alone, false), "nothing was done")?;
+        heal();
+        cluster.has_caught_up(alone)?;
+        pass(secs(5));
+        let users = owner.list(async |api| api.list_users(ListUsersRequest::default()).await)?;
+        ensure!(
+            users
+                .iter()
+                .any(|user| user.name == "carol" && user.disabled)
+        );
+        Ok(())
     })
 }
 
@@ -112,8 +139,6 @@ fn a_peer_that_is_cut_off_in_holdover_does_not_return_with_the_successor() -> Re
         let owner = cluster.owner(G)?;
         split(cluster, owner, Port::OtherRoom, Port::OtherRoom);
         let successor = successor(cluster, owner)?;
-        owner.logs("majority-lost", Duration::ZERO)?;
-        refused(disable_a_user(owner), "nothing was changed")?;
         refused(terminate(owner), "it has cut off 1 of 1 SAs")?;
         pass(secs(1));
         carries_nothing()?;

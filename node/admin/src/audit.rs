@@ -1,8 +1,9 @@
 //! Writes and reads the audit log.
 //!
-//! A call is recorded before it does anything, and again with its result. A caller over TCP waits
-//! for the first entry, so every remote action has a record. A caller on the socket does not wait,
-//! because it must be able to act without a quorum.
+//! A call is recorded before it does anything, and again with its result. The call waits for the
+//! commit of the first entry, so every action has a record. That also keeps a member without a
+//! majority from queueing a change: at the repair, the change would undo what the majority has
+//! decided since (invariant 11). On the socket, the calls of [`WITHOUT_MAJORITY`] do not wait.
 
 use crate::{
     AdminError,
@@ -18,10 +19,31 @@ use std::{fmt::Display, sync::Arc, time::Duration};
 use tonic::Code;
 
 evergate_catalog::limits! {
-    /// Time that an API call over TCP waits for its audit entry. After that the call is not carried
-    /// out.
+    /// Time that an API call waits for its audit entry. After that the call is not carried out.
     const ENTRY_TIMEOUT: Duration = Duration::from_secs(10);
 }
+
+/// The calls that the socket accepts without a majority.
+const WITHOUT_MAJORITY: &[&str] = &[
+    // These help an operator during an outage.
+    "Capture",
+    "CreateSignInCode",
+    "ReloadCredentials",
+    "SetLogFilter",
+    "Unblock",
+    // These only take access away, so a late commit does no harm.
+    "RevokeSessions",
+    "RevokeToken",
+    "Terminate",
+    // The leader or a gateway's owner carries these out, or they check the majority themselves.
+    "AddMember",
+    "Backup",
+    "Initiate",
+    "MoveGateway",
+    "PromoteMember",
+    "Rekey",
+    "RemoveMember",
+];
 
 /// A call that has been recorded and has no result yet. If it is dropped, the caller went away.
 pub(crate) struct Audited<'a> {
@@ -53,7 +75,7 @@ impl<'a> Audited<'a> {
     /// Records a call that is about to begin.
     ///
     /// # Errors
-    /// If the call came over TCP and there is no quorum. The call must not be carried out then.
+    /// If the call needs a quorum and there is none. The call must not be carried out then.
     pub(crate) async fn begin(
         node: &'a RunningMember,
         call: &Call,
@@ -61,14 +83,16 @@ impl<'a> Audited<'a> {
     ) -> Result<Self, AdminError> {
         let no_quorum = || {
             AdminError::Unavailable(
-                "no quorum: the call cannot be audited, so nothing was done".into(),
+                "no quorum, so nothing was done: repeat the command at a member with a majority; \
+                 `evergate ctl terminate` on this host cuts off a peer that this member serves"
+                    .into(),
             )
         };
         if call.from.is_some() && node.coordinator.quorum.lost_for().is_some() {
             return Err(no_quorum());
         }
         let audited = Self::new(node, call, arguments);
-        if call.from.is_none() {
+        if call.from.is_none() && WITHOUT_MAJORITY.contains(&call.method.as_str()) {
             audited.propose();
             return Ok(audited);
         }

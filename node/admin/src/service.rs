@@ -93,11 +93,6 @@ impl AdminService {
         request: Request<R>,
         run: impl FnOnce(&'a RunningMember, R) -> F,
     ) -> Reply<T> {
-        if self.node.coordinator.quorum.lost_for().is_some() {
-            return self
-                .audited(request, |_, _| async { Err(unheard::no_majority()) })
-                .await;
-        }
         self.audited(request, |node, request| async move {
             let done = run(node, request).await?;
             unheard::ensure_none(node, |_| true).await?;
@@ -148,7 +143,7 @@ impl AdminService {
     async fn reload(&self) -> Result<ReloadCredentialsResponse, AdminError> {
         let mut policy = self.reloader.reload().await?;
         // The files may revoke a certificate.
-        if let Some(owner) = unheard::former_owners(&self.node, |_| true).first() {
+        if let Some(owner) = unheard::unconfirmed(&self.node, |_| true).await.first() {
             policy += &format!("; warning: {owner}");
         }
         Ok(ReloadCredentialsResponse { policy })

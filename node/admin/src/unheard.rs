@@ -20,15 +20,6 @@ const RETRY: Duration = Duration::from_millis(25);
 /// What an operator can do about such a member.
 pub(crate) const ADVICE: &str = "if that member runs, `evergate ctl terminate` on its host cuts a peer off; if it is gone for good, remove it";
 
-/// The error of a withdrawal at a member that could not commit it.
-pub(crate) fn no_majority() -> AdminError {
-    AdminError::Unavailable(
-        "nothing was changed, because this member reaches no majority: repeat the command at a \
-         member that does; `evergate ctl terminate` cuts off a peer that this member serves"
-            .into(),
-    )
-}
-
 /// Describes each former owner of the `concerned` gateways that has not said that it has stopped.
 pub(crate) fn former_owners(
     node: &RunningMember,
@@ -81,7 +72,7 @@ async fn unconfirmed_owners(
             Ok(Some(Answer::Readiness(answer))) if answer.applied.is_none_or(|at| at >= index) => {
                 return None;
             }
-            Ok(_) => "has not applied it",
+            Ok(_) => "is behind the log",
             Err(_) => "cannot be reached",
         };
         Some(format!(
@@ -92,24 +83,32 @@ async fn unconfirmed_owners(
 }
 
 /// Waits until what this member has applied is in force wherever the `concerned` gateways may be
-/// served.
+/// served. Describes each member that may go on forwarding as before.
+pub(crate) async fn unconfirmed(
+    node: &RunningMember,
+    concerned: impl Fn(GatewayId) -> bool,
+) -> Vec<String> {
+    let index = *node.replica.applied().borrow();
+    let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
+    loop {
+        let present = unconfirmed_owners(node, &concerned, index).await;
+        let former = former_owners(node, &concerned);
+        if present.is_empty() || !former.is_empty() || Instant::now() >= deadline {
+            return [former, present].concat();
+        }
+        sleep(RETRY).await;
+    }
+}
+
+/// Checks that a committed change is in force wherever the `concerned` gateways may be served.
 ///
 /// # Errors
-/// If a member may go on forwarding as before. The error names the member.
+/// If a member is [`unconfirmed`]. The error names the member.
 pub(crate) async fn ensure_none(
     node: &RunningMember,
     concerned: impl Fn(GatewayId) -> bool,
 ) -> Result<(), AdminError> {
-    let index = *node.replica.applied().borrow();
-    let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
-    let all = loop {
-        let present = unconfirmed_owners(node, &concerned, index).await;
-        let former = former_owners(node, &concerned);
-        if present.is_empty() || !former.is_empty() || Instant::now() >= deadline {
-            break [former, present].concat();
-        }
-        sleep(RETRY).await;
-    };
+    let all = unconfirmed(node, concerned).await;
     let Some(first) = all.first() else {
         return Ok(());
     };
