@@ -11,6 +11,11 @@ use evergate_observer::strongswan::sas;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+/// Settings of charon for transmissions at 0, 0.5, 1.5, 3.5 and 7.5 s, and the end of the IKE SA at
+/// 15.5 s.
+pub const AS_IMPATIENT_AS_ANDROID: &str =
+    "retransmit_timeout = 0.5\nretransmit_base = 2\nretransmit_tries = 4";
+
 /// The peer's ESP implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Esp {

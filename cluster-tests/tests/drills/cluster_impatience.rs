@@ -6,13 +6,11 @@ use evergate_cluster_tests::cluster::{Conditions, MEMBERS, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::sa::Endpoint;
+use evergate_cluster_tests::strongswan::AS_IMPATIENT_AS_ANDROID;
 use evergate_cluster_tests::{Result, secs, until};
 use std::{fs, path::PathBuf};
 
 const G: &str = "g1";
-
-/// Transmissions at 0, 0.5, 1.5, 3.5 and 7.5 s, and the end of the IKE SA at 15.5 s.
-const ANDROID: &str = "retransmit_timeout = 0.5\nretransmit_base = 2\nretransmit_tries = 4";
 
 /// The file whose presence makes the disk of member `n` hang.
 fn hangs(trio: &Trio, n: usize) -> PathBuf {
@@ -20,7 +18,7 @@ fn hangs(trio: &Trio, n: usize) -> PathBuf {
 }
 
 fn start() -> Result<Trio> {
-    let mut trio = Trio::with_defaults_but(ANDROID)?;
+    let mut trio = Trio::with_defaults_but(AS_IMPATIENT_AS_ANDROID)?;
     let library = Conditions::default().library(&trio)?;
     for n in 0..MEMBERS {
         let file = hangs(&trio, n);

@@ -14,6 +14,7 @@ mod kills;
 mod leases;
 mod results;
 mod scale;
+mod splits;
 mod table;
 
 use anyhow::{Context, Result};
@@ -58,6 +59,8 @@ enum Measurement {
     Distance(distance::Args),
     /// The losses of peers while a cluster has no majority, and when an owner is cut off
     Availability(availability::Args),
+    /// The losses of a tunnel in five faults that one box does not have; takes seven minutes
+    Splits(splits::Args),
     /// The leases that clusters lose while nothing fails
     ///
     /// Clusters with different leases run side by side. Each minute has a line with the counts so
@@ -85,6 +88,7 @@ impl Args {
             Measurement::Bgp(args) => bgp::run(args, results),
             Measurement::Distance(args) => distance::run(args, results),
             Measurement::Availability(args) => availability::run(args, results),
+            Measurement::Splits(args) => splits::run(args, results),
             Measurement::Leases(args) => leases::run(args, results),
             Measurement::Scale(args) => scale::run(args, results),
             Measurement::Access(args) => access::run(args, results),
