@@ -13,7 +13,7 @@ use super::{
 use crate::{context::ReplicaContext, entry, plaintext::Plaintext};
 use bytes::Bytes;
 use evergate_catalog::log;
-use evergate_state::{Entry, FormatVersion, KeyId, SnapshotError, State};
+use evergate_state::{Entry, FormatVersion, KeyId, Outcome, SnapshotError, State};
 use evergate_store::{
     self as store, StoreError,
     seal::{BlobKind, Sealer},
@@ -369,11 +369,16 @@ impl StateMachine {
         }
     }
 
-    fn apply_batch(&mut self, batch: &ProposalBatch, at: &LogId) -> io::Result<()> {
+    /// Applies a batch. Returns its outcomes if this process has proposed it.
+    fn apply_batch(
+        &mut self,
+        batch: &ProposalBatch,
+        at: &LogId,
+    ) -> io::Result<Option<Vec<Outcome>>> {
         self.check_own(batch.member, batch.incarnation);
         if !self.is_next(batch) {
             tracing::debug!(%batch, "ignored an out-of-sequence batch");
-            return Ok(());
+            return Ok(None);
         }
         self.bytes += batch.sealed.len() as u64;
         let own = batch.member == self.own.member && batch.incarnation == self.own.incarnation;
@@ -399,10 +404,7 @@ impl StateMachine {
         });
         self.follow_format(before)?;
         self.shared.commits.fetch_add(1, Ordering::Relaxed);
-        if own {
-            self.own.window.applied(batch.number, outcomes);
-        }
-        Ok(())
+        Ok(own.then_some(outcomes))
     }
 
     /// Reacts to a change of the format version or sealing key.
@@ -463,15 +465,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if !std::mem::take(&mut is_first) {
                 yield_now().await;
             }
+            let mut own = None;
             match entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(_) if self.snapshots.is_keyless => {}
                 EntryPayload::Normal(batch) => {
-                    if let Err(error) = self.apply_batch(&batch, &entry.log_id) {
-                        let why = format!("log entry {}: {error}", entry.log_id.index);
-                        self.shared.failed.set(&why);
-                        return Err(error);
-                    }
+                    let outcomes =
+                        self.apply_batch(&batch, &entry.log_id)
+                            .inspect_err(|error| {
+                                let why = format!("log entry {}: {error}", entry.log_id.index);
+                                self.shared.failed.set(&why);
+                            })?;
+                    own = outcomes.map(|outcomes| (batch.number, outcomes));
                 }
                 EntryPayload::Membership(membership) => {
                     self.head
@@ -484,6 +489,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             self.head.applied = Some(entry.log_id);
             self.announce();
+            // A proposer that has its outcome must find its entry counted as applied.
+            if let Some((number, outcomes)) = own {
+                self.own.window.applied(number, outcomes);
+            }
             if let Some(responder) = responder {
                 responder.send(());
             }
