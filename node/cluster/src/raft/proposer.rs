@@ -162,6 +162,10 @@ impl Forwarder {
     }
 
     fn route(&self, leader: Option<&Leader>, broken: &Arc<Notify>) -> LeaderRoute {
+        // An arbiter proposes nothing, and the leader would refuse its stream.
+        if is_arbiter(self.own.member) {
+            return LeaderRoute::None;
+        }
         // An arbiter cannot check batches, and leads only for a moment.
         let Some(leader) = leader.filter(|leader| !is_arbiter(leader.id)) else {
             return LeaderRoute::None;
