@@ -67,6 +67,7 @@ pub(super) fn reconcile(
     let has_answered =
         |record: &Record, id| id < record.inbound.next || record.inbound.response(id).is_some();
     let proposed = std::mem::replace(&mut committed.inbound, current.inbound.clone());
+    committed.inbound.size = proposed.size;
     for answer in proposed
         .answered
         .into_iter()

@@ -385,8 +385,13 @@ impl IkeSa {
     /// Whether [`Self::step_without_commit`] may be called while this change is undecided. Neither
     /// a collision of IKE rekeys nor a synchronisation of Message IDs could be taken back.
     pub fn may_answer_beside(&self, change: &[Arc<Record>]) -> bool {
+        let before = &self.record.inbound;
+        // A request of ours may widen the window, which takes no request of the peer.
+        let takes_no_request = |own: &Record| {
+            own.inbound.next == before.next && own.inbound.answered == before.answered
+        };
         match change {
-            [own, ..] if own.inbound == self.record.inbound => true,
+            [own, ..] if takes_no_request(own) => true,
             [own, ..] => {
                 own.phase
                     .established()

@@ -93,6 +93,27 @@ async fn liveness_checks_are_answered_while_a_request_of_ours_awaits_its_commit(
     super::rekey_ike(&a).await;
 }
 
+/// The first Child SA request on a rekeyed IKE SA announces the window again (RFC 7296 §2.3).
+#[tokio::test]
+async fn a_rekey_is_refused_while_a_request_that_widens_the_window_awaits_its_commit() {
+    let (net, a, b) = super::pair("", "window_size = 4").await;
+    super::up(&a).await.unwrap();
+    super::rekey_ike(&b).await;
+    agree(&a, &b).await;
+    b.disk.hang();
+    command(&b, SaCommand::RekeyChild(b.only().1)).await;
+    until("the request awaits its commit", || b.disk.is_awaited()).await;
+    b.set_majority(false);
+    command(&a, SaCommand::RekeyChild(a.only().1)).await;
+    until_answered(&net, ExchangeType::CREATE_CHILD_SA).await;
+    b.set_majority(true);
+    until("the refusal and the window are committed", || {
+        let inbound = &b.established()[0].inbound;
+        inbound.next > 0 && inbound.size == 4
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_termination_that_the_record_lacks_stops_the_packets() {
     for is_told in [false, true] {
