@@ -5,6 +5,8 @@
 //! challenges at that gateway's addresses (`responder`). The replicated state decides when an order
 //! is due ([`AcmeEntry::due_in`](evergate_state::AcmeEntry::due_in)).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod attempt;
 mod certificate;
 mod https;
@@ -15,13 +17,16 @@ mod responder;
 mod schedule;
 
 use evergate_member::running::RunningMember;
+use evergate_tasks::Task;
 use std::sync::Arc;
 
 /// Starts the tasks of a member, which end when the member stops.
 pub fn start(node: &Arc<RunningMember>) {
     let (stop, tasks) = (&node.stopping, &node.tasks);
     let orders = schedule::run(Arc::clone(node));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(orders));
+    Task::contained("acme-orders")
+        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(orders));
     let answers = responder::run(Arc::clone(node));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(answers));
+    Task::contained("acme-answers")
+        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(answers));
 }

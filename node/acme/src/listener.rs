@@ -3,6 +3,7 @@
 //! Its sockets have no mark, so an answer to a protected address stays in its tunnel.
 
 use bytes::Bytes;
+use evergate_tasks::Task;
 use http_body_util::Full;
 use hyper::{
     Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn,
@@ -78,7 +79,7 @@ pub(crate) async fn serve(listener: TcpListener, answers: watch::Receiver<Answer
             if open.len() >= MAX_CHALLENGE_CONNECTIONS {
                 open.pop_front();
             }
-            let task = tokio::spawn(attend(tcp, answers.clone()));
+            let task = Task::contained("acme-connection").spawn(attend(tcp, answers.clone()));
             open.push_back(AbortOnDropHandle::new(task));
         }
         sleep(ACCEPT_PAUSE).await;

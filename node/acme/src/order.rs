@@ -13,13 +13,14 @@ use evergate_ike::{identity::Identity, policy::AcmeCertificate};
 use evergate_member::running::RunningMember;
 use evergate_model::Secret;
 use evergate_state::{AcmeAccount, AcmeAttempt, AcmeOrder, AcmeStep, IssuedCertificate, State};
+use evergate_tasks::Task;
 use instant_acme::{
     Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Error, Identifier, NewAccount,
     NewOrder, Order, OrderStatus, RetryPolicy,
 };
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 
 evergate_catalog::limits! {
     /// Time that an ACME order waits until all gateways answer its challenges. Then the CA is asked
@@ -54,7 +55,9 @@ impl Job {
         // The key is committed first, so a member without a majority does not call the CA.
         let key = self.key(node).await?;
         let wanted = self.wanted.clone();
-        let https = spawn_blocking(move || Https::new(&wanted, retry_after)).await??;
+        let https = Task::contained("acme-trust")
+            .spawn_blocking(move || Https::new(&wanted, retry_after))
+            .await??;
         let account = self.account(node, https).await;
         let account = account.context("cannot use an account at the CA")?;
         let order = self.place(node, &account).await;
@@ -82,7 +85,9 @@ impl Job {
         if let Some(begun) = &self.begun {
             return Ok(begun.key.clone());
         }
-        let key = spawn_blocking(certificate::new_key).await??;
+        let key = Task::contained("acme-key")
+            .spawn_blocking(certificate::new_key)
+            .await??;
         commit(node, &self.attempt, AcmeStep::Begin(key.clone())).await?;
         Ok(key)
     }

@@ -11,6 +11,7 @@ use evergate_catalog::log;
 use evergate_ike::policy::Policy;
 use evergate_member::{gateways::ServedGateway, running::RunningMember};
 use evergate_state::{AcmeAttempt, AcmeStep, State};
+use evergate_tasks::Task;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     io::ErrorKind,
@@ -148,7 +149,8 @@ impl Listeners {
                 anyhow!("member {member} cannot answer challenges at {address}: {error}{advice}")
             })?;
             log!(AcmeListening, "answering ACME challenges at {address}");
-            let task = tokio::spawn(listener::serve(socket, self.answers.subscribe()));
+            let task = Task::contained("acme-listener")
+                .spawn(listener::serve(socket, self.answers.subscribe()));
             vacant.insert(AbortOnDropHandle::new(task));
         }
         Ok(())

@@ -4,6 +4,8 @@
 //! they are durable and applied, and reads the state. It is backed by [`raft`], even on a
 //! standalone member.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod config;
 mod context;
 mod entry;

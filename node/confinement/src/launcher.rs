@@ -5,10 +5,10 @@
 //! no other work.
 
 use crate::HookRules;
+use evergate_tasks::Task;
 use std::{
     io,
     sync::{Arc, mpsc},
-    thread,
 };
 use tokio::{
     process::{Child, Command},
@@ -31,8 +31,7 @@ impl Launcher {
     /// If no thread can be started.
     pub fn start(prepare: impl FnOnce() + Send + 'static) -> io::Result<Self> {
         let (sender, orders) = mpsc::channel::<Option<Order>>();
-        let builder = thread::Builder::new().name("launcher".to_owned());
-        builder.spawn(move || {
+        Task::essential("launcher").spawn_thread(move || {
             prepare();
             orders
                 .into_iter()
@@ -68,7 +67,7 @@ impl Launcher {
             let _ = answer.send(enforced.and_then(|()| command.spawn()));
         };
         // Rules cannot be lifted, so each program has a thread to itself for a moment.
-        let order = move || drop(thread::Builder::new().spawn(spawn));
+        let order = move || drop(Task::contained("launch").spawn_thread(spawn));
         // Whatever fails on the way drops `answer`.
         let _ = self.0.send(Some(Box::new(order)));
         let lost = |_| io::Error::other("there is no thread to start the program");

@@ -3,6 +3,8 @@
 //! Every restriction here concerns the calling thread, and the threads and processes that it starts
 //! later. None can be undone. A process is therefore confined before it has a second thread.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod calls;
 pub mod capabilities;
 pub mod files;

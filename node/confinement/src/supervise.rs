@@ -1,6 +1,7 @@
 //! Runs a hook to its end, with a deadline and bounded output.
 
 use crate::HookLauncher;
+use evergate_tasks::Task;
 use nix::{
     sys::signal::{Signal, killpg},
     unistd::Pid,
@@ -63,8 +64,8 @@ impl HookLauncher {
             }
         };
         let mut readers = JoinSet::new();
-        readers.spawn(beginning(group.0.stdout.take()));
-        readers.spawn(beginning(group.0.stderr.take()));
+        Task::contained("hook-output").spawn_in(&mut readers, beginning(group.0.stdout.take()));
+        Task::contained("hook-output").spawn_in(&mut readers, beginning(group.0.stderr.take()));
         let outcome = match timeout(longest, group.0.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
             Ok(Ok(status)) => Err(io::Error::other(status.to_string())),

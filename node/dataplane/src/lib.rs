@@ -4,6 +4,8 @@
 //! and [`Xfrm`] configures the kernel to carry them. Leak protection and the dead-man switch, which
 //! both rely on, are in [`evergate_host`].
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod activity;
 mod config;
 mod contract;

@@ -22,6 +22,12 @@ impl Stop {
         self.0.write(1).map(|_| ()).map_err(io::Error::from)
     }
 
+    /// Whether [`Self::stop`] was called.
+    pub(crate) fn is_stopped(&self) -> bool {
+        let mut own = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
+        poll(&mut own, PollTimeout::ZERO) == Ok(1)
+    }
+
     /// Waits until one of at most 63 descriptors is readable, and returns the ready ones as a bit
     /// mask. `None` once the plane stops.
     pub(crate) fn wait(&self, fds: &[&dyn AsFd], timeout: Option<Duration>) -> Option<u64> {

@@ -3,6 +3,8 @@
 //! reports whether the peers noticed. With `--console` it keeps running, and serves the web
 //! console.
 
+#![allow(clippy::disallowed_methods, reason = "no tunnel depends on the demo")]
+
 mod capture;
 mod charon;
 mod gateway;

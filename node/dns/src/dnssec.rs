@@ -2,6 +2,7 @@
 //! need not be trusted.
 
 use crate::names::{self, Marked};
+use evergate_tasks::Task;
 use hickory_resolver::{
     Resolver,
     config::{NameServerConfig, ResolveHosts, ResolverConfig, ResolverOpts},
@@ -12,7 +13,6 @@ use hickory_resolver::{
     },
 };
 use std::{net::IpAddr, sync::Arc, time::Duration};
-use tokio::task;
 
 /// Timeout for a name server's response. The server may have to ask several others first.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -91,7 +91,9 @@ impl SecureQuery<'_> {
 
     async fn config(&self) -> Result<ResolverConfig, DnssecError> {
         if self.servers.is_empty() {
-            let of_host = task::spawn_blocking(names::configuration).await;
+            let of_host = Task::contained("resolver-files")
+                .spawn_blocking(names::configuration)
+                .await;
             return Ok(of_host.map_err(unavailable)??.0);
         }
         let servers = self.servers.iter().copied();

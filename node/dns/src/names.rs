@@ -5,6 +5,7 @@
 //! has the name. If that gives no quick result, the system resolver is tried too: it has more
 //! lookup methods, and can use name servers reachable only through a tunnel.
 
+use evergate_tasks::Task;
 use futures::{FutureExt, future, future::BoxFuture};
 use hickory_resolver::{
     Hosts, Resolver,
@@ -29,7 +30,7 @@ use std::{
 };
 use tokio::{
     net::{TcpSocket, UdpSocket, lookup_host},
-    task, time,
+    time,
 };
 
 /// The file listing systemd-resolved's upstream name servers.
@@ -78,7 +79,9 @@ async fn resolve_marked(name: &str, mark: u32) -> io::Result<Vec<IpAddr>> {
         let hosts = Hosts::from_system().unwrap_or_default();
         (in_hosts(&hosts, &wanted), configuration())
     };
-    let (known, configuration) = task::spawn_blocking(read).await?;
+    let (known, configuration) = Task::contained("resolver-files")
+        .spawn_blocking(read)
+        .await?;
     if !known.is_empty() {
         return Ok(known);
     }

@@ -7,6 +7,7 @@ use crate::{
 use evergate_catalog::log;
 use evergate_host::{Addresses, AddressesConfig, DeadManTrigger, Reception};
 use evergate_interconnect::FenceProof;
+use evergate_tasks::Task;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::{
@@ -17,7 +18,6 @@ use std::{
         unix::fs::FileTypeExt,
     },
     path::Path,
-    thread,
     time::Duration,
 };
 
@@ -56,8 +56,8 @@ pub fn serve(
 ) -> Result<Infallible, FencerError> {
     let listener = listen(path).map_err(cannot("listen"))?;
     confine()?;
-    thread::Builder::new()
-        .spawn(beside)
+    Task::essential("fencer")
+        .spawn_thread(beside)
         .map_err(cannot("start a thread"))?;
     loop {
         let (socket, _) = listener.accept().map_err(cannot("accept a member"))?;

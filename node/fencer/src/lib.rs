@@ -9,6 +9,8 @@
 //! A fencer is the member's child or a standalone process ([`run_as_child`], [`serve`]), or it is
 //! the member's parent and restarts the member ([`supervise`]).
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod confine;
 mod delivery;
 mod error;

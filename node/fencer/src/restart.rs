@@ -3,6 +3,7 @@
 
 use crate::{FencerChannel, FencerError, error::cannot, run_as_child};
 use evergate_catalog::log;
+use evergate_tasks::Task;
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -16,7 +17,6 @@ use nix::{
 use std::{
     os::fd::AsFd,
     process::Command,
-    thread,
     time::{Duration, Instant},
 };
 
@@ -105,7 +105,7 @@ fn start(mut member: Command) -> Result<Pid, FencerError> {
             log!(FencerFailed, "the fencer cannot watch its member: {e}");
         }
     };
-    let watching = thread::Builder::new().name("fencer".into()).spawn(watch);
+    let watching = Task::essential("fencer").spawn_thread(watch);
     watching.map_err(cannot("start a thread"))?;
     let child = member.stdin(other).spawn();
     let child = child.map_err(cannot("start the member"))?;

@@ -6,6 +6,7 @@
 
 use evergate_dns::names;
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::{FutureExt, future::BoxFuture};
 use std::{collections::HashMap, fmt, io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::watch, time};
@@ -96,7 +97,8 @@ impl AddressBook {
         let entry = names.entry(host.to_owned()).or_default();
         if entry.borrow().lookup == Lookup::Due {
             entry.send_modify(|entry| entry.lookup = Lookup::Running);
-            tokio::spawn(note((self.resolve)(host.to_owned()), entry.clone()));
+            Task::contained("member-lookup")
+                .spawn(note((self.resolve)(host.to_owned()), entry.clone()));
         }
         entry.subscribe()
     }

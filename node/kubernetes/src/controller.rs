@@ -10,6 +10,7 @@ use crate::{
 };
 use anyhow::{Context, bail};
 use evergate_catalog::log;
+use evergate_tasks::Task;
 use std::net::SocketAddr;
 use tokio::{
     net::TcpListener,
@@ -53,22 +54,28 @@ pub(crate) async fn run(arguments: ControllerArgs) -> anyhow::Result<()> {
     let (publisher, served) = watch::channel(Vec::new());
 
     let mut tasks = JoinSet::new();
-    tasks.spawn(member.clone().follow(publisher));
+    Task::essential("member-watch").spawn_in(&mut tasks, member.clone().follow(publisher));
     let departure = Departure::listen(&api, &member, pod, directory, arguments.endpoints)?;
-    tasks.spawn(departure.serve());
-    tasks.spawn(Scaler::new(&api, &member, &arguments.setup).run());
+    Task::essential("departure").spawn_in(&mut tasks, departure.serve());
+    Task::essential("scaler").spawn_in(
+        &mut tasks,
+        Scaler::new(&api, &member, &arguments.setup).run(),
+    );
     let policy = PolicyReconciler::new(&api, &member, directory, metrics.policy_valid());
-    tasks.spawn(policy.run(arguments.custom_resources));
+    Task::essential("policy").spawn_in(&mut tasks, policy.run(arguments.custom_resources));
     if arguments.endpoints {
-        tasks.spawn(EndpointSliceWriter::new(&api, &member, pod).run(served.clone()));
+        Task::essential("endpoints").spawn_in(
+            &mut tasks,
+            EndpointSliceWriter::new(&api, &member, pod).run(served.clone()),
+        );
     }
     if let Some(hook) = &hook {
-        tasks.spawn(hook.clone().run(served));
+        Task::essential("route-hook").spawn_in(&mut tasks, hook.clone().run(served));
     }
     if let Some(address) = arguments.metrics.map(|address| pod.listener(address)) {
         let listener = TcpListener::bind(address).await;
         let listener = listener.with_context(|| format!("cannot serve metrics on {address}"))?;
-        tasks.spawn(metrics.serve(listener));
+        Task::essential("metrics").spawn_in(&mut tasks, metrics.serve(listener));
     }
     log!(
         ControllerStarted,

@@ -1,6 +1,7 @@
 //! The controller's metrics, in Prometheus' text format.
 
 use crate::{api::ApiServer, exposure::hook::Hook};
+use evergate_tasks::Task;
 use hyper::{Response, header, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use prometheus_client::{
@@ -76,7 +77,7 @@ impl Metrics {
             let served = http1::Builder::new()
                 .keep_alive(false)
                 .serve_connection(TokioIo::new(stream), service);
-            connections.spawn(timeout(CONNECTION_LIFE, served));
+            Task::contained("scrape").spawn_in(&mut connections, timeout(CONNECTION_LIFE, served));
         }
     }
 

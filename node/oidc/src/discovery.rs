@@ -5,12 +5,12 @@ use anyhow::{Context, ensure};
 use evergate_ike::policy::OidcProvider;
 use evergate_member::https::{HttpsClient, host_and_port};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use hyper::Uri;
 use serde::Deserialize;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
 
@@ -150,7 +150,7 @@ impl Providers {
         let slot = Arc::new(slot);
         // A caller who goes away must not free the slot sooner.
         let held = Arc::clone(&slot);
-        tokio::spawn(async move {
+        Task::contained("provider-discovery").spawn(async move {
             sleep(MIN_EXCHANGE_TIME).await;
             drop(held);
         });
@@ -207,7 +207,9 @@ async fn download(
         None => {
             let trusted = provider.authorities.clone();
             let new = move || HttpsClient::new(&trusted, PROVIDER_TIMEOUT, MAX_PROVIDER_RESPONSE);
-            spawn_blocking(new).await??
+            Task::contained("provider-trust")
+                .spawn_blocking(new)
+                .await??
         }
     };
     let base = provider.issuer.trim_end_matches('/');

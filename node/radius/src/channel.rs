@@ -14,6 +14,7 @@ use crate::{
 };
 use evergate_model::Secret;
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use std::{
     collections::{HashMap, VecDeque},
     convert::Infallible,
@@ -185,7 +186,7 @@ impl Channel {
         let Some(tls) = self.config.tls.clone() else {
             let reader = reader(Link::Udp(bind(SocketAddr::new(source, 0))?));
             let port = Arc::clone(&reader.port);
-            tasks.spawn(reader.receive());
+            Task::contained("radius-answers").spawn_in(tasks, reader.receive());
             return Ok(port);
         };
         let (packets, queue) = mpsc::channel(usize::from(u8::MAX) + 1);
@@ -196,7 +197,7 @@ impl Channel {
             end: OnceLock::new(),
         }));
         let port = Arc::clone(&reader.port);
-        tasks.spawn(reader.serve_connection(tls, queue));
+        Task::contained("radius-answers").spawn_in(tasks, reader.serve_connection(tls, queue));
         Ok(port)
     }
 }

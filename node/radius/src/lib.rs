@@ -4,6 +4,8 @@
 //! [`Listener`] receives the requests of dynamic authorization, which [`dynamic`] interprets. Both
 //! exchange [`Packet`]s.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod attribute;
 mod channel;
 mod client;

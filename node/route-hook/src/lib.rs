@@ -5,6 +5,8 @@
 //! runs one program at a time, so a program that hangs delays no other gateway. No tunnel and no
 //! lease waits for these tasks.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod log_events;
 mod record;
 #[cfg(test)]
@@ -13,6 +15,7 @@ mod tests;
 use evergate_catalog::log;
 use evergate_confinement::{HOOK_PATH, HookLauncher};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::{Stream, StreamExt};
 use record::Record;
 use serde::{Deserialize, Serialize};
@@ -119,7 +122,8 @@ impl RouteHooks {
             for Announcement { gateway, .. } in now.iter().chain(&self.record.all()) {
                 gateways.entry(gateway.clone()).or_insert_with(|| {
                     let (sender, wanted) = watch::channel(of(gateway));
-                    tasks.spawn(Arc::clone(&self).keep(gateway.clone(), wanted));
+                    Task::essential("route-hook")
+                        .spawn_in(&mut tasks, Arc::clone(&self).keep(gateway.clone(), wanted));
                     sender
                 });
             }

@@ -5,8 +5,9 @@ use crate::Announcement;
 use evergate_catalog::log;
 use evergate_files::{Readers, write_anew};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use std::{fs, io, path::PathBuf, sync::Arc, time::Duration};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 
 evergate_catalog::limits! {
     /// Time that a route hook waits for its announcement to be recorded on disk. A disk that hangs
@@ -56,7 +57,7 @@ impl Record {
             attempted.extend(entry);
         }
         let record = Arc::clone(self);
-        let written = spawn_blocking(move || {
+        let written = Task::contained("route-hook-record").spawn_blocking(move || {
             if let Err(e) = record.write() {
                 let file = record.file.display();
                 log!(RouteHookUnrecorded, "cannot write {file}: {e}");

@@ -7,6 +7,7 @@
 //! hashed by address. Real-time threads would share the table's locks with threads of low priority,
 //! and a simulated run would depend on addresses and not only on its seed.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 #![allow(clippy::disallowed_types, reason = "this crate wraps them")]
 
 pub use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};

@@ -12,11 +12,12 @@ use super::{
     types::{NodeId, Snapshot, Vote, is_arbiter},
 };
 use evergate_catalog::log;
+use evergate_tasks::Task;
 use openraft::{
     RaftNetworkFactory, RaftNetworkV2, async_runtime::WatchReceiver as _, network::RPCOption,
 };
 use std::{collections::BTreeMap, future::pending, io, sync::Arc, time::Duration};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 use tracing::debug;
 
 /// Pause after a snapshot that an arbiter has not accepted.
@@ -55,7 +56,9 @@ pub(super) async fn compact(
     let wait = raft.wait(Some(RAFT_PATIENCE));
     let applied = wait.applied_index_at_least(last, "a snapshot's entries");
     applied.await.map_err(io::Error::other)?;
-    spawn_blocking(move || store.keep_sealed(&snapshot)).await??;
+    Task::contained("arbiter-snapshot")
+        .spawn_blocking(move || store.keep_sealed(&snapshot))
+        .await??;
     raft.trigger().snapshot().await.map_err(io::Error::other)
 }
 

@@ -20,6 +20,7 @@ use evergate_catalog::log;
 use evergate_interconnect::JoinToken;
 use evergate_proto::cluster::{HelloRequest, JoinRequest};
 use evergate_store::{Generation, KeyRing, SnapshotStore};
+use evergate_tasks::Task;
 use openraft::{ChangeMembers, async_runtime::WatchReceiver as _};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::watch, task::JoinSet, time};
@@ -342,7 +343,7 @@ pub(super) fn ask_to_join(
     if !is_admitted && let Some(peers) = peers {
         let request = join_request(config, plan.node, None, ring);
         let configured = config.members.clone();
-        tasks.spawn(join(configured, request, peers, known.clone()));
+        Task::essential("join").spawn_in(tasks, join(configured, request, peers, known.clone()));
     }
 }
 

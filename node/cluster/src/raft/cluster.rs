@@ -22,6 +22,7 @@ use evergate_ownership::{election::ElectionTiming, paths::PathStatus};
 use evergate_proto::forward::{CallReply, CallRequest};
 use evergate_state::KeyId;
 use evergate_store::Generation;
+use evergate_tasks::Task;
 use futures::future::BoxFuture;
 use openraft::{ChangeMembers, Instant as _, async_runtime::WatchReceiver as _};
 use std::{
@@ -498,9 +499,8 @@ impl Cluster {
     /// leases. A standalone member has no such thread.
     pub fn on_lease_heartbeat_thread(&self, work: impl FnOnce() + Send + 'static) {
         if let Some(peers) = &self.0.peers {
-            peers
-                .lease_heartbeats()
-                .runtime()
+            Task::essential("lease-work")
+                .on(peers.lease_heartbeats().runtime())
                 .spawn(async move { work() });
         }
     }
@@ -585,7 +585,11 @@ impl Cluster {
         &self,
         work: impl Future<Output = Result<T, ClusterError>> + Send + 'static,
     ) -> Result<T, ClusterError> {
-        self.0.runtime.spawn(work).await.map_err(failed)?
+        Task::contained("member-call")
+            .on(&self.0.runtime)
+            .spawn(work)
+            .await
+            .map_err(failed)?
     }
 }
 

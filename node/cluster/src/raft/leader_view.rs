@@ -10,6 +10,7 @@ use super::{
     meta::vote_parts,
     types::{Membership, Vote},
 };
+use evergate_tasks::Task;
 use openraft::async_runtime::WatchReceiver as _;
 use std::sync::Arc;
 use tokio::{runtime::Handle, sync::watch, task::JoinSet};
@@ -54,7 +55,9 @@ impl LeaderView {
                 }
             }
         };
-        tasks.spawn_on(following, runtime);
+        Task::essential("leader-view")
+            .on(runtime)
+            .spawn_in(tasks, following);
         watched
     }
 }

@@ -29,6 +29,7 @@ use evergate_ownership::{
     VoteHold, election::ElectionTiming, paths::split,
 };
 use evergate_sync::{Mutex, MutexGuard};
+use evergate_tasks::Task;
 use futures::future::{join, join_all, pending};
 use openraft::{Instant as _, async_runtime::WatchReceiver as _};
 use serde::{Deserialize, Serialize};
@@ -303,12 +304,13 @@ impl Drop for Ballot {
 /// Spawns the tasks of a leader and of a successor.
 pub(super) fn spawn(tasks: &mut JoinSet<()>, cluster: &Cluster, peers: &MemberClients) {
     let lease_heartbeats = peers.lease_heartbeats();
-    tasks.spawn_on(
-        lead(cluster.clone(), peers.clone()),
-        lease_heartbeats.runtime(),
-    );
+    Task::essential("lease-heartbeats")
+        .on(lease_heartbeats.runtime())
+        .spawn_in(tasks, lead(cluster.clone(), peers.clone()));
     let succeeding = election::run(cluster.clone(), lease_heartbeats.clone());
-    tasks.spawn_on(succeeding, lease_heartbeats.runtime());
+    Task::essential("succession")
+        .on(lease_heartbeats.runtime())
+        .spawn_in(tasks, succeeding);
 }
 
 /// Sends lease heartbeats whenever this member leads.
@@ -392,7 +394,11 @@ impl<'a> Term<'a> {
         // reported where it is observed.
         let raft = self.cluster.0.raft.clone();
         let runtime = &self.cluster.0.runtime;
-        drop(runtime.spawn(async move { raft.trigger().heartbeat().await.is_ok() }));
+        drop(
+            Task::essential("heartbeat")
+                .on(runtime)
+                .spawn(async move { raft.trigger().heartbeat().await.is_ok() }),
+        );
         let mut beat = self.every(timing.heartbeat);
         loop {
             beat.tick().await;

@@ -17,6 +17,7 @@ use evergate_catalog::log;
 use evergate_model::MemberKey;
 use evergate_proto::cluster::HelloRequest;
 use evergate_store::KeyRing;
+use evergate_tasks::Task;
 use futures::future::{join, join_all};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{sync::Arc, time::Duration};
@@ -46,7 +47,7 @@ pub(super) fn spawn(
     shared: Arc<ReplicaContext>,
     (generation_guard, copy_guard): (GenerationGuard, Arc<CopyGuard>),
 ) {
-    tasks.spawn(pacing::run(cluster.clone()));
+    Task::essential("pacing").spawn_in(tasks, pacing::run(cluster.clone()));
     // A member that is alone has no other member to connect to.
     let Some(peers) = cluster.0.peers.clone() else {
         return;
@@ -61,7 +62,7 @@ pub(super) fn spawn(
         generation_guard,
         copy_guard,
     };
-    tasks.spawn(keeper.run());
+    Task::essential("elections").spawn_in(tasks, keeper.run());
 }
 
 /// Keeps connections to all other members open, so that elections need no handshakes, and learns

@@ -14,6 +14,7 @@ use evergate_store::{
     Generation, Meta, OpenedStore, SnapshotStore, Storage, StoreError, seal::BlobPosition,
 };
 use evergate_sync::{Mutex, MutexGuard};
+use evergate_tasks::Task;
 use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader, StoredMembership,
     entry::RaftEntry,
@@ -280,9 +281,8 @@ impl LogStore {
             settle_at: None,
             measurements: measurements.clone(),
         };
-        let thread = thread::Builder::new()
-            .name("raft-log".into())
-            .spawn(move || work.run(&ops))
+        let thread = Task::essential("raft-log")
+            .spawn_thread(move || work.run(&ops))
             .map_err(|source| StoreError::Io {
                 path: PathBuf::from(storage.to_string()),
                 source,

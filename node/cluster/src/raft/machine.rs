@@ -19,6 +19,7 @@ use evergate_store::{
     seal::{BlobKind, Sealer},
 };
 use evergate_sync::{Mutex, MutexGuard};
+use evergate_tasks::Task;
 use futures::{Stream, TryStreamExt};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder, StoredMembership,
@@ -599,7 +600,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(work)
+    Task::contained("snapshot-work")
+        .spawn_blocking(work)
         .await
         .map_err(io::Error::other)?
 }

@@ -27,11 +27,11 @@ use evergate_interconnect::{Interconnect, TcpInterconnect, tls::Tls};
 use evergate_ownership::election::ElectionTiming;
 use evergate_store::{Generation, KeyRing, SnapshotStore, seal::Sealer};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::future::{select, try_join};
 use openraft::async_runtime::WatchReceiver as _;
 use std::{
     sync::Arc,
-    thread,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -74,9 +74,8 @@ pub(crate) async fn start(
     let signals = Arc::<EndSignals>::default();
     let awaited = Arc::clone(&signals);
     // A runtime cannot be dropped inside another runtime, so it gets a thread of its own.
-    thread::Builder::new()
-        .name("raft-member".into())
-        .spawn(move || run_member(runtime, config, ready, &awaited))
+    Task::essential("raft-member")
+        .spawn_thread(move || run_member(runtime, config, ready, &awaited))
         .map_err(|e| JoinError::System("cannot start the raft thread", e))?;
     let (shared, cluster) = started
         .await
@@ -254,7 +253,7 @@ async fn initialize(
     let raft = start_when_safe(&config, &plan, stored, machine, peers.clone(), shared).await?;
     running.send_replace(Some(raft.clone()));
     // Kept alive as long as the tasks are.
-    tasks.spawn(async move { running.closed().await });
+    Task::essential("raft-end").spawn_in(&mut tasks, async move { running.closed().await });
     ask_to_join(
         &mut tasks,
         &config,
@@ -266,7 +265,10 @@ async fn initialize(
 
     let leader = spawn_log_tasks(&mut tasks, &raft, full, shared);
     let forwarder = forwarder(&raft, &own, peers.as_ref(), &leader, config.timing);
-    tasks.spawn(forward_once_reached(forwarder, Arc::clone(&copy_guard)));
+    Task::essential("proposal-forwarder").spawn_in(
+        &mut tasks,
+        forward_once_reached(forwarder, Arc::clone(&copy_guard)),
+    );
     let gathered = start_gathering(shared, &own, sealer()?, config.replica.clock)?;
     let cluster = Cluster(Arc::new(ClusterInner {
         raft: raft.clone(),
@@ -456,9 +458,12 @@ fn spawn_log_tasks(
     shared: &Arc<ReplicaContext>,
 ) -> watch::Receiver<Option<Leader>> {
     let (leader_sender, leader) = watch::channel(None);
-    tasks.spawn(observe(raft.clone(), leader_sender, Arc::clone(shared)));
-    tasks.spawn(make_snapshots(raft.clone(), full));
-    tasks.spawn(reseal::reseal(raft.clone(), Arc::clone(shared)));
+    Task::essential("raft-metrics").spawn_in(
+        tasks,
+        observe(raft.clone(), leader_sender, Arc::clone(shared)),
+    );
+    Task::essential("snapshots").spawn_in(tasks, make_snapshots(raft.clone(), full));
+    Task::essential("resealing").spawn_in(tasks, reseal::reseal(raft.clone(), Arc::clone(shared)));
     leader
 }
 
@@ -472,12 +477,14 @@ fn spawn_membership_tasks(
     guards: (GenerationGuard, Arc<CopyGuard>),
 ) {
     if is_arbiter(cluster.id()) {
-        tasks.spawn(arbiter::hand_over(cluster.clone()));
+        Task::essential("arbiter-handover").spawn_in(tasks, arbiter::hand_over(cluster.clone()));
     } else if cluster.has_interconnect() {
-        tasks.spawn(arbiter::supply_snapshots(cluster.clone()));
-        tasks.spawn(reconciler::run(cluster.clone(), Arc::clone(shared)));
+        Task::essential("arbiter-snapshots")
+            .spawn_in(tasks, arbiter::supply_snapshots(cluster.clone()));
+        Task::essential("membership")
+            .spawn_in(tasks, reconciler::run(cluster.clone(), Arc::clone(shared)));
     }
-    tasks.spawn(known.clone().follow(cluster.0.raft.clone()));
+    Task::essential("member-list").spawn_in(tasks, known.clone().follow(cluster.0.raft.clone()));
     let shared = Arc::clone(shared);
     liveness::spawn(tasks, cluster, ring, known, shared, guards);
 }
@@ -500,7 +507,7 @@ fn listen(
     tls: Tls,
     handler: RpcHandler,
 ) {
-    tasks.spawn(async move {
+    Task::essential("member-server").spawn_in(tasks, async move {
         if let Err(error) = serve(interconnect, tls, handler).await {
             log!(ClusterPortFailed, %error, "no longer accepting requests from members");
         }
@@ -517,9 +524,8 @@ fn start_gathering(
 ) -> Result<oneshot::Receiver<()>, JoinError> {
     let (done, gathered) = oneshot::channel();
     let (shared, own) = (Arc::clone(shared), own.clone());
-    thread::Builder::new()
-        .name("propose".into())
-        .spawn(move || {
+    Task::essential("propose")
+        .spawn_thread(move || {
             if let Err(error) = gather(&shared, &own, sealer, &*clock) {
                 shared.failed.set(&error.to_string());
             }

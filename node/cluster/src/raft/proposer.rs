@@ -10,6 +10,7 @@ use super::{
 use crate::{context::ReplicaContext, entry, queue::ProposeError};
 use evergate_model::UnixMillis;
 use evergate_store::seal::{BlobSealError, Sealer};
+use evergate_tasks::Task;
 use futures::{Stream, StreamExt, stream::FuturesUnordered};
 use openraft::impls::ProgressResponder;
 use std::{pin::pin, sync::Arc, time::Duration};
@@ -179,7 +180,7 @@ impl Forwarder {
         let call = if leader.id == self.own.member {
             let raft = self.raft.clone();
             let batches = ReceiverStream::new(receiver).map(Ok);
-            tokio::spawn(async move {
+            Task::essential("proposal").spawn(async move {
                 match log_batches::<BatchRejected>(&raft, batches).await {
                     Ok(()) => ended(&"end of the proposal stream"),
                     Err(error) => ended(&error),
@@ -191,7 +192,7 @@ impl Forwarder {
                 peer.displaced(),
                 async move { peer.propose(receiver).await },
             );
-            tokio::spawn(async move {
+            Task::essential("proposal").spawn(async move {
                 tokio::select! {
                     status = proposing => ended(&status),
                     () = displaced => ended(&"another path is used"),

@@ -8,6 +8,7 @@ use super::{
     Cluster, DeathHandler, election, is_arbiter,
     types::{NodeId, TypeConfig},
 };
+use evergate_tasks::Task;
 use openraft::errors::Fatal;
 use tokio::time::{Instant, sleep};
 
@@ -24,7 +25,11 @@ impl Cluster {
     /// have proof that the process which was the leader in that term is dead.
     pub fn replace_dead_leader(&self, term: u64) {
         // A failure of Raft is reported where it is observed.
-        drop(self.0.runtime.spawn(succeed(self.clone(), term)));
+        drop(
+            Task::essential("succession")
+                .on(&self.0.runtime)
+                .spawn(succeed(self.clone(), term)),
+        );
     }
 }
 

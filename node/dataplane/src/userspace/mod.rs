@@ -70,13 +70,14 @@ use evergate_host::{
 };
 use evergate_model::{Endpoints, Mark, Mode, TcpEnd, Transport, rights::Rights};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use ipnet::IpNet;
 use std::{
     io,
     net::{IpAddr, SocketAddr},
     ops::Range,
     sync::{Arc, atomic::Ordering},
-    thread::{self, JoinHandle},
+    thread::JoinHandle,
     time::{Duration, Instant},
 };
 use tokio::sync::mpsc;
@@ -233,7 +234,9 @@ impl Userspace {
         name: &str,
         work: impl FnOnce() + Send + 'static,
     ) -> Result<(), PlaneError> {
-        let thread = thread::Builder::new().name(name.to_owned()).spawn(work);
+        let shared = Arc::clone(&self.shared);
+        let task = Task::essential("data-plane").lasting_until(move || shared.stop.is_stopped());
+        let thread = task.thread_name(name).spawn_thread(work);
         let thread = thread.map_err(|e| failed("start a thread", e))?;
         self.threads.lock().push(thread);
         Ok(())
@@ -600,12 +603,12 @@ impl DataPlane for Userspace {
 
 impl Userspace {
     fn stop_threads(&self) {
-        // Sending fails if the pacer has stopped already.
-        let _ = self.pacer.send(PacerCommand::Stop);
         if let Err(error) = self.shared.stop.stop() {
             log!(PlaneStopFailed, %error, "cannot stop the threads of the data plane");
             return;
         }
+        // Sending fails if the pacer has stopped already.
+        let _ = self.pacer.send(PacerCommand::Stop);
         for thread in self.threads.lock().drain(..) {
             if thread.join().is_err() {
                 log!(PlaneThreadFailed, "a thread of the data plane had panicked");

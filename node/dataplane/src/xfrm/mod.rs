@@ -60,6 +60,7 @@ use evergate_host::{
 };
 use evergate_model::{Endpoints, InterfaceId, Mark, TcpEnd, rights::Rights};
 use evergate_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use evergate_tasks::Task;
 use ipnet::IpNet;
 use kernel::XfrmSocket;
 use leftovers::Leftovers;
@@ -70,7 +71,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     ops::Range,
     sync::Arc,
-    thread::{self, JoinHandle},
+    thread::JoinHandle,
     time::{Duration, Instant},
 };
 use tokio::sync::mpsc;
@@ -212,7 +213,9 @@ impl Xfrm {
     }
 
     fn spawn(&self, name: &str, work: impl FnOnce() + Send + 'static) -> Result<(), PlaneError> {
-        let thread = thread::Builder::new().name(name.into()).spawn(work);
+        let shared = Arc::clone(&self.shared);
+        let task = Task::essential("data-plane").lasting_until(move || shared.stop.is_stopped());
+        let thread = task.thread_name(name).spawn_thread(work);
         let thread = thread.map_err(|e| failed("start a thread", e))?;
         self.threads.lock().push(thread);
         Ok(())

@@ -1,4 +1,6 @@
 //! Two planes in network namespaces, with real packets between them.
+
+#![allow(clippy::disallowed_methods, reason = "tests start plain tasks")]
 #![allow(clippy::unwrap_used)]
 
 mod control;

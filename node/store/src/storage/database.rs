@@ -6,13 +6,12 @@
 //! expect.
 
 use super::{StoreError, snapshot_file};
+use evergate_tasks::{Task, contain};
 use std::{
     collections::BTreeSet,
     ffi::OsString,
     fs,
-    panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    thread,
 };
 
 /// sled puts values of a quarter of its segments (512 KiB) and more into files of their own; these
@@ -65,9 +64,7 @@ impl Database {
     /// damage makes sled panic.
     pub(super) fn open(dir: &Path) -> Result<(Self, Vec<StoredBatch>), StoreError> {
         let own = dir.to_owned();
-        let thread = thread::Builder::new()
-            .name("open-log".into())
-            .spawn(move || Self::open_here(&own));
+        let thread = Task::contained("open-log").spawn_thread(move || Self::open_here(&own));
         let result = thread.map_err(StoreError::io(dir))?.join();
         result.unwrap_or_else(|_| {
             Err(StoreError::Damaged {
@@ -277,9 +274,9 @@ impl Database {
 
     /// Runs a sled operation, turning panics into errors.
     fn guarded(&self, work: impl FnOnce(&sled::Db) -> sled::Result<()>) -> Result<(), StoreError> {
-        match catch_unwind(AssertUnwindSafe(|| work(&self.db))) {
-            Ok(result) => result.map_err(|e| failed(&self.dir, &e)),
-            Err(_) => Err(StoreError::Database {
+        match contain("database", || work(&self.db)) {
+            Some(result) => result.map_err(|e| failed(&self.dir, &e)),
+            None => Err(StoreError::Database {
                 path: self.dir.clone(),
                 reason: "the database panicked".into(),
             }),

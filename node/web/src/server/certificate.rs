@@ -32,7 +32,7 @@ use x509_cert::der::Decode;
 evergate_catalog::limits! {
     /// Longest pause between a web server's requests for its ACME certificate while the member does
     /// not answer. The pause starts at 1 s and doubles.
-    const MAX_PAUSE: Duration = Duration::from_secs(30);
+    const MAX_PAUSE: Duration = Duration::from_secs(8);
 }
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);

@@ -17,6 +17,7 @@ use certificate::Certificates;
 use connection::Server;
 use evergate_catalog::log;
 use evergate_proto::admin::ConsoleCertificate;
+use evergate_tasks::Task;
 use futures::future::BoxFuture;
 use nix::sys::resource::{Resource, getrlimit};
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
@@ -113,11 +114,14 @@ pub async fn serve(
     let tls = match tls {
         Some(source) => {
             let certificates = Arc::new(Certificates::open(source, address.ip())?);
-            tasks.spawn(Arc::clone(&certificates).follow(
-                member,
-                service.watch_certificate,
-                Arc::clone(&sources),
-            ));
+            Task::essential("web-certificates").spawn_in(
+                &mut tasks,
+                Arc::clone(&certificates).follow(
+                    member,
+                    service.watch_certificate,
+                    Arc::clone(&sources),
+                ),
+            );
             Some(certificates.acceptor())
         }
         None if address.ip().is_loopback() => None,
@@ -132,12 +136,12 @@ pub async fn serve(
                 Ok((stream, proxy)) if server.is_proxy(proxy) => {
                     if tasks.len() < limits.connections {
                         let sources = Arc::clone(&sources);
-                        tasks.spawn(Arc::clone(&server).serve_proxied(stream, proxy, sources));
+                        Task::contained("web-connection").spawn_in(&mut tasks, Arc::clone(&server).serve_proxied(stream, proxy, sources));
                     }
                 }
                 Ok((stream, client)) => {
                     if let Some(slot) = sources.connect(client) {
-                        tasks.spawn(Arc::clone(&server).serve(stream, slot));
+                        Task::contained("web-connection").spawn_in(&mut tasks, Arc::clone(&server).serve(stream, slot));
                     }
                 }
                 Err(error) => {

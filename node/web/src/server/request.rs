@@ -13,6 +13,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use bytes::Bytes;
+use evergate_tasks::Task;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use std::{
@@ -143,7 +144,7 @@ impl Drop for TimedBody {
         };
         let mut rest = Limited::new(body, MAX_UNREAD);
         let discard = async move { while let Some(Ok(_)) = rest.frame().await {} };
-        tokio::spawn(timeout_at(self.deadline.deadline(), discard));
+        Task::contained("request-body").spawn(timeout_at(self.deadline.deadline(), discard));
     }
 }
 

@@ -7,6 +7,7 @@ use evergate_interconnect::{
     tls::{LEASE_PROTOCOL, RELAY_PROTOCOL},
 };
 use evergate_proto::cluster::member_server::MemberServer;
+use evergate_tasks::Task;
 use std::{io, time::Duration};
 use tokio::{runtime::Handle, sync::mpsc, task::JoinSet};
 use tokio_rustls::server::TlsStream;
@@ -42,7 +43,9 @@ impl ServerInboxes {
     pub(super) fn start(handler: &RpcHandler, servers: &mut JoinSet<io::Result<()>>) -> Self {
         let mut start = |runtime: &Handle| {
             let (entrance, incoming) = mpsc::channel(16);
-            servers.spawn_on(serve(handler.clone(), incoming), runtime);
+            Task::essential("member-server")
+                .on(runtime)
+                .spawn_in(servers, serve(handler.clone(), incoming));
             (entrance, runtime.clone())
         };
         Self {

@@ -22,6 +22,7 @@ use evergate_proto::cluster::{
     HelloReply, HelloRequest, JoinReply, JoinRequest, Payload, member_client::MemberClient,
 };
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::{
     StreamExt,
     future::join_all,
@@ -356,7 +357,11 @@ impl MemberClients {
             return call(addresses).await;
         }
         // The slower calls continue, because they show whether their paths work.
-        let spawn = |address| self.lease_heartbeats.runtime().spawn(call(address));
+        let spawn = |address| {
+            Task::contained("member-call")
+                .on(self.lease_heartbeats.runtime())
+                .spawn(call(address))
+        };
         let mut calls: FuturesUnordered<_> = split(addresses).map(spawn).collect();
         let mut failure = Status::cancelled("this member is stopping").into();
         while let Some(Ok(answer)) = calls.next().await {

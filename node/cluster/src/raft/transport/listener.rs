@@ -13,6 +13,7 @@ use evergate_interconnect::{
     tls::{Tls, is_callers},
 };
 use evergate_ownership::paths::split;
+use evergate_tasks::Task;
 use std::{
     io,
     pin::Pin,
@@ -70,7 +71,13 @@ pub(crate) async fn serve(
                 continue;
             };
             let (trust, services) = ((tls.clone(), known.clone()), services.clone());
-            tokio::spawn(accept_tls(trust, services, link, permit, arrivals.clone()));
+            Task::contained("member-connection").spawn(accept_tls(
+                trust,
+                services,
+                link,
+                permit,
+                arrivals.clone(),
+            ));
         }
     };
     tokio::select! {

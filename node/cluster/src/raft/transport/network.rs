@@ -15,6 +15,7 @@ use crate::raft::{
 use bytes::Bytes;
 use evergate_catalog::log;
 use evergate_proto::cluster::{Payload, SnapshotPart, snapshot_part::Part};
+use evergate_tasks::Task;
 use futures::{Stream, StreamExt, stream};
 use openraft::{
     OptionalSend, RaftNetworkFactory, RaftNetworkV2,
@@ -246,7 +247,7 @@ impl RaftLink {
         let (peers, id, sent) = (self.peers.clone(), self.id, Instant::now());
         // A heartbeat refers to the last entry that the node has acknowledged.
         let has_acknowledged = request.prev_log_id.is_some();
-        let call = tokio::spawn(async move {
+        let call = Task::contained("replication-call").spawn(async move {
             let reply = within(LATE, client.append(message)).await?;
             let answer: AppendEntriesResponse<TypeConfig> = decode(&reply.into_inner().value)?;
             if let Some(peers) = peers.filter(|_| answer.is_success()) {

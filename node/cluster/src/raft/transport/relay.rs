@@ -7,6 +7,7 @@ use super::{
 use crate::raft::types::RaftNode;
 use bytes::Bytes;
 use evergate_ownership::paths::split;
+use evergate_tasks::Task;
 use futures::{FutureExt, StreamExt, future::BoxFuture};
 use std::{future::pending, sync::Arc, time::Duration};
 use tokio::{
@@ -51,7 +52,7 @@ impl MemberClients {
                 () = &mut end => return,
                 () = clients.path_failure(&node, &address, &sent) => {}
             }
-            tokio::spawn(timeout(LAST_PACKETS, end));
+            Task::contained("relay-end").spawn(timeout(LAST_PACKETS, end));
         }))
     }
 

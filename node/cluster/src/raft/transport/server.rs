@@ -41,6 +41,7 @@ use evergate_store::{
     seal::{BlobKind, Sealer},
 };
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::{
     Stream, StreamExt,
     future::ready,
@@ -254,7 +255,8 @@ impl Member for RpcHandler {
         let answer = raft.append_entries(rpc).await.map_err(failed)?;
         if has_acknowledged && matches!(answer, AppendEntriesResponse::Conflict) {
             let (log, shared) = (self.log.clone(), Arc::clone(&self.admission.shared));
-            tokio::spawn(async move { rollback::give_up(&log, &shared.failed).await });
+            Task::essential("rollback")
+                .spawn(async move { rollback::give_up(&log, &shared.failed).await });
         }
         payload(&answer)
     }
@@ -287,7 +289,7 @@ impl Member for RpcHandler {
         rpc.leadership_transfer = true;
         let lease_heartbeats = self.lease_heartbeats.clone();
         // The outcome must be learnt even if the caller stops waiting.
-        let deciding = tokio::spawn(async move {
+        let deciding = Task::contained("member-request").spawn(async move {
             let answer = raft.vote(rpc).await.map_err(failed)?;
             match answer.vote_granted {
                 true => lease_heartbeats.backoff().entered(term, Instant::now()),

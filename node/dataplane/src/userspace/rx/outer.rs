@@ -20,6 +20,7 @@ use crate::{
 };
 use evergate_esp::{spi_of, udp};
 use evergate_model::{Endpoints, Transport};
+use evergate_tasks::contain;
 use std::{net::SocketAddr, sync::atomic::Ordering};
 
 /// The addresses and traffic class of a received outer packet.
@@ -135,6 +136,19 @@ impl<'a> RxContext<'a> {
 
     /// Processes a datagram, unless it must be held back.
     pub(crate) fn process<'p>(
+        &mut self,
+        kind: DatagramKind,
+        meta: &RecvMeta,
+        bytes: &'p mut [u8],
+        tun_writer: &mut TunWriter<'p>,
+    ) -> RxVerdict {
+        contain("inbound-packet", || {
+            self.dispatch(kind, meta, bytes, tun_writer)
+        })
+        .unwrap_or(RxVerdict::Inconclusive)
+    }
+
+    fn dispatch<'p>(
         &mut self,
         kind: DatagramKind,
         meta: &RecvMeta,

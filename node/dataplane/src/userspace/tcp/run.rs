@@ -140,6 +140,13 @@ impl TcpWorker {
         &self.shared.tcp
     }
 
+    /// Works on a connection, and closes it after a panic.
+    fn contained(&mut self, token: u64, work: impl FnOnce(&mut Self)) {
+        if evergate_tasks::contain("tcp-connection", || work(self)).is_none() {
+            self.close(token, &io::Error::other("a panic").into());
+        }
+    }
+
     /// Runs until the plane stops.
     pub(crate) fn run(mut self) {
         let mut events = [EpollEvent::empty(); EVENTS];
@@ -161,11 +168,11 @@ impl TcpWorker {
                         let _ = self.tcp().wake.read();
                     }
                     token if token < FIRST_CONNECTION => self.accept(token - LISTENERS),
-                    token => self.ready(token, event.events()),
+                    token => self.contained(token, |worker| worker.ready(token, event.events())),
                 }
             }
             for token in std::mem::take(&mut self.busy) {
-                self.read(token);
+                self.contained(token, |worker| worker.read(token));
             }
             self.dial();
             self.sweep();

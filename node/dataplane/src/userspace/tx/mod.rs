@@ -46,6 +46,7 @@ use evergate_esp::{
     wesp::{self, Carrier},
 };
 use evergate_model::{Lane, rights::Way};
+use evergate_tasks::contain;
 use std::{io, mem, sync::Arc, thread};
 
 /// Maximum packets read from the device before the clock is refreshed and a hold can take effect. A
@@ -131,7 +132,13 @@ impl TxWorker {
             if self.worker == 0 && ready & (1 << 2) != 0 {
                 shared.clear.clear_wakeup();
             }
-            let reads = match self.batch(ready & 1 != 0) {
+            let Some(batch) = contain("outbound-packets", || self.batch(ready & 1 != 0)) else {
+                // The buffers may hold a packet that is not sealed.
+                self.sender_locks.release(&shared.waiters);
+                self = Self::new(Arc::clone(&shared), self.worker);
+                continue;
+            };
+            let reads = match batch {
                 Ok(reads) => reads,
                 Err(error) => {
                     log!(PlaneThreadFailed, %error, "cannot read the TUN device: this worker stops sending");
