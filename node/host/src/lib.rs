@@ -7,6 +7,8 @@
 //!
 //! All this crate knows about tunnels is their device and the mark on outer packets.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod access;
 mod addresses;
 pub mod bgp;
@@ -29,6 +31,8 @@ pub mod masquerade;
 pub mod nat;
 pub mod netlink;
 pub mod nftables;
+pub mod outer_sources;
+pub mod packet_path;
 pub mod pool_rules;
 mod protected_prefix;
 pub mod protection;

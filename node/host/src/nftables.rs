@@ -6,8 +6,9 @@ mod expression;
 mod lasting_table;
 mod maps;
 mod tables;
+pub(crate) mod trace;
 
-pub use expression::{Base, Expression, PortRange};
+pub use expression::{Base, Expression, FlowSet, PortRange};
 pub(crate) use expression::{FAMILIES, within};
 #[cfg(test)]
 pub(crate) use lasting_table::has_table;

@@ -129,7 +129,12 @@ pub(crate) fn refill_sets(
     fill_sets(transaction, table, sets, networks);
 }
 
-fn fill_sets(transaction: &mut Transaction, table: &str, sets: [&str; 2], networks: &[IpNet]) {
+pub(crate) fn fill_sets(
+    transaction: &mut Transaction,
+    table: &str,
+    sets: [&str; 2],
+    networks: &[IpNet],
+) {
     let all: PrefixMap<bool> = networks.iter().map(|net| (*net, true)).collect();
     for (first, end) in ranges(&all) {
         let (set, end) = (sets[usize::from(first.is_ipv6())], end.map(octets));

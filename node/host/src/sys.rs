@@ -153,6 +153,19 @@ fn ask_interface(fd: BorrowedFd<'_>, device: u32, query: libc::c_ulong) -> io::R
     Ok(request)
 }
 
+/// Makes an open `/dev/net/tun` a new device for bare IP packets, which ends with the descriptor.
+pub(crate) fn create_tun(fd: BorrowedFd<'_>, name: &str) -> io::Result<()> {
+    // SAFETY: all zeros are a valid `ifreq`.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    for (to, from) in request.ifr_name.iter_mut().zip(name.bytes()) {
+        *to = libc::c_char::from_ne_bytes([from]);
+    }
+    let flags = u16::try_from(libc::IFF_TUN | libc::IFF_NO_PI | libc::IFF_TUN_EXCL);
+    request.ifr_ifru.ifru_flags = flags.map_err(io::Error::other)?.cast_signed();
+    // SAFETY: the kernel reads and writes one `ifreq`.
+    check(unsafe { libc::ioctl(fd.as_raw_fd(), libc::TUNSETIFF, &raw mut request) }).map(drop)
+}
+
 /// Takes a descriptor for a netlink socket.
 pub(crate) fn netlink_socket(fd: OwnedFd) -> netlink_sys::Socket {
     // SAFETY: the descriptor is open, and its ownership passes to the socket.

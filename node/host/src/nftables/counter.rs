@@ -46,14 +46,19 @@ fn counter(table: &str, name: &str) -> Attributes {
 }
 
 /// Returns the value of the first attribute of this kind.
-pub(super) fn find(mut attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    loop {
+pub(super) fn find(attributes: &[u8], kind: u16) -> Option<&[u8]> {
+    each(attributes).find_map(|(own, value)| (own == kind).then_some(value))
+}
+
+/// Returns the kinds and values of attributes.
+pub(super) fn each(mut attributes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
         let [a, b, c, d] = *attributes.first_chunk()?;
         let len = usize::from(u16::from_ne_bytes([a, b]));
         let value = attributes.get(4..len)?;
-        if u16::from_ne_bytes([c, d]) & !NESTED == kind {
-            return Some(value);
-        }
-        attributes = attributes.get(len.next_multiple_of(4)..)?;
-    }
+        attributes = attributes
+            .get(len.next_multiple_of(4)..)
+            .unwrap_or_default();
+        Some((u16::from_ne_bytes([c, d]) & !NESTED, value))
+    })
 }

@@ -31,6 +31,9 @@ const META_OUT_TYPE: u32 = 9;
 /// The fragment header of IPv6.
 const FRAGMENT: u8 = 44;
 const META_SECPATH: u32 = 25;
+const META_TRACE: u32 = 12;
+const META_RANDOM: u32 = 24;
+const FIB_OUT_NAME: u32 = 2;
 const RT_MSS: u32 = 3;
 const RT_XFRM: u32 = 4;
 const CT_STATUS: u32 = 2;
@@ -57,6 +60,14 @@ pub enum Base {
     Network = 1,
     /// The transport header.
     Transport = 2,
+}
+
+/// A set whose keys are the addresses of a packet, with its destination port or its protocol.
+#[derive(Clone, Copy, Debug)]
+pub struct FlowSet<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) addresses: NftKeyType,
+    pub(crate) has_port: bool,
 }
 
 /// One expression of a rule.
@@ -163,6 +174,20 @@ pub enum Expression<'a> {
     FromXfrm,
     /// Lowers the MSS in a TCP SYN to what the routes of both directions carry.
     ClampMss,
+    /// Matches at random one packet in two to this power.
+    OneIn(u8),
+    /// Matches up to this many packets in a second, and twice as many at once.
+    PerSecond(u32),
+    /// Matches if the packet's flow is in a set.
+    FlowIn(FlowSet<'a>),
+    /// Adds the packet's flow to a set.
+    AddFlow(FlowSet<'a>),
+    /// Matches if the route to the destination leads to this interface; only in `prerouting`.
+    RoutedTo(&'a str),
+    /// Matches bytes at an offset from the transport header.
+    Carries(u32, &'a [u8]),
+    /// Makes the kernel report the verdicts on the packet from here on.
+    Trace,
     /// Counts the packets that reach this point.
     Count,
     /// Counts the packets in the table's counter of this name.
@@ -263,6 +288,13 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::Masquerade(ports) => masquerade(list, ports),
         Expression::SourcePrefix(to) => nat(list, NAT_SOURCE, to, None),
         Expression::DestinationPrefix(to) => nat(list, NAT_DESTINATION, to, None),
+        Expression::OneIn(power) => one_in(list, power),
+        Expression::PerSecond(rate) => per_second(list, rate),
+        Expression::FlowIn(set) => lookup(flow_key(list, set), set.name, false),
+        Expression::AddFlow(set) => add_flow(list, set),
+        Expression::RoutedTo(name) => is_routed_to(list, name),
+        Expression::Carries(offset, bytes) => carries(list, offset, bytes),
+        Expression::Trace => trace(list),
         Expression::Count => list.expression("counter", Attributes::default()),
         Expression::CountIn(name) => {
             let counter = Attributes::default().number(1, COUNTER).string(2, name);
@@ -272,6 +304,64 @@ pub(super) fn encode(list: Attributes, expression: &Expression<'_>) -> Attribute
         Expression::Accept => verdict(list, code(ACCEPT)),
         Expression::Drop => verdict(list, code(DROP)),
     }
+}
+
+fn one_in(list: Attributes, power: u8) -> Attributes {
+    let mask = (1u32 << power) - 1;
+    equals(
+        masked(meta(list, META_RANDOM), &mask.to_be_bytes()),
+        &[0; 4],
+    )
+}
+
+fn per_second(list: Attributes, rate: u32) -> Attributes {
+    let limit = Attributes::default()
+        .bytes(1, &u64::from(rate).to_be_bytes())
+        .bytes(2, &1u64.to_be_bytes())
+        .number(3, 2 * rate);
+    list.expression("limit", limit)
+}
+
+/// Loads the key of a [`FlowSet`] into the registers of 32 bits, which are numbered from 8.
+fn flow_key(list: Attributes, set: FlowSet<'_>) -> Attributes {
+    let len = set.addresses.len();
+    let (source, destination) = ADDRESS_OFFSETS[usize::from(set.addresses == NftKeyType::V6)];
+    let into = |position| Attributes::default().number(1, 8 + position * len / 4);
+    let field = |position, base: Base, offset, len| {
+        into(position)
+            .number(2, base as u32)
+            .number(3, offset)
+            .number(4, len)
+    };
+    let list = payload(list, Base::Network, source, len)
+        .expression("payload", field(1, Base::Network, destination, len));
+    match set.has_port {
+        true => list.expression("payload", field(2, Base::Transport, 2, 2)),
+        false => list.expression("meta", into(2).number(2, 16)),
+    }
+}
+
+fn add_flow(list: Attributes, set: FlowSet<'_>) -> Attributes {
+    let add = Attributes::default().string(1, set.name).number(3, 0);
+    flow_key(list, set).expression("dynset", add.number(4, REGISTER))
+}
+
+fn is_routed_to(list: Attributes, name: &str) -> Attributes {
+    let query = Attributes::default()
+        .number(1, REGISTER)
+        .number(2, FIB_OUT_NAME)
+        .number(3, FIB_DESTINATION);
+    equals(list.expression("fib", query), &padded(name))
+}
+
+fn carries(list: Attributes, offset: u32, bytes: &[u8]) -> Attributes {
+    let len = u32::try_from(bytes.len()).unwrap_or(0);
+    equals(payload(list, Base::Transport, offset, len), bytes)
+}
+
+fn trace(list: Attributes) -> Attributes {
+    let store = Attributes::default().number(2, META_TRACE);
+    load(list, REGISTER, &[1]).expression("meta", store.number(3, REGISTER))
 }
 
 fn is_syn(list: Attributes) -> Attributes {

@@ -11,16 +11,20 @@ pub(crate) enum TablePurpose {
     FlowLog,
     Masquerade,
     Nat,
+    OuterSources,
+    PacketPath,
     Pools,
     TunnelNat,
 }
 
 impl TablePurpose {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 8] = [
         Self::Access,
         Self::FlowLog,
         Self::Masquerade,
         Self::Nat,
+        Self::OuterSources,
+        Self::PacketPath,
         Self::Pools,
         Self::TunnelNat,
     ];
@@ -31,13 +35,15 @@ impl TablePurpose {
             Self::FlowLog => "flowlog",
             Self::Masquerade => "masquerade",
             Self::Nat => "nat",
+            Self::OuterSources => "outer",
+            Self::PacketPath => "path",
             Self::Pools => "pools",
             Self::TunnelNat => "tunnelnat",
         }
     }
 }
 
-/// Removes the tables for access rules, pools, address translation and the flow log of the member
+/// Removes the tables for access rules, pools, address translation, samples and flows of the member
 /// with this tunnel device. Call it once no packet passes any more, and the values that made the
 /// tables are dropped: until then the kernel may refuse.
 pub fn remove_lasting_tables(tun: &str) {
@@ -62,6 +68,10 @@ impl LastingTable {
             name: format!("evergate-{}-{tun}", purpose.name()),
             socket: None,
         }
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
     }
 
     /// Replaces the table, also that of an earlier process, in one transaction. `fill` gets the

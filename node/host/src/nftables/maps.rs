@@ -2,12 +2,14 @@
 //! tables.
 
 use super::{
-    Attributes, CREATE, DELETE_ELEMENT, NEW_ELEMENT, NEW_SET, NftFamily, NftKeyType, SET_INTERVAL,
-    Transaction, counter::NEW_OBJECT, element, list_of,
+    Attributes, CREATE, DELETE_ELEMENT, FlowSet, NEW_ELEMENT, NEW_SET, NftFamily, NftKeyType,
+    SET_INTERVAL, SET_TIMEOUT, Transaction, counter::NEW_OBJECT, element, list_of,
 };
 
 const DELETE_OBJECT: u16 = 20;
 const SET_MAP: u32 = 8;
+/// Set flag: rules add the elements.
+const SET_DYNAMIC: u32 = 0x20;
 const SET_OBJECTS: u32 = 0x40;
 /// Set flag: the key has several fields, each with its own ranges (since Linux 5.6).
 const SET_CONCATENATED: u32 = 0x80;
@@ -59,6 +61,25 @@ impl Transaction {
         }
         let body = self.set(table, set, SET_INTERVAL | SET_CONCATENATED, (kind, size));
         let body = body.nested(9, Attributes::default().nested(2, fields));
+        self.push(NftFamily::Inet, NEW_SET, CREATE, body);
+    }
+
+    /// Adds a set that keeps up to `size` flows, each for `millis`.
+    pub(crate) fn add_flow_set(&mut self, table: &str, set: FlowSet<'_>, size: u32, millis: u64) {
+        let address = set.addresses.type_number();
+        let last = if set.has_port {
+            PORT_TYPE
+        } else {
+            PROTOCOL_TYPE
+        };
+        let key = (
+            address << 12 | address << 6 | last,
+            2 * set.addresses.len() + 4,
+        );
+        let body = self
+            .set(table, set.name, SET_TIMEOUT | SET_DYNAMIC, key)
+            .nested(9, Attributes::default().number(1, size))
+            .bytes(11, &millis.to_be_bytes());
         self.push(NftFamily::Inet, NEW_SET, CREATE, body);
     }
 

@@ -1,4 +1,6 @@
 //! Addresses that move between hosts, and the dead-man switch, between network namespaces.
+
+#![allow(clippy::disallowed_methods, reason = "tests start plain tasks")]
 #![allow(clippy::unwrap_used)]
 
 mod addresses;
