@@ -12,6 +12,77 @@ pub struct DiagnoseResponse {
     /// Absent unless several members were examined.
     #[prost(message, optional, tag = "3")]
     pub lease: ::core::option::Option<LeaseAdvice>,
+    /// Whether traffic passes.
+    #[prost(message, optional, tag = "4")]
+    pub traffic: ::core::option::Option<TrafficSummary>,
+    /// What could not be examined, and why.
+    #[prost(string, repeated, tag = "5")]
+    pub unexamined: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What was observed of a tunnel.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Observation {
+    /// The state.
+    #[prost(enumeration = "TrafficState", tag = "1")]
+    pub state: i32,
+    /// Whether wanted traffic fails. An alert is raised then.
+    #[prost(bool, tag = "2")]
+    pub outage: bool,
+    /// The evidence, in words.
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    /// The time of the evidence, in Unix milliseconds; absent if there is none.
+    #[prost(uint64, optional, tag = "4")]
+    pub evidence_ms: ::core::option::Option<u64>,
+}
+/// The answer to "is traffic passing?".
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficSummary {
+    /// True if traffic was seen to pass and there is no outage, false during an outage, and otherwise
+    /// absent.
+    #[prost(bool, optional, tag = "1")]
+    pub passing: ::core::option::Option<bool>,
+    /// The answer in a sentence.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TracePacketRequest {
+    /// The source address.
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// The destination, as ADDRESS, ADDRESS:PORT or \[ADDRESS\]:PORT. Without a port, the packet is an
+    /// echo request.
+    #[prost(string, tag = "2")]
+    pub destination: ::prost::alloc::string::String,
+    /// Whether the port is one of UDP, and not of TCP.
+    #[prost(bool, tag = "3")]
+    pub udp: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TracePacketResponse {
+    /// The steps in order, up to the one at which the packet or its answer ends.
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<TraceStep>,
+    /// True if all steps were passed, false if one was not, and absent if one could not be examined.
+    #[prost(bool, optional, tag = "2")]
+    pub passes: ::core::option::Option<bool>,
+    /// The result in a sentence.
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+}
+/// One step of a traced packet.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TraceStep {
+    /// "selectors", "sa", "member", "rights", "route", "firewall", "nat", "peer" or "way back".
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the packet passes; absent if that could not be examined.
+    #[prost(bool, optional, tag = "2")]
+    pub passes: ::core::option::Option<bool>,
+    /// What happens to the packet.
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
 }
 /// The lease that suits a cluster, by how late its renewals have been.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1154,6 +1225,9 @@ pub struct IkeSa {
     pub user: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "41")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the serving member observes. All other fields but the counters are stored state.
+    #[prost(message, optional, tag = "42")]
+    pub observed: ::core::option::Option<Observation>,
 }
 /// A Child SA: a pair of ESP SAs.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1278,11 +1352,14 @@ pub mod terminate_request {
         User(::prost::alloc::string::String),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TerminateResponse {
     /// Number of SAs deleted.
     #[prost(uint32, tag = "1")]
     pub count: u32,
+    /// What happens next, if a connection is meant to be up; otherwise empty.
+    #[prost(string, tag = "2")]
+    pub advice: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RekeyRequest {
@@ -1874,18 +1951,20 @@ pub struct ListAlertsResponse {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub alerts: ::prost::alloc::vec::Vec<Alert>,
+    /// Whether traffic passes.
+    #[prost(message, optional, tag = "2")]
+    pub traffic: ::core::option::Option<TrafficSummary>,
 }
 /// A lasting condition that needs an operator.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alert {
-    /// "member-unreachable", "gateway-unowned", "pool-scarce", "certificate-expiring",
-    /// "radius-silent", "accounting-stuck" or "provider-check-failing".
+    /// The kind of condition, such as "tunnel-down" or "member-unreachable".
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The member, gateway, pool or certificate.
+    /// The connection, member, gateway, pool or certificate.
     #[prost(string, tag = "2")]
     pub subject: ::prost::alloc::string::String,
-    /// The condition when the alert was raised, in a sentence.
+    /// The condition, in a sentence.
     #[prost(string, tag = "3")]
     pub text: ::prost::alloc::string::String,
     /// When the alert was raised: milliseconds since the Unix epoch.
@@ -1939,6 +2018,9 @@ pub struct Connection {
     /// forgets this when it restarts.
     #[prost(message, optional, tag = "7")]
     pub explanation: ::core::option::Option<ExplainedFailure>,
+    /// What is observed of the connection: an outage if it has one, or else its best tunnel.
+    #[prost(message, optional, tag = "8")]
+    pub observed: ::core::option::Option<Observation>,
 }
 /// Why an exchange with a peer failed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2762,6 +2844,55 @@ pub struct RollBackConfigRequest {
     /// As in ApplyConfigRequest.
     #[prost(uint32, tag = "5")]
     pub confirm_within_seconds: u32,
+}
+/// The state of a tunnel, as measured by the member that serves it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TrafficState {
+    /// Unknown: nothing was observed lately.
+    Unspecified = 0,
+    /// Packets pass in both directions.
+    Carrying = 1,
+    /// There are no packets, and the peer answers IKE.
+    Idle = 2,
+    /// Packets pass in one direction only.
+    OneWay = 3,
+    /// Packets end on the member's host.
+    Blocked = 4,
+    /// The peer sends nothing, and does not answer.
+    Silent = 5,
+    /// There is no Child SA.
+    Down = 6,
+}
+impl TrafficState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRAFFIC_STATE_UNSPECIFIED",
+            Self::Carrying => "TRAFFIC_STATE_CARRYING",
+            Self::Idle => "TRAFFIC_STATE_IDLE",
+            Self::OneWay => "TRAFFIC_STATE_ONE_WAY",
+            Self::Blocked => "TRAFFIC_STATE_BLOCKED",
+            Self::Silent => "TRAFFIC_STATE_SILENT",
+            Self::Down => "TRAFFIC_STATE_DOWN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRAFFIC_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRAFFIC_STATE_CARRYING" => Some(Self::Carrying),
+            "TRAFFIC_STATE_IDLE" => Some(Self::Idle),
+            "TRAFFIC_STATE_ONE_WAY" => Some(Self::OneWay),
+            "TRAFFIC_STATE_BLOCKED" => Some(Self::Blocked),
+            "TRAFFIC_STATE_SILENT" => Some(Self::Silent),
+            "TRAFFIC_STATE_DOWN" => Some(Self::Down),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3730,6 +3861,32 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Diagnose"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Follows one packet and its answer through the member that serves their tunnel. The packets
+        /// pass the host's real routes, firewall and NAT, and are delivered to nobody.
+        pub async fn trace_packet(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TracePacketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TracePacketResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/TracePacket",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "TracePacket"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the cluster's configuration, with secrets but without SAs, sealed with the cluster key.
@@ -5509,6 +5666,15 @@ pub mod admin_server {
             tonic::Response<super::DiagnoseResponse>,
             tonic::Status,
         >;
+        /// Follows one packet and its answer through the member that serves their tunnel. The packets
+        /// pass the host's real routes, firewall and NAT, and are delivered to nobody.
+        async fn trace_packet(
+            &self,
+            request: tonic::Request<super::TracePacketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TracePacketResponse>,
+            tonic::Status,
+        >;
         /// Server streaming response type for the Backup method.
         type BackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BackupChunk, tonic::Status>,
@@ -6874,6 +7040,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DiagnoseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/TracePacket" => {
+                    #[allow(non_camel_case_types)]
+                    struct TracePacketSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::TracePacketRequest>
+                    for TracePacketSvc<T> {
+                        type Response = super::TracePacketResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TracePacketRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::trace_packet(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TracePacketSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

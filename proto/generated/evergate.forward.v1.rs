@@ -3,7 +3,7 @@
 pub struct CallRequest {
     #[prost(
         oneof = "call_request::Call",
-        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51"
+        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53"
     )]
     pub call: ::core::option::Option<call_request::Call>,
 }
@@ -54,6 +54,12 @@ pub mod call_request {
         /// Asks whether this member is ready, and which gateways it serves.
         #[prost(message, tag = "51")]
         Readiness(super::ReadinessRequest),
+        /// Requests what this member observes.
+        #[prost(message, tag = "52")]
+        Observe(super::ObserveRequest),
+        /// Follows a packet through this member's host.
+        #[prost(message, tag = "53")]
+        TracePacket(crate::admin::TracePacketRequest),
     }
 }
 /// The reply to a forwarded call, including any refusal. A gRPC error status means that the call
@@ -62,7 +68,7 @@ pub mod call_request {
 pub struct CallReply {
     #[prost(
         oneof = "call_reply::Result",
-        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51"
+        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53"
     )]
     pub result: ::core::option::Option<call_reply::Result>,
 }
@@ -104,6 +110,10 @@ pub mod call_reply {
         Members(crate::admin::ListMembersResponse),
         #[prost(message, tag = "51")]
         Readiness(super::Readiness),
+        #[prost(message, tag = "52")]
+        Observe(super::Observed),
+        #[prost(message, tag = "53")]
+        TracePacket(crate::admin::TracePacketResponse),
     }
 }
 /// The error that this member's administration API would have returned.
@@ -114,6 +124,50 @@ pub struct Refusal {
     pub code: i32,
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ObserveRequest {
+    /// The IKE SAs and the connections whose observations are wanted.
+    #[prost(uint64, repeated, tag = "1")]
+    pub sas: ::prost::alloc::vec::Vec<u64>,
+    #[prost(string, repeated, tag = "2")]
+    pub connections: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// What one member observes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Observed {
+    /// The number of the member's tunnels, by the number of their TrafficState.
+    #[prost(map = "int32, uint32", tag = "1")]
+    pub tunnels: ::std::collections::HashMap<i32, u32>,
+    /// The lasting conditions that the member has found.
+    #[prost(message, repeated, tag = "2")]
+    pub conditions: ::prost::alloc::vec::Vec<Condition>,
+    /// The names of the gateways for which the member forwards.
+    #[prost(string, repeated, tag = "3")]
+    pub gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the member cannot observe, and why.
+    #[prost(string, repeated, tag = "4")]
+    pub unexamined: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The requested observations that this member has.
+    #[prost(map = "uint64, message", tag = "5")]
+    pub sas: ::std::collections::HashMap<u64, crate::admin::Observation>,
+    #[prost(map = "string, message", tag = "6")]
+    pub connections: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        crate::admin::Observation,
+    >,
+}
+/// A lasting condition, which is both an alert and a finding of the doctor.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Condition {
+    #[prost(message, optional, tag = "1")]
+    pub alert: ::core::option::Option<crate::admin::Alert>,
+    /// Whether wanted traffic fails.
+    #[prost(bool, tag = "2")]
+    pub outage: bool,
+    /// What the operator can do.
+    #[prost(string, tag = "3")]
+    pub remedy: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountRequest {

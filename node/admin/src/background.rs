@@ -6,6 +6,7 @@
 
 use crate::AdminError;
 use evergate_gateway::admission::exchanges::spawn_low_priority;
+use evergate_tasks::Task;
 use futures::stream;
 use http_body_util::StreamBody;
 use std::{future::pending, io, pin::Pin, sync::mpsc, time::Duration};
@@ -37,7 +38,7 @@ pub(crate) async fn start() -> io::Result<Handle> {
     let (reply, started) = oneshot::channel();
     let (stop, stopping) = oneshot::channel();
     let (alive, stopped) = mpsc::channel();
-    spawn_low_priority("api".into(), move || {
+    spawn_low_priority(Task::essential("api"), move || {
         match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 let _ = reply.send(Ok(runtime.handle().clone()));
@@ -53,7 +54,7 @@ pub(crate) async fn start() -> io::Result<Handle> {
         stop: Some(stop),
         stopped,
     };
-    tokio::spawn(async move {
+    Task::essential("api-stopper").spawn(async move {
         let _stopper = stopper;
         pending::<()>().await;
     });
@@ -85,6 +86,6 @@ pub(crate) async fn blocking<T: Send + 'static>(
         let _turn = turn;
         work()
     };
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = Task::contained("api-work").spawn_blocking(work).await;
     done.map_err(|error| AdminError::Internal(error.to_string()))
 }

@@ -1,10 +1,13 @@
 //! The configured connections and children, with their state in the cluster.
 
+use crate::observed::ClusterView;
 use crate::{AdminError, events, failures::ClusterFailures, search::Search, walk};
 use evergate_config::{changes::flatten, export_connection, schema::Defaults};
 use evergate_ike::policy;
 use evergate_member::running::RunningMember;
+use evergate_monitor::Monitor;
 use evergate_proto::admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState};
+use evergate_proto::forward::ObserveRequest;
 use evergate_state::{ConnectionCounts, Event, EventKind, PackedEvent, State};
 use futures::{
     StreamExt,
@@ -60,6 +63,7 @@ pub(crate) fn candidates(
 /// The connections that a request asks for.
 pub(crate) async fn list(
     node: &Arc<RunningMember>,
+    monitor: &Monitor,
     request: ListConnectionsRequest,
 ) -> Result<BoxStream<'static, Connection>, AdminError> {
     let wanted = TunnelState::try_from(request.state);
@@ -82,15 +86,35 @@ pub(crate) async fn list(
         }
     }
     page.truncate(size);
+    let mut observed = Vec::new();
+    let mut silent = Default::default();
+    for piece in page.chunks(walk::PIECE) {
+        let names = || {
+            piece
+                .iter()
+                .map(|activity| &policy.connections[activity.position].name)
+        };
+        let request = ObserveRequest {
+            sas: Vec::new(),
+            connections: names().cloned().collect(),
+        };
+        let view = ClusterView::details(node, monitor, request, &mut silent).await;
+        observed.extend(names().map(|name| view.connection(name)));
+    }
     let (node, failures) = (Arc::clone(node), last_failures(node));
-    let described = page.into_iter().map(move |activity| {
-        let connection = &policy.connections[activity.position];
-        let failure = failures.get(&connection.name);
-        Connection {
-            last_failure: failure.map(|(number, event)| events::to_proto(&node, *number, event)),
-            ..describe(&policy, connection, &activity, &reported)
-        }
-    });
+    let described = page
+        .into_iter()
+        .zip(observed)
+        .map(move |(activity, observed)| {
+            let connection = &policy.connections[activity.position];
+            let failure = failures.get(&connection.name);
+            Connection {
+                observed: Some(observed),
+                last_failure: failure
+                    .map(|(number, event)| events::to_proto(&node, *number, event)),
+                ..describe(&policy, connection, &activity, &reported)
+            }
+        });
     Ok(stream::iter(described).boxed())
 }
 
@@ -147,7 +171,9 @@ fn describe(
             .as_ref()
             .and_then(|all| all.get(&child.name)?.as_table());
         ConnectionChild {
-            wanted: attempts.is_some() || (starts && (child_sas > 0 || reported.is_incomplete)),
+            wanted: attempts.is_some()
+                || (connection.always_up && !connection.disabled)
+                || (starts && (child_sas > 0 || reported.is_incomplete)),
             attempts: attempts.cloned(),
             name: child.name.clone(),
             state: activity
@@ -165,6 +191,7 @@ fn describe(
         children: connection.children.iter().map(child).collect(),
         explanation: reported.failures.get(&connection.name).cloned(),
         last_failure: None,
+        observed: None,
     }
 }
 

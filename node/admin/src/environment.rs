@@ -3,6 +3,7 @@
 use crate::host;
 use evergate_ike::policy::Policy;
 use evergate_member::privileges::Privileges;
+use evergate_monitor::Monitor;
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, sync::Arc};
 
 /// The filter of the process's log.
@@ -33,6 +34,8 @@ pub struct HostEnvironment {
     pub dropped_lines: fn() -> u64,
     /// The privileges that the process has kept.
     pub privileges: Arc<Privileges>,
+    /// The monitor of this host, which the API runs.
+    pub monitor: Arc<Monitor>,
 }
 
 impl HostEnvironment {

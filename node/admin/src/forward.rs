@@ -17,7 +17,7 @@ use evergate_ownership::paths::PathStatus;
 use evergate_proto::{
     admin::{
         CaptureRequest, ChildStats, InitiateRequest, InitiateResponse, RekeyRequest, RekeyResponse,
-        rekey_request,
+        TracePacketRequest, TracePacketResponse, rekey_request,
     },
     forward::{
         CallRequest, CountRequest, RedirectPeer, Refusal, call_reply::Result as Answer,
@@ -103,6 +103,21 @@ pub(super) async fn redirect(
             Answer::Redirect(_) => Ok(()),
             _ => Err(unexpected_reply(&member)),
         },
+    }
+}
+
+/// Has the owner of a gateway trace a packet, if that is another member.
+pub(super) async fn trace(
+    node: &RunningMember,
+    gateway: GatewayId,
+    request: &TracePacketRequest,
+) -> Result<Option<TracePacketResponse>, AdminError> {
+    let Ok(ServedBy::At(member)) = served_by(node, gateway) else {
+        return Ok(None);
+    };
+    match ask(node, gateway, &member, Call::TracePacket(request.clone())).await? {
+        Answer::TracePacket(traced) => Ok(Some(traced)),
+        _ => Err(unexpected_reply(&member)),
     }
 }
 
@@ -213,7 +228,7 @@ pub(super) fn is_silent(path: &PathStatus) -> bool {
 }
 
 /// Whether all paths to a member are silent.
-fn is_unreachable(node: &RunningMember, member: &str) -> bool {
+pub(super) fn is_unreachable(node: &RunningMember, member: &str) -> bool {
     let paths = node.replica.cluster().paths();
     paths
         .get(member)

@@ -3,7 +3,7 @@
 use crate::{
     AdminError, blocked, capture, cluster,
     doctor::{self, Doctor},
-    failures, health, listing, members, operations,
+    failures, health, listing, members, observed, operations,
 };
 use evergate_catalog::log;
 use evergate_cluster::raft::{CaptureHandler, ForwardHandler};
@@ -29,15 +29,13 @@ pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
     let handler: ForwardHandler = Arc::new(move |from, request| {
         let (node, doctor) = (weak.upgrade(), Arc::clone(&doctor));
         async move {
+            let is_diagnosis = matches!(
+                request.call,
+                Some(Call::Examine(_) | Call::Survey(_) | Call::Observe(_))
+            );
             let result = match node {
                 // A failed member answers this too: the caller wants to know why it failed.
-                Some(node) if matches!(request.call, Some(Call::Examine(_))) => {
-                    Ok(Answer::Examination(doctor::examine(&node, &doctor).await))
-                }
-                Some(node) if matches!(request.call, Some(Call::Survey(_))) => {
-                    Ok(Answer::Survey(doctor::topology::survey(&node)))
-                }
-                Some(node) if !node.health.has_failed() => {
+                Some(node) if is_diagnosis || !node.health.has_failed() => {
                     answer(&node, &doctor, &from, request).await
                 }
                 _ => Err(AdminError::Unavailable(
@@ -111,6 +109,12 @@ async fn answer(
         Some(Call::Traffic(_)) => Ok(Answer::Traffic(listing::traffic_here(node))),
         Some(Call::History(request)) => Ok(Answer::History(doctor.history.answer(node, request))),
         Some(Call::Survey(_)) => Ok(Answer::Survey(doctor::topology::survey(node))),
+        Some(Call::Observe(request)) => {
+            Ok(Answer::Observe(doctor.monitor.observed(node, &request)))
+        }
+        Some(Call::TracePacket(request)) => observed::trace_here(node, &doctor.monitor, &request)
+            .await
+            .map(Answer::TracePacket),
         Some(Call::Members(_)) => Ok(Answer::Members(cluster::members_here(node))),
         Some(Call::Readiness(_)) => Ok(Answer::Readiness(health::cluster::readiness(node))),
         Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),

@@ -36,6 +36,7 @@ mod log_filter;
 mod lookup;
 mod losses;
 mod members;
+mod observed;
 mod operations;
 pub mod peer_settings;
 mod people;

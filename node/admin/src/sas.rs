@@ -1,6 +1,7 @@
 //! Lists of IKE SAs: filters, pages and field masks. A list is made as fast as it is read, and
 //! holds one piece of the state at a time.
 
+use crate::observed::ClusterView;
 use crate::{
     AdminError, forward, listing,
     search::{self, Search},
@@ -13,6 +14,8 @@ use evergate_ike::{
 };
 use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId};
+use evergate_monitor::Monitor;
+use evergate_proto::forward::ObserveRequest;
 use evergate_proto::{
     FieldMask,
     admin::{ChildSa, IkeSa, ListSasRequest},
@@ -168,7 +171,7 @@ maskable! {
     IkeSa: id remote_spi initiator connection phase local remote local_id remote_id suite nat_local
     nat_remote created_ms authenticated_ms rekey_at_ms expires_at_ms peer_vips our_vips revision
     inbound_next outbound_next children member tcp downgrade_prevention crash_detection redirectable
-    resumed ticket_expires_at_ms user groups
+    resumed ticket_expires_at_ms user groups observed
 }
 
 maskable! {
@@ -183,6 +186,8 @@ struct Mask {
     child: Vec<Move<ChildSa>>,
     /// Whether statistics are wanted. They cost a request to the data plane, or to another member.
     has_stats: bool,
+    /// Whether observations are wanted. They cost a request to each member.
+    has_observed: bool,
 }
 
 impl Mask {
@@ -194,6 +199,7 @@ impl Mask {
         let (mut mask, mut own) = (Self::default(), BTreeSet::new());
         mask.has_stats =
             paths.is_empty() || paths.contains("children") || paths.contains("children.stats");
+        mask.has_observed = paths.is_empty() || paths.contains("observed");
         for path in paths.iter().copied() {
             own.insert("id");
             let Some(name) = path.strip_prefix("children.") else {
@@ -229,6 +235,7 @@ impl Mask {
 /// A listing in progress.
 struct Listing {
     node: Arc<RunningMember>,
+    monitor: Arc<Monitor>,
     pieces: BoxStream<'static, Vec<Arc<Record>>>,
     filter: Filter,
     mask: Mask,
@@ -236,6 +243,8 @@ struct Listing {
     left: usize,
     /// Members whose counters are not waited for again.
     silent: BTreeSet<String>,
+    /// Likewise for observations, which an earlier release does not have.
+    unobserved: BTreeSet<String>,
 }
 
 impl Listing {
@@ -255,10 +264,22 @@ impl Listing {
             true => forward::counters(&self.node, &records, &mut self.silent).await,
             false => HashMap::new(),
         };
+        let mut view = None;
+        if self.mask.has_observed {
+            let request = ObserveRequest {
+                sas: records.iter().map(|record| record.id.0).collect(),
+                connections: Vec::new(),
+            };
+            view = Some(
+                ClusterView::details(&self.node, &self.monitor, request, &mut self.unobserved)
+                    .await,
+            );
+        }
         let mut sas = Vec::with_capacity(records.len());
         let owners = walk::piece(&self.node.replica, owners).await;
         for record in &records {
             let mut sa = listing::ike_sa(&self.node, record);
+            sa.observed = view.as_ref().map(|view| view.sa(sa.id));
             sa.member = owners.get(&record.gateway).cloned().unwrap_or_default();
             for child in sa.children.iter_mut().filter(|_| self.mask.has_stats) {
                 let elsewhere = counters.remove(&child.spi_in);
@@ -281,6 +302,7 @@ fn owners(state: &State) -> BTreeMap<GatewayId, String> {
 /// The IKE SAs that a request asks for.
 pub(crate) fn list(
     node: &Arc<RunningMember>,
+    monitor: &Arc<Monitor>,
     request: ListSasRequest,
 ) -> Result<BoxStream<'static, IkeSa>, AdminError> {
     let after = request.after.map(SaId);
@@ -294,8 +316,10 @@ pub(crate) fn list(
     };
     let listing = Listing {
         node: Arc::clone(node),
+        monitor: Arc::clone(monitor),
         pieces,
         mask: Mask::new(request.read_mask.as_ref())?,
+        unobserved: BTreeSet::new(),
         left: walk::page(request.page_size),
         filter: Filter::new(node, request)?,
         silent: BTreeSet::new(),

@@ -16,7 +16,8 @@ use evergate_catalog::log;
 use evergate_config::AdminConfig;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::admin_server::AdminServer;
-use futures::{StreamExt, TryStreamExt, stream};
+use evergate_tasks::Task;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::{
     fs, io,
     os::unix::fs::PermissionsExt,
@@ -27,7 +28,7 @@ use std::{
 use tokio::{
     net::{UnixListener, UnixStream},
     runtime::Handle,
-    sync::mpsc,
+    sync::{mpsc, watch},
 };
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::{service::Routes, transport::Server};
@@ -66,33 +67,32 @@ pub async fn serve(
 ) -> anyhow::Result<()> {
     let (socket, tcp) = (listeners.socket, listeners.tcp);
     let (stop, tasks) = (node.stopping.clone(), node.tasks.clone());
-    tasks.spawn(events::report::start(Arc::clone(&node)));
-    let trials = crate::config::trial::enforce_deadlines(Arc::clone(&node));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(trials));
     let tls = tcp.map(ApiTls::new).transpose();
     let tls = tls
         .context("the TLS files of [admin] are unusable")?
         .map(Arc::new);
+    let environment = host_environment.into();
     let doctor = Arc::new(Doctor {
+        monitor: environment
+            .as_ref()
+            .map(|host| Arc::clone(&host.monitor))
+            .unwrap_or_default(),
         tls: tls.clone(),
-        environment: host_environment.into(),
+        environment,
         ..Doctor::default()
     });
     forwarded::answer_others(&node, &doctor);
-    let sampling = doctor::remember(Arc::clone(&doctor), Arc::clone(&node));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(sampling));
     let access = Access::new(Arc::clone(&node), tls.clone());
-    let providers = Arc::clone(&access.providers);
-    let alerts = events::alerts::keep(Arc::clone(&node), Arc::clone(&providers));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(alerts));
-    tasks.spawn(evergate_oidc::follow(Arc::clone(&node), providers));
+    start_tasks(&node, &doctor, &access);
+    let portal_slots = doctor.portal.clone();
     let reloader = Arc::new(Reloader::new(
         Arc::clone(&node),
         Arc::clone(&doctor),
         signals,
     ));
     let hangups = Arc::clone(&reloader).on_hangup();
-    tasks.spawn(stop.clone().run_until_cancelled_owned(hangups));
+    Task::essential("reloads")
+        .spawn_tracked(&tasks, stop.clone().run_until_cancelled_owned(hangups));
     let service = AdminService {
         node: Arc::clone(&node),
         access: Arc::clone(&access),
@@ -122,32 +122,102 @@ pub async fn serve(
         }
     };
     if let Some((config, tls)) = tcp.zip(tls) {
-        let listener = access::listen(config.listen);
-        let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
-        let (accepted, incoming) = mpsc::channel(1);
-        let follow = Arc::clone(&tls).follow(Arc::clone(&node));
-        tasks.spawn(stop.clone().run_until_cancelled_owned(follow));
-        let accept = access::accept(listener, tls, Arc::clone(&access), accepted);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(accept));
-        let incoming = ReceiverStream::new(incoming).map(Ok).boxed();
-        tasks.spawn_on(serve_on(tcp_server(), incoming), &background);
+        let incoming = accept_over_tcp(&node, config, tls, &access)?;
+
+        Task::essential("api-over-tcp")
+            .on(&background)
+            .spawn_tracked(&tasks, serve_on(tcp_server(), incoming));
     }
     let listener = listen(socket)
         .await
         .with_context(|| format!("cannot listen on {}", socket.display()))?;
     let incoming = UnixListenerStream::new(listener).map_ok(ApiStream::local);
     let served = serve_on(Server::builder(), incoming.boxed());
-    tasks.spawn_on(then_remove(served, socket.to_owned()), &background);
+    Task::essential("api-socket")
+        .on(&background)
+        .spawn_tracked(&tasks, then_remove(served, socket.to_owned()));
     if let Some((listener, path)) = listen_for_pages(listeners.portal).await {
-        let served = PortalSocket::serve(Arc::clone(&node), Arc::clone(&access), listener);
-        tasks.spawn_on(then_remove(served, path), &background);
+        let served = PortalSocket::serve(
+            Arc::clone(&node),
+            Arc::clone(&access),
+            listener,
+            portal_slots,
+        );
+        Task::essential("portal-socket")
+            .on(&background)
+            .spawn_tracked(&tasks, then_remove(served, path));
     }
     if let Some((listener, path)) = listen_for_pages(listeners.console).await {
-        let incoming = console::connections(listener, access).boxed();
+        let incoming = console::connections(listener, access, Default::default()).boxed();
         let served = serve_on(console::server(), incoming);
-        tasks.spawn_on(then_remove(served, path), &background);
+        Task::essential("console-socket")
+            .on(&background)
+            .spawn_tracked(&tasks, then_remove(served, path));
     }
     Ok(())
+}
+
+/// Listens for callers over TLS, and returns their connections.
+fn accept_over_tcp(
+    node: &Arc<RunningMember>,
+    config: &AdminConfig,
+    tls: Arc<ApiTls>,
+    access: &Arc<Access>,
+) -> anyhow::Result<stream::BoxStream<'static, io::Result<ApiStream>>> {
+    let listener = access::listen(config.listen);
+    let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
+    let (accepted, incoming) = mpsc::channel(1);
+    let follow = Arc::clone(&tls).follow(Arc::clone(node));
+    Task::essential("api-tls-files").spawn_tracked(
+        &node.tasks,
+        node.stopping.clone().run_until_cancelled_owned(follow),
+    );
+    let accept = access::accept(listener, tls, Arc::clone(access), accepted);
+    Task::essential("api-listener").spawn_tracked(
+        &node.tasks,
+        node.stopping.clone().run_until_cancelled_owned(accept),
+    );
+    Ok(ReceiverStream::new(incoming).map(Ok).boxed())
+}
+
+/// Starts the tasks that work without a call.
+fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access) {
+    let member = || Arc::clone(node);
+    let providers = || Arc::clone(&access.providers);
+    let monitor = || Arc::clone(&doctor.monitor);
+    let (publisher, published) = watch::channel(None);
+    for (task, work) in [
+        (
+            Task::essential("policy-trials"),
+            crate::config::trial::enforce_deadlines(member()).boxed(),
+        ),
+        (
+            Task::contained("history"),
+            doctor::remember(Arc::clone(doctor), member()).boxed(),
+        ),
+        (
+            Task::essential("alerts"),
+            events::alerts::keep(member(), Arc::clone(doctor), providers(), publisher).boxed(),
+        ),
+        (
+            Task::essential("webhook"),
+            events::webhook::keep(member(), monitor(), published).boxed(),
+        ),
+    ] {
+        task.spawn_tracked(
+            &node.tasks,
+            node.stopping.clone().run_until_cancelled_owned(work),
+        );
+    }
+    // These tasks have work to do when the member stops.
+    Task::essential("monitor").spawn_tracked(&node.tasks, monitor().run(member()));
+    Task::essential("event-reports").spawn_tracked(&node.tasks, events::report::start(member()));
+    let (own, known) = (member(), providers());
+    let follow = move || evergate_oidc::follow(Arc::clone(&own), Arc::clone(&known));
+    Task::essential("provider-checks").spawn_tracked(
+        &node.tasks,
+        evergate_tasks::restarting("provider-checks", follow),
+    );
 }
 
 /// Creates the socket of the console or the portal, if one is wanted. No tunnel depends on it, so a

@@ -159,7 +159,11 @@ impl Admin for AdminService {
     type ListSasStream = Items<IkeSa>;
 
     async fn list_sas(&self, request: Request<ListSasRequest>) -> Reply<Self::ListSasStream> {
-        Ok(items(sas::list(&self.node, request.into_inner())?))
+        Ok(items(sas::list(
+            &self.node,
+            &self.doctor.monitor,
+            request.into_inner(),
+        )?))
     }
 
     async fn initiate(&self, request: Request<InitiateRequest>) -> Reply<InitiateResponse> {
@@ -185,6 +189,14 @@ impl Admin for AdminService {
         _: Request<GetClusterHealthRequest>,
     ) -> Reply<GetClusterHealthResponse> {
         Ok(Response::new(health::cluster::check(&self.node).await))
+    }
+
+    async fn trace_packet(
+        &self,
+        request: Request<TracePacketRequest>,
+    ) -> Reply<TracePacketResponse> {
+        let traced = crate::observed::trace(&self.node, &self.doctor.monitor, request.into_inner());
+        Ok(Response::new(traced.await?))
     }
 
     async fn diagnose(&self, _: Request<DiagnoseRequest>) -> Reply<DiagnoseResponse> {
@@ -641,7 +653,9 @@ impl Admin for AdminService {
     }
 
     async fn list_alerts(&self, _: Request<ListAlertsRequest>) -> Reply<ListAlertsResponse> {
-        Ok(Response::new(events::alerts::list(&self.node)))
+        Ok(Response::new(
+            events::alerts::list(&self.node, &self.doctor.monitor).await,
+        ))
     }
 
     type ListConnectionsStream = Items<Connection>;
@@ -651,7 +665,7 @@ impl Admin for AdminService {
         request: Request<ListConnectionsRequest>,
     ) -> Reply<Self::ListConnectionsStream> {
         Ok(items(
-            connections::list(&self.node, request.into_inner()).await?,
+            connections::list(&self.node, &self.doctor.monitor, request.into_inner()).await?,
         ))
     }
 

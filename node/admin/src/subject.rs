@@ -38,6 +38,13 @@ macro_rules! subjects {
 }
 
 subjects! {
+    /// Wanted traffic does not pass. A member has [observed](health.md) an outage, and an alert is
+    /// raised.
+    Traffic = "traffic", "The finding has its own remedy. `ctl trace` follows a single packet.";
+    /// No symptom yet. An [alert](health.md#alerts) is raised that is no outage.
+    Alert = "alert", "The finding has its own remedy.";
+    /// Nobody could sign in after a takeover. The policy has a portal, and a standby runs none.
+    Portal = "portal", "Run `systemctl enable --now evergate-portal` on every member.";
     /// Changes fail, or would fail after one more member failure. Members do not answer or have not
     /// started, or they disagree on the leader.
     Quorum = "quorum",
@@ -115,9 +122,8 @@ subjects! {
     /// full.
     Firewall = "firewall",
         "Raise net.netfilter.nf_conntrack_max.";
-    /// A tunnel is down. The tunnel has been down for 10 s or more; or the peer that a connection
-    /// names has failed in the last ten minutes, and has no Child SA. The finding says why the last
-    /// attempt failed: see [the usual
+    /// A tunnel is down or incomplete. The peer that a connection names has failed in the last ten
+    /// minutes, or grants only some networks. The finding says why: see [the usual
     /// causes](troubleshooting.md#when-a-tunnel-does-not-come-up).
     Tunnel = "tunnel",
         "Check that the peer is reachable, and compare the settings of both ends.";

@@ -12,6 +12,7 @@ use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, SaId, UnixMillis};
 use evergate_proto::admin::{TerminateRequest, TerminateResponse, terminate_request::Target};
 use evergate_state::{Command, SaKey, State};
+use evergate_tasks::Task;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -87,6 +88,7 @@ async fn end_target(
     request: TerminateRequest,
 ) -> Result<TerminateResponse, AdminError> {
     let nothing = || AdminError::Invalid("specify what to terminate".into());
+    let advice = advice(node, request.target.as_ref()).unwrap_or_default();
     let count = match request.target.ok_or_else(nothing)? {
         Target::Ike(id) => end_session(node, SaId(id)).await?,
         Target::Child(spi) => {
@@ -108,7 +110,32 @@ async fn end_target(
             end_all(node, &Selector::User(local_user(&name)), &what).await?
         }
     };
-    Ok(TerminateResponse { count })
+    Ok(TerminateResponse { count, advice })
+}
+
+/// Says that the tunnel of a connection with `always_up` will come back.
+fn advice(node: &RunningMember, target: Option<&Target>) -> Option<String> {
+    let policy = node.gateways.parts.policy.load();
+    let of_sa = |sa| {
+        node.replica
+            .read(|state| Some(state.sa(sa)?.connection.clone()))
+    };
+    let name = match target? {
+        Target::Ike(id) => of_sa(SaId(*id))?,
+        Target::Child(spi) => of_sa(lookup::owner(node, *spi).ok()?)?,
+        Target::Connection(name) => name.clone(),
+        Target::Identity(text) => {
+            let id = pattern(Some(text)).ok()??;
+            policy
+                .connections
+                .iter()
+                .find(|c| c.remote_id == id)?
+                .name
+                .clone()
+        }
+        Target::User(_) => return None,
+    };
+    policy.connection(&name)?.always_up.then(|| format!("connection {name:?} is meant to be up, and will come back; to keep it down, run `evergate ctl set connection {name} disabled=true`"))
 }
 
 /// Ends an IKE SA, or the one that has just taken its place.
@@ -159,7 +186,7 @@ async fn decide(node: &RunningMember, sas: &[SaKey]) -> Result<(), AdminError> {
             .map(|some| Command::Terminate(some.to_vec())),
     );
     // The task outlasts the call, so that a successor too ends the SAs when the majority is back.
-    let commit = tokio::spawn(async move {
+    let commit = Task::contained("termination").spawn(async move {
         for command in commands {
             replica.propose(vec![command]).await.ok()?;
         }

@@ -6,6 +6,7 @@ use evergate_ike::record::Record;
 use evergate_member::running::RunningMember;
 use evergate_model::SaId;
 use evergate_state::{AddressLease, State};
+use evergate_tasks::Task;
 use futures::{Stream, StreamExt, stream};
 use std::{future::pending, net::IpAddr, panic::resume_unwind, pin::pin, sync::Arc};
 use tokio::task::JoinError;
@@ -32,7 +33,7 @@ pub(crate) async fn piece<T: Send + 'static>(
     read: impl FnOnce(&State) -> T + Send + 'static,
 ) -> T {
     let replica = replica.clone();
-    let task = tokio::spawn(async move { replica.read_piece(read) });
+    let task = Task::contained("listing").spawn(async move { replica.read_piece(read) });
     match task.await.map_err(JoinError::try_into_panic) {
         Ok(piece) => piece,
         Err(Ok(panic)) => resume_unwind(panic),

@@ -8,6 +8,7 @@ use crate::{
         access::{AccessTable, QuotaTable},
         acme::AcmeTable,
         admin::{AdminConfig, AdminTable},
+        alerts::AlertsTable,
         authentication::KnownCredentials,
         authority::AuthorityTable,
         cluster::{ClusterConfig, ClusterTable, RealtimeSetting},
@@ -49,6 +50,8 @@ table! {
         limits: LimitsTable,
         /// Metrics and traces.
         telemetry: Option<Spanned<TelemetryTable>>,
+        /// The delivery of alerts.
+        alerts: Option<Spanned<AlertsTable>>,
         /// The retransmission of requests.
         retransmit: Option<Spanned<RetransmitTable>>,
         /// Virtual gateways, by name.
@@ -235,6 +238,7 @@ impl Validator<'_> {
             pools,
             interfaces,
             retransmit: retransmit.unwrap_or_default(),
+            alerts: file.alerts.map(|t| self.alerts(t)).unwrap_or_default(),
             gateways,
             users,
             access: AccessPolicy {

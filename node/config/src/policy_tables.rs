@@ -9,9 +9,9 @@ use crate::{
     tables::{ppk, radius},
 };
 use evergate_ike::policy::{
-    AccessPolicy, AccessRule, AcmeCertificate, Authority, Connection, GatewayConfig, OidcProvider,
-    Policy, Pool, Portal, Ppk, PrivateKey, Quota, RadiusGroup, RetransmitPolicy, SharedSecret,
-    TunnelInterface, User,
+    AccessPolicy, AccessRule, AcmeCertificate, AlertPolicy, Authority, Connection, GatewayConfig,
+    OidcProvider, Policy, Pool, Portal, Ppk, PrivateKey, Quota, RadiusGroup, RetransmitPolicy,
+    SharedSecret, TunnelInterface, User,
 };
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, str::FromStr};
@@ -61,6 +61,7 @@ policy_tables! {
     Users = "users", "user";
     Connections = "connections", "connection";
     Portal = "portal", "portal";
+    Alerts = "alerts", "alerts table";
 }
 
 /// Error for a text that names no table of the policy.
@@ -104,12 +105,13 @@ pub(crate) enum Entry<'a> {
     Quota(&'a Quota),
     /// The table is empty if there is no portal.
     Portal(Option<&'a Portal>),
+    Alerts(&'a AlertPolicy),
 }
 
 impl PolicyTable {
     /// Whether the table has named entries. Otherwise it is its own only entry, with an empty name.
     pub fn has_names(self) -> bool {
-        !matches!(self, Self::Retransmit | Self::Portal)
+        !matches!(self, Self::Retransmit | Self::Portal | Self::Alerts)
     }
 
     /// The entries of this table with their names, in order.
@@ -128,6 +130,7 @@ impl PolicyTable {
             acme,
             authorities,
             former_authorities: _,
+            alerts,
             pools,
             interfaces,
             retransmit,
@@ -165,6 +168,7 @@ impl PolicyTable {
             Self::Oidc => named!(providers, Provider).collect(),
             Self::Access => named!(rules, Rule).collect(),
             Self::Quotas => named!(quotas, Quota).collect(),
+            Self::Alerts => vec![("", Entry::Alerts(alerts))],
             Self::Portal => vec![("", Entry::Portal(portal.as_ref()))],
         }
     }
@@ -247,6 +251,7 @@ impl Exporter<'_> {
             Entry::Provider(provider) => self.provider(provider).write(defaults),
             Entry::Rule(rule) => Self::access_rule(rule).write(defaults),
             Entry::Quota(quota) => Self::quota(quota).write(defaults),
+            Entry::Alerts(alerts) => self.alerts(alerts).write(defaults),
             Entry::Portal(portal) => portal.map(Self::portal).write(defaults),
         };
         match written {
@@ -318,6 +323,7 @@ impl PresentTables {
             radius: source(PolicyTable::Radius).radius.clone(),
             authorities: source(PolicyTable::Authorities).authorities.clone(),
             former_authorities: Vec::new(),
+            alerts: source(PolicyTable::Alerts).alerts.clone(),
             acme: source(PolicyTable::Acme).acme.clone(),
             users: source(PolicyTable::Users).users.clone(),
             connections: source(PolicyTable::Connections).connections.clone(),

@@ -32,6 +32,8 @@ pub(crate) enum StoredValue {
     NtHash(Secret),
     /// The secret of an OpenID client. It is sent to the provider, so no other secret may stand in.
     ClientSecret(Secret),
+    /// The URL of the webhook, for which no other secret may stand in either.
+    Webhook(Secret),
     PrivateKey(PrivateKey),
     /// A certificate or public key of ours.
     Credential(Credential),
@@ -63,6 +65,7 @@ impl StoredValue {
         secret -> Secret: Self::Secret(it) => it;
         nt_hash -> Secret: Self::NtHash(it) => it;
         client_secret -> Secret: Self::ClientSecret(it) => it;
+        webhook -> Secret: Self::Webhook(it) => it;
         private_key -> PrivateKey: Self::PrivateKey(it) => it;
         certificate_of_ours -> Credential:
             Self::Credential(it @ Credential { shown: PublicCredential::Chain(_), .. }) => it;
@@ -77,7 +80,11 @@ impl StoredValue {
     pub(crate) fn digest(&self) -> String {
         let mut digest = Context::new(&SHA256);
         match self {
-            Self::Secret(_) | Self::NtHash(_) | Self::ClientSecret(_) | Self::PrivateKey(_) => {}
+            Self::Secret(_)
+            | Self::NtHash(_)
+            | Self::ClientSecret(_)
+            | Self::Webhook(_)
+            | Self::PrivateKey(_) => {}
             Self::Credential(credential) => {
                 match &credential.shown {
                     PublicCredential::Chain(chain) => digest.update(&chain.concat()),

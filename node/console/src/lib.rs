@@ -4,6 +4,8 @@
 //! carries the token of the person or program that asked. `pages` renders HTML, `json` translates
 //! calls, and `server` has the limits. docs/internals/console.md gives the reasons.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod json;
 mod pages;
 mod server;

@@ -20,6 +20,7 @@ use tokio::{
 pub(crate) fn until_signal(config: &Config) -> anyhow::Result<()> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(until_stopped(config));
+    evergate_tasks::end_supervision();
     runtime.shutdown_timeout(BLOCKED_CALLS);
     ended
 }

@@ -4,6 +4,7 @@
 //! has such a queue, but prints to standard output if it is full at the exit, which hangs in the
 //! same way.
 
+use evergate_tasks::Task;
 use std::{
     io::{self, BufWriter, Write},
     iter,
@@ -55,8 +56,7 @@ impl LogQueue {
         let (items, queued) = mpsc::channel();
         let waiting = Arc::new(AtomicUsize::new(0));
         let counted = Arc::clone(&waiting);
-        let writer = thread::Builder::new().name("log".into());
-        writer.spawn(move || write_lines(&queued, &counted, output))?;
+        Task::contained("log").spawn_thread(move || write_lines(&queued, &counted, output))?;
         Ok(Self {
             items,
             waiting,

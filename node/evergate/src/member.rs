@@ -13,6 +13,7 @@ use evergate_member::{
     waiting,
 };
 use evergate_store::KeyRing;
+use evergate_tasks::Task;
 use evergate_telemetry::Telemetry;
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{
@@ -58,6 +59,7 @@ pub(crate) fn until_signal(
         .enable_all()
         .build()?;
     let ended = runtime.block_on(until_stopped(config, keys, fencer, privileges, observers));
+    evergate_tasks::end_supervision();
     runtime.shutdown_timeout(BLOCKED_CALLS);
     ended
 }
@@ -107,7 +109,7 @@ pub(crate) fn limit_stop() {
         std::process::exit(evergate_fencer::TRY_AGAIN.into());
     };
     // Without the thread, the stop is still tried.
-    drop(std::thread::Builder::new().name("exit".into()).spawn(exit));
+    drop(Task::essential("exit").spawn_thread(exit));
 }
 
 /// Notifies `asked` at each SIGHUP. The returned future waits for a signal to stop, and names it.
@@ -116,7 +118,7 @@ pub(crate) fn signals(asked: Arc<Notify>) -> std::io::Result<impl Future<Output 
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     // Ends with the process.
-    tokio::spawn(async move {
+    Task::essential("hangups").spawn(async move {
         while hangup.recv().await.is_some() {
             asked.notify_one();
         }
@@ -162,8 +164,9 @@ async fn start_all(
     evergate_admin::enrolment::answer_new_hosts(&running, config);
     drop(starting);
     evergate_acme::start(&running);
+    let monitor = Arc::new(evergate_monitor::Monitor::on_host(config));
     if let Some(telemetry) = observers.telemetry {
-        telemetry.observe(&running, logging::dropped_lines)?;
+        telemetry.observe(&running, &monitor, logging::dropped_lines)?;
     }
     let host_environment = HostEnvironment {
         file: config.file.clone(),
@@ -172,6 +175,7 @@ async fn start_all(
         masquerade: config.dataplane.masquerade,
         log_filter: observers.log_filter,
         dropped_lines: logging::dropped_lines,
+        monitor,
         privileges,
     };
     if let Some(member) = &config.member {

@@ -65,11 +65,8 @@ pub(crate) struct RunArgs {
 /// Runs a member until SIGTERM or SIGINT. SIGHUP triggers an immediate check of the reloadable
 /// files.
 pub(crate) fn run(arguments: &RunArgs) -> ExitCode {
-    if arguments.log_format == LogFormat::Json {
-        std::panic::set_hook(Box::new(|panic| {
-            logging::last_words(LogFormat::Json, panic)
-        }));
-    }
+    let format = arguments.log_format;
+    evergate_tasks::supervise(move |panic| logging::last_words(format, &panic));
     let ended = match arguments.restart && !arguments.supervised {
         true => fencer::restart(arguments.log_format, &arguments.log),
         false => member(arguments).map(|()| ExitCode::SUCCESS),

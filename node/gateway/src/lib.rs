@@ -3,6 +3,8 @@
 //! A [`GatewayService`](service::GatewayService) serves one gateway in one epoch. [`serve`] takes
 //! over the gateway's SAs and starts its tasks; begin reading there.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 // The service, and what it needs from its process.
 pub mod clock;
 pub mod log;

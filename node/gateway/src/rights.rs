@@ -145,6 +145,11 @@ impl RightsTracker {
         tracker.by_time.first().map(|(at, _)| *at)
     }
 
+    /// The rights in force for the Child SAs of an IKE SA; `None` if they are not restricted.
+    pub fn of(&self, sa: SaId) -> Option<Arc<Rights>> {
+        Some(Arc::clone(&self.0.lock().peers.get(&sa)?.rights))
+    }
+
     /// The IKE SAs whose Child SAs have rights.
     pub fn ruled(&self) -> Vec<SaId> {
         self.0.lock().peers.keys().copied().collect()

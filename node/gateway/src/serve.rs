@@ -15,6 +15,7 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_ike::record::Record;
+use evergate_tasks::{Task, restarting};
 use futures::FutureExt;
 use std::{collections::HashSet, sync::Arc, thread, time::Duration};
 use tokio::{runtime::Handle, sync::mpsc, time::sleep};
@@ -95,7 +96,7 @@ fn resume(
         let threads: Vec<_> = shares
             .map(|(index, records)| {
                 let (service, runtime) = (Arc::clone(service), &runtime);
-                scope.spawn(move || {
+                Task::essential("takeover").spawn_scoped(scope, move || {
                     let _entered = runtime.as_ref().map(Handle::enter);
                     Worker::resume(service, index, records, activated)
                 })
@@ -131,20 +132,44 @@ impl PreparedGateway {
         }
         // SAs may have moved here before the service was registered.
         moves::adopt(&service);
+        let lasting = |name| {
+            let ends = [stop.clone(), service.passive.clone()];
+            Task::essential(name).lasting_until(move || ends.iter().any(|end| end.is_cancelled()))
+        };
         for (worker, inbox) in self.workers {
-            later.spawn(worker.run(inbox, stop.clone()));
+            later.spawn(lasting("ike-worker"), worker.run(inbox, stop.clone()));
         }
         let preinstalled = self.preinstalled;
-        later.spawn(async move { drop(preinstalled) });
-        later.spawn(initiator::run(Arc::clone(&service), events, stop.clone()));
-        later.spawn(sweep::run(Arc::clone(&service), stop.clone()));
-        later.spawn(accounting::run(Arc::clone(&service), stop.clone()));
-        later.spawn(unknown_spi::run(Arc::clone(&service), stop.clone()));
-        later.spawn(terminations::run(Arc::clone(&service), stop.clone()));
-        later.spawn(dhcp::run(Arc::clone(&service), stop.clone()));
-        later.spawn(reauthorization::run(Arc::clone(&service), stop.clone()));
-        later.spawn(replay_windows::run(Arc::clone(&service), stop.clone()));
-        later.spawn(replay_edges::run(service, stop.clone()));
+        later.spawn(Task::essential("standby-release"), async move {
+            drop(preinstalled)
+        });
+        later.spawn(
+            lasting("initiator"),
+            initiator::run(Arc::clone(&service), events, stop.clone()),
+        );
+        later.spawn(
+            lasting("sweep"),
+            sweep::run(Arc::clone(&service), stop.clone()),
+        );
+        later.spawn_restarting("accounting", &service, stop, accounting::run);
+        later.spawn_restarting("unknown-spi", &service, stop, unknown_spi::run);
+        later.spawn(
+            Task::essential("terminations"),
+            terminations::run(Arc::clone(&service), stop.clone()),
+        );
+        later.spawn_restarting("dhcp", &service, stop, dhcp::run);
+        later.spawn(
+            Task::essential("reauthorization"),
+            reauthorization::run(Arc::clone(&service), stop.clone()),
+        );
+        later.spawn(
+            Task::essential("replay-windows"),
+            replay_windows::run(Arc::clone(&service), stop.clone()),
+        );
+        later.spawn(
+            Task::essential("replay-edges"),
+            replay_edges::run(service, stop.clone()),
+        );
     }
 }
 
@@ -161,14 +186,30 @@ impl<'a> LaterTasks<'a> {
         Self { tasks, pause }
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let (pause, task) = (self.pause, task.boxed());
-        self.tasks.spawn(async move {
+    /// Starts a task whose inputs come from peers or servers, and would reach a successor too.
+    fn spawn_restarting<F: Future<Output = ()> + Send + 'static>(
+        &self,
+        name: &'static str,
+        service: &Arc<GatewayService>,
+        stop: &CancellationToken,
+        run: fn(Arc<GatewayService>, CancellationToken) -> F,
+    ) {
+        let (service, stop) = (Arc::clone(service), stop.clone());
+        self.spawn(
+            Task::essential(name),
+            restarting(name, move || run(Arc::clone(&service), stop.clone())),
+        );
+    }
+
+    fn spawn(&self, task: Task, work: impl Future<Output = ()> + Send + 'static) {
+        let pause = self.pause;
+        let work = work.boxed();
+        task.spawn_tracked(self.tasks, async move {
             // A timer would round a shorter pause up to a whole millisecond.
             if pause.as_millis() > 0 {
                 sleep(pause).await;
             }
-            task.await;
+            work.await;
         });
     }
 }

@@ -175,7 +175,7 @@ async fn each_sa(
             rest.take(PIECE).cloned().collect()
         });
         for record in piece.iter().filter(|r| r.gateway == service.gateway) {
-            visit(record);
+            evergate_tasks::contain("sweep", || visit(record));
         }
         let Some(last) = piece.get(PIECE - 1) else {
             return;

@@ -5,6 +5,7 @@
 
 mod access;
 mod acme;
+mod alerts;
 mod authentication;
 mod eap;
 mod id_index;
@@ -24,6 +25,7 @@ mod widening;
 
 pub use access::*;
 pub use acme::*;
+pub use alerts::AlertPolicy;
 pub use authentication::*;
 pub use eap::*;
 pub(crate) use id_index::IdIndex;
@@ -95,6 +97,9 @@ pub struct Policy {
     /// Access rules, quotas and the portal.
     #[serde(default, skip_serializing_if = "AccessPolicy::is_empty")]
     pub access: AccessPolicy,
+    /// The delivery of alerts.
+    #[serde(default, skip_serializing_if = "AlertPolicy::is_empty")]
+    pub alerts: AlertPolicy,
 }
 
 /// A virtual gateway, served by one member at a time.
@@ -315,6 +320,12 @@ pub struct Connection {
     /// for access rules and quotas; see [`Connection::source`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub local_users: bool,
+    /// Whether the children are meant to be up at all times, whichever end starts them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub always_up: bool,
+    /// Whether the connection may have no SA. It still claims its peers and protects its networks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disabled: bool,
     /// The redirect policy for new peers (RFC 5685).
     pub redirect: RedirectPolicy,
     /// Whether a peer that is redirected based on its identity is redirected in IKE_AUTH, or served
@@ -582,6 +593,12 @@ impl Connection {
         let is_ours = |net: &IpNet| net.contains(&local);
         (self.local_addrs.is_empty() || self.local_addrs.iter().any(is_ours))
             && self.covers_remote(remote)
+    }
+
+    /// Whether the connection names an address or a host at which its peer can be called.
+    pub fn can_call_peer(&self) -> bool {
+        let is_host = |net: &IpNet| net.prefix_len() == net.max_prefix_len();
+        !self.remote_names.is_empty() || self.remote_addrs.iter().any(is_host)
     }
 
     /// Whether the peer may have this outer address.

@@ -58,6 +58,8 @@ pub fn connection() -> Connection {
         access_rules: false,
         route_all: false,
         local_users: false,
+        always_up: false,
+        disabled: false,
         fragmentation: Fragmentation::Yes,
         fragment_size: FRAGMENT_SIZE,
         session_resumption: false,

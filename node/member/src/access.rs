@@ -1,22 +1,16 @@
 //! Keeps the [rights of Child SAs](evergate_gateway::rights) in line with the state. The work is
 //! done on a thread for blocking calls, so that no takeover waits for it.
 
-use crate::{cluster::MemberContext, health::Health};
+use crate::cluster::MemberContext;
 use evergate_catalog::log;
 use evergate_gateway::service::ServiceParts;
 use evergate_host::drift::{DriftPart, DriftTracker};
 use evergate_ike::record::ChildRecord;
 use evergate_model::SaId;
 use evergate_state::{Command, SaKey, State};
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
-    time::Duration,
-};
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use evergate_tasks::Task;
+use std::{sync::Arc, time::Duration};
+use tokio::time::{sleep, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The longest time between two rounds while there are access rules. A rule expires without a
@@ -44,11 +38,10 @@ impl Enforcement {
             is_active: false,
             has_failed: false,
             drift: Arc::clone(&context.drift),
-            health: context.health.clone(),
         };
         let enforcement = Self::default();
         let is_over = enforcement.is_over.clone();
-        enforcement.task.spawn(enforcer.keep(is_over));
+        Task::essential("access-rules").spawn_tracked(&enforcement.task, enforcer.keep(is_over));
         enforcement
     }
 
@@ -69,7 +62,6 @@ struct Enforcer {
     /// Whether the kernel has refused the rules in the last round.
     has_failed: bool,
     drift: Arc<DriftTracker>,
-    health: Health,
 }
 
 impl Enforcer {
@@ -95,19 +87,15 @@ impl Enforcer {
             if !is_active && !self.parts.rights.is_needed(&self.parts) {
                 continue;
             }
-            let round = spawn_blocking(move || {
-                let pause = catch_unwind(AssertUnwindSafe(|| self.round()));
+            let round = Task::essential("access-rules").spawn_blocking(move || {
+                let pause = self.round();
                 (self, pause)
             });
-            match round.await {
-                Ok((enforcer, Ok(next))) => (self, pause) = (enforcer, next),
-                // Nothing would take a right away any more, so the member stops serving.
-                Ok((enforcer, Err(_))) => {
-                    return enforcer.health.fail(&"the access rules cannot be enforced");
-                }
-                // The runtime shuts down.
-                Err(_) => return,
-            }
+            // This fails only while the runtime shuts down.
+            let Ok(done) = round.await else {
+                return;
+            };
+            (self, pause) = done;
         }
     }
 
@@ -149,7 +137,7 @@ impl Enforcer {
             .filter(|record| record.children().iter().any(is_missing));
         let stranded = Vec::from_iter(stranded.map(|record| SaKey::Ike(record.id)));
         if !stranded.is_empty() {
-            tokio::spawn(parts.log.propose(Command::Terminate(stranded)));
+            Task::contained("termination").spawn(parts.log.propose(Command::Terminate(stranded)));
         }
     }
 }

@@ -14,6 +14,7 @@ use evergate_host::{
 };
 use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
+use evergate_tasks::Task;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -171,7 +172,8 @@ impl AddressManager for KernelAddressManager {
         self.gateway_links.set(gateway, taken.clone());
         let (announcer, stop) = (Arc::clone(&self.announcer), stop.child_token());
         self.defences.insert(gateway, stop.clone().drop_guard());
-        tokio::spawn(stop.run_until_cancelled_owned(defend(announcer, taken)));
+        Task::essential("announcements")
+            .spawn(stop.run_until_cancelled_owned(defend(announcer, taken)));
     }
 
     fn take_outer(&mut self, policy: &Policy, gateway: GatewayId) {

@@ -5,6 +5,7 @@ use arc_swap::ArcSwap;
 use evergate_host::{AddressUse, AssignedAddress, ConflictSocket};
 use evergate_ike::policy::GatewayConfig;
 use evergate_model::GatewayId;
+use evergate_tasks::Task;
 use futures::{
     FutureExt,
     future::{BoxFuture, select_all},
@@ -131,7 +132,9 @@ impl Drop for LinkWatch {
     fn drop(&mut self) {
         let sockets: Vec<_> = self.0.drain(..).map(|(socket, _)| socket).collect();
         if let Ok(runtime) = Handle::try_current() {
-            runtime.spawn_blocking(move || drop(sockets));
+            Task::contained("close-sockets")
+                .on(&runtime)
+                .spawn_blocking(move || drop(sockets));
         }
     }
 }

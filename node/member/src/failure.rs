@@ -3,11 +3,9 @@
 use crate::{cluster::MemberContext, running::RunningMember};
 use evergate_catalog::log;
 use evergate_cluster::Replica;
+use evergate_tasks::Task;
 use std::{fs, future::pending, io, io::Write, path::Path, time::Duration};
-use tokio::{
-    task::spawn_blocking,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 /// Interval between attempts to write to a disk that has failed. There is no notification when the
 /// disk has free space again.
@@ -66,7 +64,10 @@ pub(crate) async fn until_restartable(replica: &Replica, state_dir: &Path) {
     let mut is_said = false;
     loop {
         let directory = state_dir.to_owned();
-        let Ok(Err(why)) = spawn_blocking(move || try_disk(&directory)).await else {
+        let Ok(Err(why)) = Task::essential("disk-check")
+            .spawn_blocking(move || try_disk(&directory))
+            .await
+        else {
             return;
         };
         if !std::mem::replace(&mut is_said, true) {

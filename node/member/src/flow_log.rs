@@ -10,6 +10,7 @@ use evergate_gateway::{clock::calendar, log::ReplicatedLog};
 use evergate_host::conntrack::{FlowDump, FlowEvents, FlowKey, FlowNotice, Reading, Tracking};
 use evergate_model::UnixMillis;
 use evergate_state::{AddressHolder, Owner};
+use evergate_tasks::Task;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +19,6 @@ use std::{
     net::IpAddr,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
-    thread,
     time::{Duration, Instant},
 };
 use time::OffsetDateTime;
@@ -67,12 +67,11 @@ pub(crate) fn start(running: &RunningMember, path: &Path, tun: &str) -> anyhow::
         failure: None,
     };
     let (stop, (done, ended)) = (running.stopping.clone(), oneshot::channel::<()>());
-    let named = thread::Builder::new().name("flow-log".to_owned());
-    named.spawn(move || {
+    Task::contained("flow-log").spawn_thread(move || {
         writer.run(&stop);
         drop(done);
     })?;
-    running.tasks.spawn(ended);
+    Task::contained("flow-log").spawn_tracked(&running.tasks, ended);
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use evergate_gateway::service::ServiceParts;
 use evergate_host::guard::{GuardRules, GuardedPort};
 use evergate_ike::policy::Policy;
 use evergate_state::MemberPorts;
+use evergate_tasks::Task;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, time::sleep};
 
 /// The minimum interval between two updates, since the state changes with every commit.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -89,7 +90,9 @@ impl GuardSettings {
             let plane = parts.plane.clone();
             plane.restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
             // This fails only while the runtime shuts down.
-            let _ = spawn_blocking(move || plane.guard(&rules)).await;
+            let _ = Task::essential("guard")
+                .spawn_blocking(move || plane.guard(&rules))
+                .await;
             sleep(PAUSE).await;
         }
     }

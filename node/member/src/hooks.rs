@@ -8,6 +8,7 @@ use evergate_config::MemberTable;
 use evergate_confinement::HookLauncher;
 use evergate_gateway::{events::Subscription, hooks::Hooks};
 use evergate_route_hook::{Announcement, CHECK_INTERVAL, RouteHooks, Settings};
+use evergate_tasks::Task;
 use futures::{StreamExt, stream};
 use std::sync::Arc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -50,7 +51,8 @@ impl MemberHooks {
         });
         let (over, task) = (CancellationToken::new(), TaskTracker::new());
         let changes = changes.take_until(over.clone().cancelled_owned());
-        task.spawn(Arc::clone(&routes).run(changes.boxed()));
+        Task::essential("route-hooks")
+            .spawn_tracked(&task, Arc::clone(&routes).run(changes.boxed()));
         Self {
             updown: Hooks::start(&gateways.parts, &member.name, events, launcher),
             routes,

@@ -4,6 +4,7 @@
 use crate::marked::connect_by_policy;
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
+use evergate_tasks::Task;
 use http_body_util::{BodyExt, Full};
 use hyper::{
     Request, Response, Uri,
@@ -93,7 +94,8 @@ impl HttpsClient {
         let mut builder = http1::Builder::new();
         builder.max_buf_size(self.max_response);
         let (mut sender, connection) = builder.handshake(TokioIo::new(tls)).await?;
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+        let _connection =
+            AbortOnDropHandle::new(Task::contained("https-request").spawn(connection));
         let (parts, mut body) = sender.send_request(request).await?.into_parts();
         let mut bytes = Vec::new();
         while let Some(frame) = body.frame().await {

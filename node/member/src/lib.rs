@@ -4,6 +4,8 @@
 //! [`RunningMember`](running::RunningMember). [`machine`] abstracts the host, so that the
 //! simulation can substitute its own.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod access;
 mod addresses;
 pub mod arbiter;

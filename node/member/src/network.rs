@@ -5,6 +5,7 @@ use crate::{cluster::MemberContext, marked};
 use evergate_catalog::log;
 use evergate_host::{NetworkWatch, drift::DriftPart, host_addresses, loosen_filters};
 use evergate_ike::protected_prefixes::covered_peers;
+use evergate_tasks::Task;
 use std::{
     io,
     net::IpAddr,
@@ -117,10 +118,7 @@ fn spawn(
             }
         }
     };
-    thread::Builder::new()
-        .name("evergate-net".to_owned())
-        .spawn(wait)
-        .map(drop)
+    Task::essential("evergate-net").spawn_thread(wait).map(drop)
 }
 
 /// Restores leak protection that other programs removed. If the tunnel device is gone, the data

@@ -2,7 +2,7 @@
 
 use anyhow::Context;
 use evergate_catalog::log;
-use evergate_config::ClusterConfig;
+use evergate_config::{ClusterConfig, Severity, review};
 use evergate_files::{Readers, write_anew};
 use evergate_model::UnixMillis;
 use evergate_provision::{
@@ -14,6 +14,16 @@ use zeroize::Zeroizing;
 
 /// Interval between two checks of the certificate while the member runs.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Describes the member's or the CA's certificate if it is not valid now.
+pub(crate) fn fault(config: &ClusterConfig, now: UnixMillis) -> Option<String> {
+    [&config.cert, &config.ca].into_iter().find_map(|path| {
+        let found = read_certificate(path).ok()?;
+        let (severity, when) = review::age((found.not_before, found.not_after), now)?;
+        (severity == Severity::Error)
+            .then(|| format!("the certificate in {} {when}", path.display()))
+    })
+}
 
 /// Writes a new certificate for the member's key, unless `cert` is for that key, is valid, and has
 /// a third of its lifetime left. Does nothing without `ca_key`. A failure is logged, since the

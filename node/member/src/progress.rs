@@ -6,6 +6,7 @@
 
 use crate::{gateways::Gateways, running::RunningMember};
 use evergate_catalog::log;
+use evergate_tasks::Task;
 use std::{collections::VecDeque, time::Duration};
 use tokio::{runtime::Handle, task::JoinHandle};
 
@@ -61,7 +62,7 @@ impl ProgressWatch {
     pub(crate) fn new() -> Self {
         Self {
             runtime: Handle::current(),
-            task: (tokio::spawn(async {}), 0),
+            task: (Task::essential("progress").spawn(async {}), 0),
             delays: [Duration::ZERO; SAMPLES].into(),
             was_stalled: false,
         }
@@ -72,7 +73,12 @@ impl ProgressWatch {
         self.task.1 += 1;
         let is_finished = self.task.0.is_finished();
         if is_finished && self.task.1 >= TASK_CHECKS {
-            self.task = (self.runtime.spawn(async {}), 0);
+            self.task = (
+                Task::essential("progress")
+                    .on(&self.runtime)
+                    .spawn(async {}),
+                0,
+            );
         }
         // The runtime may have stalled just after the previous task.
         let waited = match is_finished {

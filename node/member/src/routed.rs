@@ -12,13 +12,13 @@ use evergate_catalog::log;
 use evergate_host::{Addresses, AssignedAddress, HostError, Switch, boot_time};
 use evergate_ike::policy::Policy;
 use evergate_sync::{Mutex, MutexGuard};
+use evergate_tasks::Task;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::IpAddr,
     sync::{Arc, mpsc},
-    thread,
     time::Duration,
 };
 
@@ -73,9 +73,7 @@ impl RoutedAddresses {
                 is_failing = renewed.is_err();
             }
         };
-        thread::Builder::new()
-            .name("lifetimes".to_owned())
-            .spawn(renew)?;
+        Task::essential("lifetimes").spawn_thread(renew)?;
         Ok(Box::new(RenewingSwitch {
             switch,
             routed: Arc::clone(self),

@@ -13,8 +13,9 @@ use crate::{
 use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_host::{drift::DriftTracker, remove_lasting_tables};
+use evergate_tasks::Task;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Time that shutdown waits for running tasks.
@@ -142,11 +143,15 @@ impl RunningMember {
             log!(RoutesKept, "cannot remove routes and rules: {e}");
         }
         let plane = Arc::clone(plane);
-        let _ = spawn_blocking(move || plane.shutdown()).await;
+        let _ = Task::essential("plane-shutdown")
+            .spawn_blocking(move || plane.shutdown())
+            .await;
         if let Some((enforcement, tun)) = &self.filters {
             let _ = timeout(SHUTDOWN_TIMEOUT, enforcement.end()).await;
             let tun = tun.clone();
-            let _ = spawn_blocking(move || remove_lasting_tables(&tun)).await;
+            let _ = Task::essential("table-removal")
+                .spawn_blocking(move || remove_lasting_tables(&tun))
+                .await;
         }
         self.replica.close().await;
         log!(Stopped, "stopped; tunnels resume at the next start");

@@ -57,6 +57,7 @@ use evergate_ike::sa::IvCounter;
 use evergate_ownership::lease::LeaseTiming;
 use evergate_state::{MemberPlacement, Owner, State};
 use evergate_store::KeyRing;
+use evergate_tasks::Task;
 use std::{sync::Arc, thread};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -89,15 +90,22 @@ pub async fn start(
         log!(FlowLogUnavailable, "no flows are logged: {error:#}");
     }
     let resolver = resolver::Resolver::new(member, &tun, privileges.resolver.clone());
-    tasks.spawn(resolver.keep(Arc::clone(&running.gateways), stop.clone()));
-    tasks.spawn(network::watch(running.context(), tun, stop.clone()));
+    Task::essential("resolver").spawn_tracked(
+        tasks,
+        resolver.keep(Arc::clone(&running.gateways), stop.clone()),
+    );
+    Task::essential("network-watch")
+        .spawn_tracked(tasks, network::watch(running.context(), tun, stop.clone()));
     let (cluster, parts) = (running.coordinator.cluster.clone(), &running.gateways.parts);
     let (found, others) = watch::channel(Vec::new());
-    tasks.spawn(reach::keep(cluster, parts.clone(), found, stop.clone()));
+    Task::essential("member-addresses").spawn_tracked(
+        tasks,
+        reach::keep(cluster, parts.clone(), found, stop.clone()),
+    );
     let guard = GuardSettings::of(config);
     let ports = guard.ports.clone();
     let guarding = guard.keep(parts.clone(), running.replica.clone(), others.clone());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(guarding));
+    Task::essential("guard").spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(guarding));
     if let Some((source, fence_order)) = fencer.zip(kernel.into_fence_order()) {
         let keeper = FencerKeeper {
             source,
@@ -105,21 +113,24 @@ pub async fn start(
             gateways: Arc::clone(&running.gateways),
             others,
         };
-        tasks.spawn(stop.clone().run_until_cancelled_owned(keeper.keep()));
+        Task::essential("fencer-orders")
+            .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(keeper.keep()));
     }
     if config.cluster.is_some() {
         let me = running.coordinator.me.clone();
         let reports = own_addresses::report(Arc::clone(&running.gateways), me, ports);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
+        Task::essential("own-addresses")
+            .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(reports));
     }
     let radius = Arc::clone(&running.radius).run(Arc::clone(&running.gateways));
-    tasks.spawn(stop.clone().run_until_cancelled_owned(radius));
+    Task::essential("radius").spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(radius));
     let files = ReloadPaths::new(member, config.cluster.as_ref());
     let needs = (
         running.replica.clone(),
         Some(Arc::clone(&running.coordinator)),
     );
-    tasks.spawn(reload::watch(needs, files, now, stop.clone()));
+    Task::essential("file-reloads")
+        .spawn_tracked(tasks, reload::watch(needs, files, now, stop.clone()));
     Ok(running)
 }
 
@@ -183,14 +194,15 @@ pub async fn start_on(
         &context, settings, &streams, machine, decorator, &stop, &tasks,
     )?;
     // Gateways may have to be handed over after `stop`.
-    tasks.spawn(dispatcher.run(from_plane, over));
+    Task::essential("dispatcher").spawn_tracked(&tasks, dispatcher.run(from_plane, over));
     keep_up(&context, config, own.destinations, &stop, &tasks);
     let place = MemberPlacement {
         zone: member.zone.clone(),
         weight: member.weight,
     };
     let told = (parts.log.clone(), context.health.clone());
-    tasks.spawn(put_in_place(told, me, place, stop.clone()));
+    Task::essential("placement-report")
+        .spawn_tracked(&tasks, put_in_place(told, me, place, stop.clone()));
     Ok(Arc::new(RunningMember {
         name: member.name.clone(),
         hooks: MemberHooks::start(member, machine, &context.gateways, events),
@@ -391,25 +403,31 @@ fn keep_up(
 ) {
     let (replica, parts) = (&context.replica, &context.gateways.parts);
     let me = context.coordinator.me.clone();
-    tasks.spawn(secrets::rotate(context.clone(), stop.clone()));
-    tasks.spawn(protect_for_all(
-        replica.clone(),
-        parts.clone(),
-        stop.clone(),
-    ));
-    tasks.spawn(
+    Task::essential("secret-rotation")
+        .spawn_tracked(tasks, secrets::rotate(context.clone(), stop.clone()));
+    Task::essential("protection").spawn_tracked(
+        tasks,
+        protect_for_all(replica.clone(), parts.clone(), stop.clone()),
+    );
+    Task::essential("log-watch").spawn_tracked(
+        tasks,
         stop.clone()
             .run_until_cancelled_owned(failure::watch_log(context.clone())),
     );
     let reports = balance::report::run(Arc::clone(&context.gateways), me.clone());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(reports));
+    Task::essential("load-reports")
+        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(reports));
     let shedding = balance::shed::run(Arc::clone(&context.gateways), destinations);
-    tasks.spawn(stop.clone().run_until_cancelled_owned(shedding));
+    Task::essential("shedding")
+        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(shedding));
     let moving = balance::moves::run(Arc::clone(&context.gateways), config.dataplane.masquerade);
-    tasks.spawn(stop.clone().run_until_cancelled_owned(moving));
-    tasks.spawn(keys::announce(replica.clone(), me, stop.clone()));
+    Task::essential("sa-moves")
+        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(moving));
+    Task::essential("key-report")
+        .spawn_tracked(tasks, keys::announce(replica.clone(), me, stop.clone()));
     let (log, clock) = (parts.log.clone(), Arc::clone(&parts.local.clock));
-    tasks.spawn(time::keep(log, replica.clone(), clock, stop.clone()));
+    Task::essential("clock")
+        .spawn_tracked(tasks, time::keep(log, replica.clone(), clock, stop.clone()));
 }
 
 /// Updates the protected prefixes as SAs change, including those of other members.

@@ -26,6 +26,7 @@ use evergate_catalog::log;
 use evergate_host::boot_time;
 use evergate_model::GatewayId;
 use evergate_ownership::placement::{Impairment, UplinkHealthTracker};
+use evergate_tasks::Task;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io, thread,
@@ -53,8 +54,7 @@ pub(crate) fn watch(
             impairments: BTreeMap::new(),
         };
         let workers = ProgressWatch::new();
-        let thread = thread::Builder::new().name("evergate-uplink".to_owned());
-        thread.spawn(move || watch.run(workers, &stop))
+        Task::essential("evergate-uplink").spawn_thread(move || watch.run(workers, &stop))
     });
     match started {
         Ok(handle) => context.coordinator.surveys.run_on(handle.thread().clone()),

@@ -10,12 +10,12 @@ use evergate_catalog::log;
 use evergate_config::{ClusterConfig, Config, MemberTable};
 use evergate_ownership::paths::split;
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::future::join_all;
 use nix::sys::statvfs::statvfs;
 use std::{convert::Infallible, io::ErrorKind, path::Path, time::Duration};
 use tokio::{
     sync::watch,
-    task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
 
@@ -61,7 +61,10 @@ pub async fn lack_of_room(directory: &Path) -> Option<String> {
         );
         is_full.then(|| format!("waiting for free space in {}: {error}", directory.display()))
     };
-    spawn_blocking(look).await.ok()?
+    Task::contained("disk-check")
+        .spawn_blocking(look)
+        .await
+        .ok()?
 }
 
 /// Logs and publishes what the start is waiting for, until the future is dropped. Must be called
@@ -118,9 +121,18 @@ pub async fn absent(own: &str, cluster: &ClusterConfig) -> Vec<String> {
 
 /// Describes what a start waits for while these members are [absent].
 pub fn diagnosis(member: &MemberTable, cluster: &ClusterConfig, absent: &[String]) -> String {
+    if let Some(fault) = crate::own_certificate::fault(cluster, evergate_gateway::clock::calendar())
+    {
+        return format!(
+            "refused by the other members, because {fault}: correct the clock or the file, and restart the member"
+        );
+    }
     let has_joined = !cluster.join.is_empty();
     if has_joined && !policy_file::is_noted(member) {
         return awaited_admission(absent);
+    }
+    if has_joined && absent.is_empty() {
+        return "waiting for a majority, although the members in `join` accept connections: `evergate ctl doctor` on one of them says whether they lack a majority too. If not, they refuse this member's certificate or key (member-key-unlisted in its log), or know it by another address".to_owned();
     }
     // These files do not list the present members, which the member has in its state.
     if has_joined || cluster.members.len() == 1 {

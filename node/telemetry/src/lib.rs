@@ -4,6 +4,8 @@
 //! replicated state; traces from its `tracing` spans. Scrapes and exports run on a thread of their
 //! own, so that neither takes a turn from the workers.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod error;
 mod log_events;
 mod metrics;
@@ -13,6 +15,7 @@ pub use error::TelemetryError;
 
 use evergate_config::TelemetryTable;
 use evergate_member::running::RunningMember;
+use evergate_monitor::Monitor;
 use std::{
     net::{SocketAddr, TcpListener},
     sync::Arc,
@@ -83,6 +86,7 @@ impl Telemetry {
     pub fn observe(
         &self,
         member: &Arc<RunningMember>,
+        monitor: &Arc<Monitor>,
         dropped_lines: fn() -> u64,
     ) -> Result<(), TelemetryError> {
         if self.traces.is_some() {
@@ -94,8 +98,15 @@ impl Telemetry {
         };
         let _entered = self.runtime.enter();
         let exports = self.traces.as_ref().map(Traces::counts);
-        metrics::serve(listener, member, &self.config, exports, dropped_lines)
-            .map_err(|error| TelemetryError::Listen(*address, error))
+        metrics::serve(
+            listener,
+            member,
+            monitor,
+            &self.config,
+            exports,
+            dropped_lines,
+        )
+        .map_err(|error| TelemetryError::Listen(*address, error))
     }
 
     /// Sends the last spans, for a second at most, and ends the thread.

@@ -149,12 +149,29 @@ pub(crate) async fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
+/// The room for connections to one socket.
+#[derive(Clone)]
+pub(crate) struct Slots(Arc<Semaphore>);
+
+impl Default for Slots {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(MAX_CONSOLE_CONNECTIONS)))
+    }
+}
+
+impl Slots {
+    /// Whether no connection is open. A console or a portal that runs always has one.
+    pub(crate) fn is_unused(&self) -> bool {
+        self.0.available_permits() == MAX_CONSOLE_CONNECTIONS
+    }
+}
+
 /// The connections to the socket. Those beyond the limit are closed at once.
 pub(crate) fn connections(
     listener: UnixListener,
     access: Arc<Access>,
+    Slots(slots): Slots,
 ) -> impl Stream<Item = io::Result<ApiStream>> {
-    let slots = Arc::new(Semaphore::new(MAX_CONSOLE_CONNECTIONS));
     UnixListenerStream::new(listener).try_filter_map(move |stream: UnixStream| {
         let slot = Arc::clone(&slots).try_acquire_owned().ok();
         if slot.is_none() {

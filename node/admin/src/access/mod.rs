@@ -27,6 +27,7 @@ use evergate_member::running::RunningMember;
 use evergate_oidc::Providers;
 use evergate_state::ApiRole;
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::{FutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Limited};
 use std::{
@@ -232,7 +233,11 @@ impl Guarded {
         let token = call.caller.session_digest().or(call.caller.token);
         request.extensions_mut().insert(call);
         let called = self.routes.call(request).in_current_span();
-        let response = match AbortOnDropHandle::new(self.member.spawn(called)).await {
+        let response = match AbortOnDropHandle::new(
+            Task::contained("api-call").on(&self.member).spawn(called),
+        )
+        .await
+        {
             Ok(Ok(response)) => response.map(|body| background::spawning_on(self.member, body)),
             Err(error) => return Status::internal(error.to_string()).into_http(),
         };

@@ -60,6 +60,7 @@ const OPERATING: &[&str] = &[
     "Rekey",
     "RemoveDevice",
     "Terminate",
+    "TracePacket",
     "Unblock",
 ];
 

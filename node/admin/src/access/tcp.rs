@@ -6,6 +6,7 @@ use crate::AdminError;
 use evergate_catalog::log;
 use evergate_interconnect::handshakes::{HandshakeLimiter, HandshakePermit, MIN_HOLD_TIME};
 use evergate_member::marked;
+use evergate_tasks::Task;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
@@ -65,7 +66,13 @@ pub(crate) async fn accept(
                 continue;
             };
             let shared = (Arc::clone(&tls), Arc::clone(&access));
-            tokio::spawn(attend(tcp, from, probation, shared, server.clone()));
+            Task::contained("api-connection").spawn(attend(
+                tcp,
+                from,
+                probation,
+                shared,
+                server.clone(),
+            ));
         }
         sleep(ACCEPT_PAUSE).await;
     }

@@ -12,6 +12,7 @@ use evergate_model::{GatewayId, SaId};
 use evergate_proto::admin::{
     CaptureChunk, CaptureEnd, CaptureEndReason, CaptureRequest, capture_request::Target,
 };
+use evergate_tasks::Task;
 use futures::{StreamExt, stream::BoxStream};
 use std::{
     collections::HashSet,
@@ -124,7 +125,7 @@ pub(crate) fn begin(
         bounds,
         bytes: 0,
     };
-    tokio::spawn(async move {
+    Task::contained("capture").spawn(async move {
         let ended = task.run(scope, capture, sender).await;
         log!(
             CaptureEnded,

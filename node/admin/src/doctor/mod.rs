@@ -18,7 +18,7 @@ pub(crate) use relayed::Relayed;
 pub(crate) use waiting::diagnose_start;
 
 use crate::subject::{Subject, severity};
-use crate::{AdminError, HostEnvironment, upgrade::Upgrade};
+use crate::{AdminError, HostEnvironment, observed::ClusterView, upgrade::Upgrade};
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::review;
 use evergate_gateway::clock::calendar;
@@ -26,11 +26,13 @@ use evergate_member::{
     running::RunningMember,
     waiting::{PortState, port_state},
 };
+use evergate_monitor::Monitor;
 use evergate_proto::{
-    admin::{DiagnoseResponse, Severity},
+    admin::{DiagnoseResponse, Finding, Severity},
     forward::{CallRequest, Examination, call_reply::Result as Answer, call_request::Call},
 };
-use futures::future::{join_all, join4};
+use evergate_tasks::Task;
+use futures::future::{join_all, join5};
 use nix::{ifaddrs::getifaddrs, sys::statvfs::statvfs};
 use rules::{ClusterFacts, MemberReport};
 use std::{
@@ -40,7 +42,6 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::task::spawn_blocking;
 
 /// Timeout for another member's reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,6 +53,10 @@ pub(crate) struct Doctor {
     pub(crate) environment: Option<HostEnvironment>,
     /// The TLS settings of the API, if it is served over TCP.
     pub(crate) tls: Option<Arc<crate::access::ApiTls>>,
+    /// What this member observes of its traffic.
+    pub(crate) monitor: Arc<Monitor>,
+    /// The portal's connections to this member.
+    pub(crate) portal: crate::access::console::Slots,
     /// Drop counters from a few seconds ago.
     pub(crate) dropped: Dropped,
     /// For how long many packets have been relayed to this member.
@@ -127,8 +132,9 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         )
     });
     let (commit, upgrade) = (progress::test_commit(node), Upgrade::survey(node));
-    let (seen, shared, commit, upgrade) =
-        join4(join_all(asked), shared(node), commit, upgrade).await;
+    let view = ClusterView::gather(node, &doctor.monitor);
+    let (seen, shared, commit, upgrade, view) =
+        join5(join_all(asked), shared(node), commit, upgrade, view).await;
     let seen = seen.into_iter().chain(silent_arbiters(node)).collect();
     let mut facts = cluster_facts(node, &members, seen);
     facts.shared = [
@@ -139,11 +145,35 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     ]
     .concat();
     let members = facts.answered();
+    let mut findings = [observed(&view), rules::judge(&facts)].concat();
+    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     DiagnoseResponse {
-        findings: rules::judge(&facts),
+        findings,
+        traffic: Some(view.summary()),
+        unexamined: view.unexamined(),
         lease: lease::advice(&facts.examined().collect::<Vec<_>>()),
         members,
     }
+}
+
+/// The members' conditions as findings. Those of the whole cluster have rules with more details.
+fn observed(view: &ClusterView) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (member, observed) in &view.members {
+        for condition in &observed.conditions {
+            let text = condition.alert.clone().unwrap_or_default().text;
+            let finding = match condition.outage {
+                true => Subject::Traffic.finding(Severity::Error, text),
+                false => Subject::Alert.finding(Severity::Warning, text),
+            };
+            findings.push(Finding {
+                member: member.clone(),
+                remedy: condition.remedy.clone(),
+                ..finding
+            });
+        }
+    }
+    findings
 }
 
 /// Combines the members' reports with what this member knows of the cluster.
@@ -196,7 +226,9 @@ async fn shared(node: &Arc<RunningMember>) -> Vec<(Subject, Severity, String)> {
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
     let found = replicated::failures(node).await.into_iter();
     let found = found.map(|(subject, text)| (subject, Severity::Warning, text));
-    let concerns = spawn_blocking(move || review::policy(&policy, calendar())).await;
+    let concerns = Task::contained("policy-review")
+        .spawn_blocking(move || review::policy(&policy, calendar()))
+        .await;
     let concerns = concerns.unwrap_or_default().into_iter();
     let concerns = concerns.map(|c| (Subject::Policy, severity(c.severity), c.text));
     let of_acme = crate::acme::findings(node).into_iter();

@@ -17,13 +17,9 @@ use evergate_ike::{
 use evergate_member::{privileges::Privileges, running::RunningMember, uplinks::UplinkFault};
 use evergate_proto::admin::{Finding, Severity};
 use evergate_state::State;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
-    sync::Arc,
-    time::Duration,
-};
-use tokio::{task::spawn_blocking, time::timeout};
+use evergate_tasks::Task;
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+use tokio::time::timeout;
 
 /// Grace period for a configured tunnel to come up.
 const TUNNEL_GRACE: Duration = Duration::from_secs(10);
@@ -44,13 +40,12 @@ const PEERS: usize = 16;
 /// Runs all local checks.
 pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> Vec<Finding> {
     let policy = node.gateways.parts.policy.load_full();
-    let (mut all, silent) = (Vec::new(), unresponsive(node, &policy).await);
+    let mut all = Vec::new();
     let mut add = |subject: Subject, found: Vec<(Severity, String)>| {
         all.extend(truncated(found).map(|(severity, text)| subject.finding(severity, text)));
     };
-    add(Subject::Tunnel, missing(node));
+    add(Subject::Portal, without_portal(node, doctor, &policy));
     add(Subject::Tunnel, uncovered(node));
-    add(Subject::Tunnel, silent);
     add(Subject::Tunnel, without_child(node, &policy));
     add(Subject::Tunnel, without_address(node, &policy));
     add(Subject::Tunnel, refused(node, &policy));
@@ -89,7 +84,9 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     let measured = super::progress::own(node).into_iter();
     all.extend(measured.map(|(subject, severity, text)| subject.finding(severity, text)));
     let here = (Arc::clone(node), Arc::clone(doctor));
-    let found = spawn_blocking(move || on_host(&here.0, &here.1, &policy)).await;
+    let found = Task::contained("host-checks")
+        .spawn_blocking(move || on_host(&here.0, &here.1, &policy))
+        .await;
     all.extend(found.unwrap_or_default());
     all
 }
@@ -150,29 +147,16 @@ fn lost_lines(doctor: &Doctor) -> Vec<(Severity, String)> {
     Vec::from_iter((count > 0).then_some((Severity::Warning, text)))
 }
 
-/// Reports tunnels that are configured to be up but are down.
-fn missing(node: &RunningMember) -> Vec<(Severity, String)> {
-    let services = node.gateways.all();
-    let failures = node.gateways.parts.events.failures.connections.all();
-    let failures: BTreeMap<_, _> = failures.into_iter().collect();
-    let lacking = services.iter().flat_map(|s| s.initiator.down.all());
-    let long = lacking.filter(|lack| lack.since.elapsed() >= TUNNEL_GRACE);
-    let say = |lack: evergate_gateway::initiator::down::DownChild| {
-        let (connection, child) = &lack.target;
-        let why = lack.why.as_deref();
-        let why = why.unwrap_or("see the log for failed attempts");
-        // The connection's last failure has the details, if it is the same.
-        let explained = failures.get(connection).map(|last| &last.text[..]);
-        let why = explained
-            .filter(|text| text.starts_with(why))
-            .unwrap_or(why);
-        let seconds = lack.since.elapsed().as_secs();
-        let text = format!(
-            "child {child:?} of connection {connection:?} should be up, but has been down for {seconds} s: {why}"
-        );
-        (Severity::Error, text)
-    };
-    long.map(say).collect()
+fn without_portal(
+    node: &RunningMember,
+    doctor: &Doctor,
+    policy: &Policy,
+) -> Vec<(Severity, String)> {
+    let lacks = policy.access.portal.is_some()
+        && doctor.portal.is_unused()
+        && node.gateways.all().is_empty();
+    let text = "no portal runs beside this member, so nobody could sign in after a takeover";
+    Vec::from_iter(lacks.then(|| (Severity::Warning, text.to_owned())))
 }
 
 /// Reports tunnels that are configured to be up, but carry only some of their networks.
@@ -186,25 +170,6 @@ fn uncovered(node: &RunningMember) -> Vec<(Severity, String)> {
         (Severity::Warning, text)
     })
     .collect()
-}
-
-/// Reports known peers that have SAs, but do not answer. Remote access clients are left out,
-/// because they often disappear.
-async fn unresponsive(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
-    let mut found = Vec::new();
-    for service in node.gateways.all() {
-        for peer in service.unresponsive_peers().await {
-            let (name, address) = (&peer.record.connection, peer.record.path.remote.ip());
-            if policy.connection(name).is_some_and(has_known_peer) {
-                let seconds = peer.silence.as_secs();
-                let text = format!(
-                    "the peer of connection {name:?} has not answered for {seconds} s, and is asked at {address}"
-                );
-                found.push((Severity::Warning, text));
-            }
-        }
-    }
-    found
 }
 
 /// Reports connections for any peer that have lately refused an authenticated one its Child SA.
@@ -328,7 +293,7 @@ fn refused(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
     let failures = node.gateways.parts.events.failures.connections.all();
     let lasting = failures.into_iter().filter(|(name, last)| {
         // Anybody can fail at a connection that is open to all addresses.
-        let has_peer = |c: &Connection| !c.remote_addrs.is_empty();
+        let has_peer = |c: &Connection| !c.remote_addrs.is_empty() && !c.disabled;
         let is_down = |state: &State| state.sas_for(name).all(|r| r.children().is_empty());
         last.at.elapsed() < RECENT_FAILURE
             && !missing.contains(name)
@@ -398,7 +363,8 @@ async fn crls(node: &Arc<RunningMember>, policy: &Arc<Policy>) -> Vec<(Severity,
         let here = Arc::clone(node);
         let uris: Vec<String> = uris.into_iter().collect();
         // A slower fetch continues, so that its result is available next time.
-        let looking = tokio::spawn(async move { here.credentials.fetch_crls(&uris, now).await });
+        let looking = Task::contained("crl-fetch")
+            .spawn(async move { here.credentials.fetch_crls(&uris, now).await });
         let _ = timeout(CRL_TIMEOUT, looking).await;
     }
     let failures = node.credentials.failures(now).into_iter();

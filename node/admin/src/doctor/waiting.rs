@@ -9,7 +9,7 @@ use crate::{
 use evergate_config::{Config, review};
 use evergate_gateway::clock::calendar;
 use evergate_member::waiting;
-use evergate_proto::admin::{DiagnoseResponse, Finding, Severity};
+use evergate_proto::admin::{DiagnoseResponse, Finding, Severity, TrafficSummary};
 use std::{cmp::Reverse, sync::Arc};
 
 /// Examines the member of this configuration.
@@ -30,6 +30,11 @@ pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
         findings,
         members: vec![own],
         lease: None,
+        traffic: Some(TrafficSummary {
+            passing: None,
+            text: "this member carries no traffic; ask another member about the cluster".into(),
+        }),
+        unexamined: Vec::new(),
     }
 }
 

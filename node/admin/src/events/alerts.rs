@@ -1,107 +1,215 @@
-//! Alerts: lasting conditions that the leader finds without querying other members. They are
-//! replicated, so a new leader neither repeats nor forgets an alert.
+//! Alerts: the conditions that the members [observe](crate::observed), and those that the leader
+//! finds in the replicated state.
+//!
+//! The leader commits them, so that they become events, and a new leader neither repeats nor
+//! forgets an alert. Neither the list nor the webhook waits for that commit.
 
 use super::condition::Found;
-use crate::{acme, certificates, error::clipped, pools};
+use crate::{
+    acme, certificates, doctor::Doctor, error::clipped, forward, observed::ClusterView, pools,
+};
 use evergate_config::review::renewal_overdue;
 use evergate_gateway::clock::calendar;
 use evergate_host::until_tick;
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
+use evergate_monitor::{AlertKind, Monitor, PERIOD};
 use evergate_oidc::{CHECKS_FAILING, Providers};
 use evergate_proto::admin::{self, ListAlertsResponse};
-use evergate_state::{Alert, Command, MAX_ALERTS, State};
+use evergate_state::{Alert, Command, MAX_ALERTS};
 use std::{sync::Arc, time::Duration};
-
-/// Interval between checks. An alert is raised when two in a row find it.
-const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+use tokio::sync::watch;
 
 /// Time without an answer after which a member counts as unreachable.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Checks forever, whenever this member leads.
-pub(crate) async fn keep(node: Arc<RunningMember>, providers: Arc<Providers>) {
-    let (mut suspected, mut known) = (Vec::<Alert>::new(), ((0, 0), Vec::new()));
+/// Checks forever while this member leads or has no majority, and publishes the result. An alert is
+/// raised when two checks in a row find it, and cleared when two do not.
+pub(crate) async fn keep(
+    node: Arc<RunningMember>,
+    doctor: Arc<Doctor>,
+    providers: Arc<Providers>,
+    publisher: watch::Sender<Option<ListAlertsResponse>>,
+) {
+    let mut checks = StateChecks::default();
+    let mut previous: Option<(Vec<Alert>, Vec<Alert>)> = None;
     loop {
-        tokio::time::sleep(until_tick(CHECK_INTERVAL)).await;
-        if !node.coordinator.leads() || node.coordinator.quorum.lost_for().is_some() {
-            suspected.clear();
+        // The monitors have finished their rounds by then.
+        tokio::time::sleep(until_tick(PERIOD) + PERIOD / 6).await;
+        report_portal(&node, &doctor);
+        let has_majority = node.coordinator.quorum.lost_for().is_none();
+        if has_majority && !node.coordinator.leads() {
+            previous = None;
+            publisher.send_replace(None);
             continue;
         }
-        let (version, raised) = node
-            .replica
-            .read(|s| ((s.policy_version(), s.acme().issued()), s.alerts().to_vec()));
-        if known.0 != version {
-            let (policy, orders) = acme::current(&node);
-            let listed = crate::blocking(move || certificates::list(&policy, &orders)).await;
-            known = (version, listed.unwrap_or_default());
+        let view = ClusterView::gather(&node, &doctor.monitor).await;
+        let mut found = live(&node, &view);
+        found.extend(
+            checks
+                .run(&node, &providers)
+                .await
+                .into_iter()
+                .map(|found| alert(&node, found)),
+        );
+        let committed = node.replica.read(|state| state.alerts().to_vec());
+        let (suspected, mut raised) = previous
+            .take()
+            .unwrap_or_else(|| (committed.clone(), committed.clone()));
+        raised.retain(|alert| is_among(&found, alert) || is_among(&suspected, alert));
+        for alert in found.iter().filter(|alert| is_among(&suspected, alert)) {
+            if !is_among(&raised, alert) && raised.len() < MAX_ALERTS {
+                raised.push(alert.clone());
+            }
         }
-        let scarce = scarce(pools::list(&node).await);
-        let (unreachable, now) = (unreachable(&node), node.gateways.parts.local.clock.now());
-        let radius = node
+        if has_majority
+            && (raised.len() != committed.len()
+                || !raised.iter().all(|alert| is_among(&committed, alert)))
+        {
+            // If the queue is full, the next check tries again.
+            let _ = node
+                .replica
+                .propose_lazy(vec![Command::SetAlerts(raised.clone())]);
+        }
+        publisher.send_replace(Some(response(&node, raised.clone(), &view)));
+        previous = Some((found, raised));
+    }
+}
+
+/// The alerts that are raised. The members' own are those of this moment.
+pub(crate) async fn list(node: &RunningMember, monitor: &Monitor) -> ListAlertsResponse {
+    let view = ClusterView::gather(node, monitor).await;
+    let found = live(node, &view);
+    let mut all = node.replica.read(|state| state.alerts().to_vec());
+    all.retain(|alert| {
+        is_among(&found, alert) || AlertKind::ALL.iter().all(|kind| kind.name() != alert.name)
+    });
+    for alert in found {
+        match all.iter_mut().find(|known| known.is_same(&alert)) {
+            Some(known) => known.text = alert.text,
+            None => all.push(alert),
+        }
+    }
+    response(node, all, &view)
+}
+
+fn response(node: &RunningMember, alerts: Vec<Alert>, view: &ClusterView) -> ListAlertsResponse {
+    let alerts = alerts.into_iter().map(|alert| admin::Alert {
+        name: alert.name,
+        subject: alert.subject,
+        text: alert.text,
+        since_ms: node.gateways.parts.local.clock.shown(alert.since),
+    });
+    ListAlertsResponse {
+        alerts: alerts.collect(),
+        traffic: Some(view.summary()),
+    }
+}
+
+fn is_among(all: &[Alert], alert: &Alert) -> bool {
+    all.iter().any(|other| other.is_same(alert))
+}
+
+fn alert(node: &RunningMember, (name, subject, text): (&str, String, String)) -> Alert {
+    Alert {
+        name: name.to_owned(),
+        subject: clipped(&subject),
+        text: clipped(&text),
+        since: node.gateways.parts.local.clock.now(),
+    }
+}
+
+/// The alerts that need no leader.
+fn live(node: &RunningMember, view: &ClusterView) -> Vec<Alert> {
+    let observed = view
+        .conditions()
+        .filter_map(|condition| condition.alert.clone());
+    let mut all = Vec::from_iter(observed.map(|seen| {
+        let mut alert = alert(node, (&seen.name, seen.subject, seen.text));
+        alert.since.0 = alert
+            .since
+            .0
+            .saturating_sub(calendar().0.saturating_sub(seen.since_ms));
+        alert
+    }));
+    if node.coordinator.quorum.lost_for().is_some() {
+        all.extend(
+            unreachable(node)
+                .into_iter()
+                .map(|found| alert(node, found)),
+        );
+    }
+    all
+}
+
+fn report_portal(node: &RunningMember, doctor: &Doctor) {
+    let has_portal = node.gateways.parts.policy.load().access.portal.is_some();
+    let is_down = has_portal && doctor.portal.is_unused() && !node.gateways.all().is_empty();
+    let text = is_down.then(|| {
+        format!(
+            "no portal runs on {}, which serves a gateway: nobody can sign in",
+            node.name
+        )
+    });
+    doctor
+        .monitor
+        .report(AlertKind::PortalDown, &node.name, text);
+}
+
+/// The checks of the replicated state.
+#[derive(Default)]
+struct StateChecks {
+    /// The versions of the policy and of the ACME orders from which the certificates were read.
+    versions: (u64, u64),
+    certificates: Vec<admin::Certificate>,
+}
+
+impl StateChecks {
+    async fn run(&mut self, node: &RunningMember, providers: &Providers) -> Vec<Found> {
+        let versions = node
             .replica
-            .read(|s| super::radius::failures(s, &unreachable, now));
+            .read(|s| (s.policy_version(), s.acme().issued()));
+        if std::mem::replace(&mut self.versions, versions) != versions {
+            let (policy, orders) = acme::current(node);
+            let listed = crate::blocking(move || certificates::list(&policy, &orders)).await;
+            self.certificates = listed.unwrap_or_default();
+        }
+        let now = node.gateways.parts.local.clock.now();
+        let mut found = unreachable(node);
+        found.extend(
+            node.replica
+                .read(|s| super::radius::failures(s, &found, now)),
+        );
         let unchecked = node
             .replica
             .read(|s| providers.failing_checks(&s.policy().access));
-        let unchecked = unchecked
-            .into_iter()
-            .map(|(name, text)| (CHECKS_FAILING, name, text));
-        let found = [
-            unreachable,
-            radius,
-            unchecked.collect(),
-            node.replica.read(unowned),
-            scarce,
-            expiring(&known.1, calendar().0),
-        ];
-        let found = found
-            .into_iter()
-            .flatten()
-            .take(MAX_ALERTS)
-            .map(|(name, subject, text)| Alert {
-                name: name.to_owned(),
-                subject: clipped(&subject),
-                text: clipped(&text),
-                since: now,
-            });
-        let found: Vec<Alert> = found.collect();
-        let is_among = |all: &[Alert], alert: &Alert| all.iter().any(|a| a.is_same(alert));
-        let mut lasting = found.clone();
-        lasting.retain(|alert| is_among(&raised, alert) || is_among(&suspected, alert));
-        suspected = found;
-        let is_known = |a: &[Alert], b: &[Alert]| a.iter().all(|alert| is_among(b, alert));
-        if !is_known(&lasting, &raised) || !is_known(&raised, &lasting) {
-            // If the queue is full, the next check tries again.
-            let _ = node.replica.propose_lazy(vec![Command::SetAlerts(lasting)]);
-        }
+        found.extend(
+            unchecked
+                .into_iter()
+                .map(|(name, text)| (CHECKS_FAILING, name, text)),
+        );
+        found.extend(scarce(pools::list(node).await));
+        found.extend(expiring(&self.certificates, calendar().0));
+        found
     }
 }
 
 fn unreachable(node: &RunningMember) -> Vec<Found> {
+    let leads = node.coordinator.leads() && node.coordinator.quorum.lost_for().is_none();
     let others = node
         .replica
         .cluster()
         .members()
         .into_iter()
         .filter(|m| m.name != node.name);
-    let silent = others.filter(|m| m.acknowledged.is_none_or(|ago| ago > SILENCE));
-    let found = silent.map(|m| {
-        let text = format!("member {} does not answer the leader", m.name);
-        ("member-unreachable", m.name, text)
+    let silent = others.filter(|m| match leads {
+        true => m.acknowledged.is_none_or(|ago| ago > SILENCE),
+        false => forward::is_unreachable(node, &m.name),
     });
-    found.collect()
-}
-
-fn unowned(state: &State) -> Vec<Found> {
-    let has_owner = |id| {
-        let owner = state.gateway(id).and_then(|gateway| gateway.owner.as_ref());
-        owner.is_some_and(|owner| state.is_current(owner))
-    };
-    let unowned = state.policy().gateways.iter().filter(|g| !has_owner(g.id));
-    let found = unowned.map(|g| {
-        let text = format!("no member serves gateway {}", g.name);
-        ("gateway-unowned", g.name.clone(), text)
+    let asker = if leads { "the leader" } else { &node.name };
+    let found = silent.map(|m| {
+        let text = format!("member {} does not answer {asker}", m.name);
+        ("member-unreachable", m.name, text)
     });
     found.collect()
 }
@@ -131,24 +239,15 @@ fn expiring(all: &[admin::Certificate], now_ms: u64) -> Vec<Found> {
             .filter(|s| !s.is_empty())
             .or(c.names.first());
         let subject = format!("{} (serial {})", name.unwrap_or(&c.subject), c.serial);
-        let text = format!("certificate {subject} expires soon, and has not been replaced");
+        let when = if c.not_after_ms <= now_ms {
+            "has expired"
+        } else {
+            "expires soon"
+        };
+        let text = format!("certificate {subject} {when}, and has not been replaced");
         ("certificate-expiring", subject, text)
     });
     found.collect()
-}
-
-/// The alerts that are raised.
-pub(crate) fn list(node: &RunningMember) -> ListAlertsResponse {
-    let raised = node.replica.read(|state| state.alerts().to_vec());
-    let alerts = raised.into_iter().map(|alert| admin::Alert {
-        name: alert.name,
-        subject: alert.subject,
-        text: alert.text,
-        since_ms: node.gateways.parts.local.clock.shown(alert.since),
-    });
-    ListAlertsResponse {
-        alerts: alerts.collect(),
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod describe;
 mod filter;
 mod radius;
 pub(crate) mod report;
+pub(crate) mod webhook;
 
 use crate::{AdminError, blocking, walk::PIECE};
 use evergate_member::running::RunningMember;

@@ -4,6 +4,7 @@ use super::HealthChecks;
 use crate::doctor::diagnose_start;
 use evergate_config::Config;
 use evergate_proto::admin::{DiagnoseRequest, DiagnoseResponse, admin_server::SERVICE_NAME};
+use evergate_tasks::Task;
 use futures::{
     FutureExt,
     future::{self, BoxFuture},
@@ -57,7 +58,8 @@ impl StartingSocket {
                 reason,
             });
         let stopped = stop.clone().cancelled_owned();
-        tokio::spawn(server.serve_with_incoming_shutdown(connections, stopped));
+        Task::contained("starting-socket")
+            .spawn(server.serve_with_incoming_shutdown(connections, stopped));
         Ok(Self {
             path: path.to_owned(),
             _stop: stop.drop_guard(),

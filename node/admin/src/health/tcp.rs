@@ -1,6 +1,7 @@
 //! Health checks over TCP, for anyone who can reach the port.
 
 use super::{HealthChecks, http};
+use evergate_tasks::Task;
 use futures::{Stream, stream};
 use std::{collections::VecDeque, convert::Infallible, io, net::SocketAddr, time::Duration};
 use tokio::{
@@ -37,7 +38,8 @@ impl HealthChecks {
         let server = Server::builder()
             .max_concurrent_streams(MAX_CALLS)
             .add_service(self.clone().service());
-        tokio::spawn(server.serve_with_incoming(connections(listener, self.clone())));
+        Task::essential("health-listener")
+            .spawn(server.serve_with_incoming(connections(listener, self.clone())));
         Ok(bound)
     }
 }
@@ -65,7 +67,7 @@ fn connections(
         }
         let (mut near, far) = duplex(BUFFER);
         let own = checks.clone();
-        open.push_back(tokio::spawn(async move {
+        open.push_back(Task::contained("health-connection").spawn(async move {
             let _ = tcp.set_nodelay(true);
             if http::is_http1(&tcp).await {
                 return http::answer(own, tcp).await;

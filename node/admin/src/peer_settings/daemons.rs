@@ -104,6 +104,11 @@ fn strongswan(t: &Tunnel) -> Written {
         t.connection.rekey_time.as_secs(),
         t.child.rekey_time.as_secs(),
     );
+    // strongSwan never repeats a failed login. If we cannot call it, its next packet must.
+    let start_action = match t.connection.can_call_peer() {
+        true => "start",
+        false => "trap|start # before strongSwan 5.9.6: start",
+    };
     let mut children = String::new();
     for (index, child) in t.children.iter().enumerate() {
         let (n, theirs, ours) = (
@@ -117,7 +122,8 @@ fn strongswan(t: &Tunnel) -> Written {
                 remote_ts = {ours}
                 esp_proposals = {esp}
                 rekey_time = {esp_time}s
-                start_action = start
+                start_action = {start_action}
+                close_action = start
                 dpd_action = restart
             }}\n"
         );
@@ -174,6 +180,7 @@ remote_addrs = ["{address}"]
 proposals = {ike:?}
 rekey_time = "{ike_time}s"
 dpd_delay = "30s"
+always_up = true
 local.id = "{their_id}"
 remote.id = "{our_id}"
 "#

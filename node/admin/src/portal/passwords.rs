@@ -4,6 +4,7 @@
 
 use crate::{AdminError, access::random};
 use evergate_model::Secret;
+use evergate_tasks::Task;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
@@ -41,7 +42,7 @@ pub(super) async fn hash(
     // Anybody can cause this work, so it gets one thread, and not the turns of operators' calls.
     static TURN: Semaphore = Semaphore::const_new(1);
     let turn = TURN.acquire().await;
-    let done = tokio::task::spawn_blocking(move || {
+    let done = Task::contained("password-hash").spawn_blocking(move || {
         let _turn = turn;
         // The reset of an account leaves an empty hash.
         match stored.filter(|stored| !stored.expose().is_empty()) {

@@ -27,6 +27,7 @@ use evergate_proto::{
         *,
     },
 };
+use evergate_tasks::Task;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
 use std::{
     convert::Infallible,
@@ -58,9 +59,10 @@ impl PortalSocket {
         node: Arc<RunningMember>,
         access: Arc<Access>,
         listener: UnixListener,
+        slots: console::Slots,
     ) -> BoxFuture<'static, ()> {
         let stop = node.stopping.clone();
-        let incoming = console::connections(listener, Arc::clone(&access)).boxed();
+        let incoming = console::connections(listener, Arc::clone(&access), slots).boxed();
         let calls = PortalServer::new(PortalApi::new(node, access));
         let socket = Self {
             calls: calls.max_decoding_message_size(MAX_PORTAL_REQUEST),
@@ -90,7 +92,9 @@ impl Service<http::Request<Body>> for PortalSocket {
         let member = self.member.clone();
         // A call goes on when its caller leaves, so that it keeps its slot, and is counted and
         // logged.
-        let called = member.spawn(self.calls.call(request));
+        let called = Task::contained("portal-call")
+            .on(&member)
+            .spawn(self.calls.call(request));
         let answered = async move {
             Ok(match called.await {
                 Ok(Ok(response)) => response.map(|body| background::spawning_on(member, body)),

@@ -75,6 +75,12 @@ table! {
         /// [source](../how-to/access-rules.md#whom-a-rule-means) of its own, unless it takes these
         /// users' passwords.
         local_users: bool,
+        /// The connection is [meant to be up](../how-to/health.md#sites), whichever end starts it:
+        /// its loss is an alert. If the peer does not bring a child up within a few seconds, this
+        /// end calls it, also after `ctl terminate`. `ctl site add` sets this key.
+        always_up: bool,
+        /// End the connection's SAs, and refuse its peers. Its networks stay protected.
+        disabled: bool,
         /// Rekey the IKE SA after this time. Zero: never.
         #[absent("`\"4h\"`; with `reauth_time` never")]
         rekey_time: Option<Duration>,
@@ -433,6 +439,8 @@ impl Validator<'_> {
             access_rules: c.access_rules,
             route_all: c.route_all,
             local_users: c.local_users,
+            always_up: c.always_up,
+            disabled: c.disabled,
         };
         self.check_enforceable(name, &connection);
         connection
@@ -538,6 +546,8 @@ impl Exporter<'_> {
             access_rules,
             route_all,
             local_users,
+            always_up,
+            disabled,
             redirect,
             redirect_in_auth,
             follow_redirects,
@@ -595,6 +605,8 @@ impl Exporter<'_> {
             access_rules,
             route_all,
             local_users,
+            always_up,
+            disabled,
             rekey_time: self.unless(rekey_time, &default_rekey_time(reauth_time)),
             reauth_time,
             over_time,

@@ -5,6 +5,7 @@
 pub(crate) mod access;
 pub(crate) mod acme;
 pub(crate) mod admin;
+pub(crate) mod alerts;
 pub(crate) mod authentication;
 pub(crate) mod authority;
 pub(crate) mod child;

@@ -20,6 +20,7 @@ use toml::{Table, Value};
 /// A policy in which each key has an effect somewhere.
 pub(super) const BASE: &str = r#"
 retransmit = {}
+alerts = { webhook = "https://hooks.test/first" }
 gateways.east = { outer = ["192.0.2.2/24"], inner = ["10.9.0.1/16"] }
 gateways.west = { outer = ["192.0.2.3/32"], inner = ["10.9.0.2/16"], forwarded = { ike_port = 1500, nat_port = 1501 } }
 interfaces.vpc = {}
@@ -126,6 +127,7 @@ const TEXTS: [&str; 34] = [
 pub(super) static FILES: LazyLock<NamedFiles> = LazyLock::new(|| {
     let mut all = vec![
         ("text", "another hidden one".to_owned()),
+        ("url", "https://hooks.test/third".to_owned()),
         ("anchors", ". DNSKEY 257 3 13 AQID".to_owned()),
     ];
     let key = KeyPair::generate().unwrap();
@@ -193,7 +195,11 @@ fn samples(shape: &Shape, range: Option<&KeyRange>) -> Vec<Value> {
         Shape::Text(_) => texts(&TEXTS),
         Shape::TextOrInteger(_) => texts(&["0", "15ms", "7s", "90m", "0x700/0xf00", "%same"]),
         Shape::Keyword { words, aliases } => texts(&[*words, *aliases].concat()),
-        Shape::Secret => texts(&["another hidden one", &"0f".repeat(16)]),
+        Shape::Secret => texts(&[
+            "another hidden one",
+            "https://hooks.test/second",
+            &"0f".repeat(16),
+        ]),
         Shape::Path => FILES
             .keys()
             .map(|path| path.display().to_string().into())

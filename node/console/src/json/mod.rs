@@ -23,6 +23,7 @@ use axum::{
 use bytes::Bytes;
 use codec::DynamicCodec;
 use evergate_proto::admin::{GetCallerRequest, Role};
+use evergate_tasks::Task;
 use futures::{StreamExt, future::ready, stream};
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use std::{convert::Infallible, sync::Arc};
@@ -181,7 +182,9 @@ impl Translator {
         }
         let (text, _permit) = self.read(body, &client).await?;
         let input = method.input();
-        let parsed = tokio::task::spawn_blocking(move || codec::from_json(input, &text)).await;
+        let parsed = Task::contained("json-request")
+            .spawn_blocking(move || codec::from_json(input, &text))
+            .await;
         let message = parsed.map_err(|_| Status::internal("cannot parse the request"))??;
         self.call(method, message, client, id).await
     }

@@ -43,7 +43,14 @@ fn failure(connection: &Connection) -> &str {
     let attempted = attempts.find(|attempts| !attempts.failure.is_empty());
     let is_up = connection.state() == TunnelState::Up;
     let reported = connection.last_failure.as_ref().filter(|_| !is_up);
-    let text = explained.or(attempted.map(|attempts| &attempts.failure));
+    let outage = connection
+        .observed
+        .as_ref()
+        .filter(|seen| seen.outage && is_up);
+    let text = outage
+        .map(|seen| &seen.text)
+        .or(explained)
+        .or(attempted.map(|attempts| &attempts.failure));
     text.or(reported.map(|event| &event.text))
         .map_or("", |text| text)
 }
@@ -56,6 +63,12 @@ fn state(connection: &Connection) -> show::Badge {
             text: "No Child SA",
             tone: "bad",
         },
+        state
+            if state == TunnelState::Up
+                || connection.observed.as_ref().is_some_and(|seen| seen.outage) =>
+        {
+            show::observed(connection.observed.as_ref())
+        }
         state => show::tunnel_state(state, !failure(connection).is_empty()),
     }
 }

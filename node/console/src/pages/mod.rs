@@ -18,6 +18,7 @@ mod providers;
 mod show;
 mod sign_in;
 mod takeovers;
+mod trace;
 mod tunnels;
 mod visit;
 
@@ -47,6 +48,7 @@ pub(crate) fn routes(member: Member, demo: Option<DemoAction>) -> Router {
     let mut router = Router::new()
         .route("/", get(overview::page))
         .route("/findings", get(overview::findings))
+        .route("/trace", get(trace::page))
         .route("/takeovers", get(takeovers::page))
         .route("/live", get(live::events))
         .route("/assets/{name}", get(assets::file))

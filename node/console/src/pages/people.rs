@@ -55,7 +55,7 @@ fn state(user: &User) -> show::Badge {
         } => ("Suspended", "bad"),
         User { disabled: true, .. } => ("Disabled", "warn"),
         _ if user.expires_at_ms.is_some_and(|at| at <= show::now()) => ("Expired", "warn"),
-        _ => ("Enabled", "good"),
+        _ => ("Enabled", "plain"),
     };
     show::Badge { text, tone }
 }

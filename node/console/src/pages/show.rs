@@ -1,8 +1,8 @@
 //! Numbers, times and states in words. Times are in UTC, like those of the log.
 
 use evergate_proto::admin::{
-    Certificate, ChangeKind, ChildSaState, IkePhase, IkeSa, Member, MemberStage, Role, Severity,
-    TunnelState,
+    Certificate, ChangeKind, ChildSaState, IkePhase, IkeSa, Member, MemberStage, Observation, Role,
+    Severity, TrafficState, TunnelState,
 };
 pub(super) use evergate_web::show::*;
 use std::collections::{BTreeMap, HashMap};
@@ -73,9 +73,35 @@ pub(super) fn role(role: Role) -> &'static str {
     }
 }
 
-pub(super) fn phase(phase: IkePhase) -> Badge {
-    match phase {
-        IkePhase::Established => badge("Established", "good"),
+/// Only what was measured is green.
+pub(super) fn observed(seen: Option<&Observation>) -> Badge {
+    let (text, tone) = match seen.map(Observation::state).unwrap_or_default() {
+        TrafficState::Unspecified => ("Traffic unknown", "plain"),
+        TrafficState::Carrying => ("Carrying", "good"),
+        TrafficState::Idle => ("Idle, answering", "plain"),
+        TrafficState::OneWay => ("One way", "warn"),
+        TrafficState::Blocked => ("Blocked", "bad"),
+        TrafficState::Silent => ("Silent", "warn"),
+        TrafficState::Down => ("Down", "warn"),
+    };
+    badge(
+        text,
+        if seen.is_some_and(|seen| seen.outage) {
+            "bad"
+        } else {
+            tone
+        },
+    )
+}
+
+/// The tone of an answer that may be unknown.
+pub(super) fn tone(is_good: &Option<bool>) -> &'static str {
+    is_good.map_or("plain", |is_good| if is_good { "good" } else { "bad" })
+}
+
+pub(super) fn sa_state(sa: &IkeSa) -> Badge {
+    match sa.phase() {
+        IkePhase::Established => observed(sa.observed.as_ref()),
         IkePhase::Connecting => badge("Connecting", "warn"),
         IkePhase::HalfOpen => badge("Half-open", "warn"),
         IkePhase::Replaced => badge("Replaced", "plain"),
@@ -85,7 +111,7 @@ pub(super) fn phase(phase: IkePhase) -> Badge {
 
 pub(super) fn child_state(state: ChildSaState) -> Badge {
     match state {
-        ChildSaState::Live => badge("Live", "good"),
+        ChildSaState::Live => badge("Live", "plain"),
         ChildSaState::Standby => badge("Standby", "plain"),
         ChildSaState::Replaced | ChildSaState::Unspecified => badge("Replaced", "plain"),
     }
@@ -94,7 +120,7 @@ pub(super) fn child_state(state: ChildSaState) -> Badge {
 /// Being down is a fault only if something has failed: most connections wait for their peers.
 pub(super) fn tunnel_state(state: TunnelState, has_failed: bool) -> Badge {
     match state {
-        TunnelState::Up => badge("Up", "good"),
+        TunnelState::Up => badge("Up", "plain"),
         TunnelState::Connecting => badge("Connecting", "warn"),
         TunnelState::Unresponsive => badge("Unresponsive", "bad"),
         TunnelState::Down | TunnelState::Unspecified if has_failed => badge("Down", "bad"),

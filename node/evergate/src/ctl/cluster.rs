@@ -306,10 +306,15 @@ async fn load(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status
 pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, CtlError> {
     let told = client.diagnose(timed(arguments, DiagnoseRequest {})).await;
     let told = told.map_err(|s| error_message(arguments, &s))?.into_inner();
-    let has_error = told
-        .findings
-        .iter()
-        .any(|f| f.severity() == Severity::Error);
+    let is_outage = told
+        .traffic
+        .as_ref()
+        .is_some_and(|t| t.passing == Some(false));
+    let has_error = is_outage
+        || told
+            .findings
+            .iter()
+            .any(|f| f.severity() == Severity::Error);
     let severity = |s: Severity| match s {
         Severity::Error => "error",
         Severity::Warning => "warning",
@@ -331,26 +336,43 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
             "member": l.member, "observed_seconds": l.observed_seconds,
         })
     });
-    let json = json!({ "members": told.members, "findings": findings, "lease": lease });
+    let traffic = told
+        .traffic
+        .as_ref()
+        .map(|t| json!({ "passing": t.passing, "text": t.text }));
+    let json = json!({
+        "traffic": traffic, "members": told.members, "unexamined": told.unexamined,
+        "findings": findings, "lease": lease,
+    });
     let line = |f: &evergate_proto::admin::Finding| {
         let who = if f.member.is_empty() {
             "cluster"
         } else {
             &f.member
         };
-        format!(
+        let mut line = format!(
             "{}: {who}: {}: {}\n",
             severity(f.severity()),
             f.subject,
             f.text
-        )
+        );
+        if f.severity() == Severity::Error && !f.remedy.is_empty() {
+            line += &format!("  {}\n", f.remedy);
+        }
+        line
     };
     let findings: String = told.findings.iter().map(line).collect();
     let examined = told.members.join(", ");
-    let mut text = match told.findings.iter().all(|f| f.severity() == Severity::Info) {
-        true => format!("nothing is wrong; examined: {examined}\n{findings}"),
+    let mut text = String::from_iter(told.traffic.iter().map(|t| format!("{}\n", t.text)));
+    text += &match told.findings.iter().all(|f| f.severity() == Severity::Info) {
+        true => format!("nothing is wrong in what was examined: {examined}\n{findings}"),
         false => format!("{findings}examined: {examined}\n"),
     };
+    text.extend(
+        told.unexamined
+            .iter()
+            .map(|what| format!("not examined: {what}\n")),
+    );
     text.extend(told.lease.map(|l| {
         let advice = match l.recommended_ms == l.lease_ms {
             true => format!("the lease of {} ms is as recommended", l.lease_ms),

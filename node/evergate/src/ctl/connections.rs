@@ -52,12 +52,20 @@ pub(super) async fn run(
         "SAS",
         "WANTED",
         "NEXT TRY",
+        "TRAFFIC",
         "BETWEEN",
     ];
     let mut text = table(head, all.iter().flat_map(rows).collect());
     for connection in &all {
         let lacks_something =
             connection.ike_sas == 0 || connection.children.iter().any(|c| c.child_sas == 0);
+        if let Some(seen) = connection
+            .observed
+            .as_ref()
+            .filter(|seen| connection.ike_sas > 0 && (in_detail || seen.outage))
+        {
+            text += &format!("\n{}: {}\n", connection.name, seen.text);
+        }
         if in_detail || lacks_something {
             text.extend(
                 failures(connection)
@@ -82,8 +90,19 @@ fn state(state: TunnelState) -> &'static str {
     }
 }
 
+fn traffic(c: &Connection) -> String {
+    match c
+        .settings
+        .get("disabled")
+        .is_some_and(|value| value == "true")
+    {
+        true => "disabled".to_owned(),
+        false => super::observed::cell(c.observed.as_ref(), calendar().0),
+    }
+}
+
 /// A row for the connection, and one for each child.
-fn rows(c: &Connection) -> Vec<[String; 6]> {
+fn rows(c: &Connection) -> Vec<[String; 7]> {
     let between = |all: &HashMap<String, String>, names: [&str; 2]| {
         let ends = names.map(|name| all.get(name).map_or("any", String::as_str));
         ends.join(" === ")
@@ -94,6 +113,7 @@ fn rows(c: &Connection) -> Vec<[String; 6]> {
         c.ike_sas.to_string(),
         String::new(),
         String::new(),
+        traffic(c),
         between(&c.settings, ["local_addrs", "remote_addrs"]),
     ];
     let children = c.children.iter().map(|child| {
@@ -103,6 +123,7 @@ fn rows(c: &Connection) -> Vec<[String; 6]> {
             child.child_sas.to_string(),
             if child.wanted { "yes" } else { "no" }.into(),
             next_try(child, calendar().0),
+            String::new(),
             between(&child.settings, ["local_ts", "remote_ts"]),
         ]
     });
@@ -168,6 +189,7 @@ fn object(c: &Connection) -> Value {
         "children": c.children.iter().map(child_object).collect::<Value>(),
         "last_failure": c.last_failure.as_ref().map(events::object),
         "explanation": explanation,
+        "observed": c.observed.as_ref().map(super::observed::object),
     })
 }
 

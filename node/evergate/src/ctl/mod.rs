@@ -19,6 +19,7 @@ mod inventory;
 mod listed;
 mod log_level;
 mod losses;
+mod observed;
 mod overview;
 mod people;
 mod portal;
@@ -163,6 +164,8 @@ enum CtlCommand {
     },
     /// Diagnose problems in the cluster; exits with 3 if it finds an error
     Doctor,
+    /// Follow one packet and its answer through the gateway; exits with 3 unless both pass
+    Trace(observed::TraceArgs),
     /// Show what the member logs, or change it until its process ends
     LogLevel {
         /// A level, and levels of modules: "debug", "info,evergate_gateway=debug"
@@ -356,6 +359,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::Redirect(wanted) => redirect::peers(&mut client, arguments, wanted).await,
         CtlCommand::Wait(_) => unreachable!("it has returned above"),
         CtlCommand::Upgrade { finalize } => upgrade::run(&mut client, arguments, *finalize).await,
+        CtlCommand::Trace(wanted) => return observed::trace(&mut client, arguments, wanted).await,
         CtlCommand::Doctor => return cluster::doctor(&mut client, arguments).await,
         CtlCommand::Members
         | CtlCommand::Member(_)
@@ -439,7 +443,8 @@ async fn terminate(
         .terminate(timed(arguments, request))
         .await?
         .into_inner();
-    let line = format!("{} terminated\n", done.count);
+    let mut line = format!("{} terminated\n", done.count);
+    line.extend(done.advice.lines().map(|advice| format!("{advice}\n")));
     Ok(tables::either(
         arguments.json,
         &json!({ "count": done.count }),

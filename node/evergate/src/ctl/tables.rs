@@ -280,6 +280,7 @@ fn ike_table(sas: &[IkeSa], now_ms: u64) -> String {
         "IKE SA",
         "CONNECTION",
         "PHASE",
+        "TRAFFIC",
         "ROLE",
         "MEMBER",
         "LOCAL",
@@ -294,6 +295,7 @@ fn ike_table(sas: &[IkeSa], now_ms: u64) -> String {
             spi64(sa.id),
             sa.connection.clone(),
             phase(sa).to_owned(),
+            super::observed::cell(sa.observed.as_ref(), now_ms),
             if sa.initiator {
                 "initiator"
             } else {
@@ -366,6 +368,7 @@ fn ike_json(sa: &IkeSa) -> Value {
         "connection": sa.connection,
         "member": sa.member,
         "phase": phase(sa),
+        "observed": sa.observed.as_ref().map(super::observed::object),
         "local": sa.local,
         "remote": sa.remote,
         "local_id": sa.local_id,
@@ -520,9 +523,9 @@ mod tests {
             ..IkeSa::default()
         };
         let expected = "\
-IKE SA              CONNECTION  PHASE        ROLE       MEMBER  LOCAL          REMOTE         PEER    SUITE                         AGE    REKEY IN
-0x123456789abcdef0  office      established  initiator  m2      192.0.2.1:500  192.0.2.2:500  b.test  aes256gcm16-prfsha384-x25519  1m 5s  3h 58m
-0x0000000000000000  a           half-open    responder                                                                              1m 5s  -
+IKE SA              CONNECTION  PHASE        TRAFFIC  ROLE       MEMBER  LOCAL          REMOTE         PEER    SUITE                         AGE    REKEY IN
+0x123456789abcdef0  office      established  unknown  initiator  m2      192.0.2.1:500  192.0.2.2:500  b.test  aes256gcm16-prfsha384-x25519  1m 5s  3h 58m
+0x0000000000000000  a           half-open    unknown  responder                                                                              1m 5s  -
 
 CHILD SA    NAME  IKE SA              STATE  OUT         LOCAL TS     REMOTE TS                IN/OUT BYTES
 0xc0ffee00  net   0x123456789abcdef0  live   0x000000ff  10.1.0.0/16  10.2.0.0/16,10.3.0.0/16  10/20

@@ -195,6 +195,7 @@ pub(crate) fn init(mut arguments: InitArgs) -> anyhow::Result<()> {
         };
         files::write_config(&(templates::member(&name) + &tables))?;
     }
+    super::firewall::set_up(host, !arguments.standalone)?;
     start(pending, &name, gateway, host, true)
 }
 
@@ -227,6 +228,7 @@ pub(crate) fn grow(GrowArgs { gateway, host }: &GrowArgs) -> anyhow::Result<()> 
     }
     let networks = Networks::of_host()?;
     let founding = Founding::plan(&networks, gateway, host)?;
+    super::firewall::set_up(host, true)?;
     pending.begin(&[CLUSTER])?;
     let mut text = fs::read_to_string(DEFAULT_CONFIG).context(DEFAULT_CONFIG)?;
     let header = "\n[member]\n";

@@ -94,6 +94,9 @@ pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
         network::check_ike_ports()?;
         applicant.write_files(&pending)?;
     }
+    if !is_arbiter {
+        super::firewall::set_up(host, true)?;
+    }
     if !host.starts() {
         service::say_not_started();
         if !is_arbiter {

@@ -7,6 +7,7 @@
 
 mod console;
 mod files;
+mod firewall;
 pub(crate) mod init;
 pub(crate) mod join;
 mod network;
@@ -29,6 +30,10 @@ struct HostArgs {
     /// Only write the files; without systemd this is the default
     #[arg(long)]
     no_start: bool,
+    /// Run the commands that let tunnels through ufw, firewalld or Docker; by default they are only
+    /// printed
+    #[arg(long)]
+    open_firewall: bool,
     #[command(flatten)]
     web: console::ConsoleChoice,
 }

@@ -19,7 +19,7 @@ use std::{
 pub(super) const CLUSTER_PORT: u16 = 4510;
 
 /// The UDP ports of IKE.
-const IKE_PORTS: [u16; 2] = [500, 4500];
+pub(super) const IKE_PORTS: [u16; 2] = [500, 4500];
 
 /// How the names of interfaces begin that lead only to tunnels, containers or virtual machines.
 const INTERNAL_INTERFACES: [&str; 6] = ["evergate", "docker", "br-", "podman", "cni", "virbr"];

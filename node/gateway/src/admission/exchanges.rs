@@ -8,6 +8,7 @@ use crate::clock::SystemEntropy;
 use evergate_ike::crypto::{BadPublicValue, Group};
 use evergate_model::Secret;
 use evergate_sync::{Condvar, Mutex};
+use evergate_tasks::{Task, contain};
 use std::{collections::VecDeque, future::Future, io, sync::Arc, thread};
 use tokio::sync::oneshot;
 
@@ -99,9 +100,10 @@ impl KeyExchangePool {
         let processors = thread::available_parallelism().map_or(1, usize::from);
         for n in 0..processors {
             let queue = Arc::clone(&pool.0);
-            spawn_low_priority(format!("exchanges{n}"), move || {
+            let task = Task::essential("exchanges").thread_name(format!("exchanges{n}"));
+            spawn_low_priority(task, move || {
                 while let Some(work) = queue.pop() {
-                    work();
+                    contain("key-exchange", work);
                 }
             })?;
         }
@@ -139,15 +141,12 @@ impl KeyExchangePool {
 ///
 /// # Errors
 /// If the thread cannot be spawned.
-pub fn spawn_low_priority(name: String, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub fn spawn_low_priority(task: Task, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let behind_others = move || {
         lower_priority();
         work();
     };
-    thread::Builder::new()
-        .name(name)
-        .spawn(behind_others)
-        .map(drop)
+    task.spawn_thread(behind_others).map(drop)
 }
 
 /// Lowers this thread's priority, if permitted.

@@ -5,6 +5,7 @@ use evergate_catalog::log;
 use evergate_dataplane::PlaneError;
 use evergate_ike::sa::SaCommand;
 use evergate_state::{Command, MAX_EXTENSION, Outcome};
+use evergate_tasks::Task;
 use std::sync::{Arc, atomic::Ordering};
 
 evergate_catalog::limits! {
@@ -106,7 +107,7 @@ fn rekey(service: &GatewayService, spi_in: u32) {
     if let Some(sa) = service.parts.log.read(|state| state.spi_owner(spi_in)) {
         log!(SequenceNumbersLow, %sa, spi_in = format_args!("{spi_in:08x}"), "rekeying before the sequence numbers run out");
         // The caller may be the worker, which must not wait for its own queue.
-        tokio::spawn(
+        Task::essential("reservation").spawn(
             service
                 .workers
                 .command(sa, SaCommand::VolumeLimit(Some(spi_in))),

@@ -15,6 +15,7 @@ use crate::{
 };
 use evergate_confinement::HookLauncher;
 use evergate_ike::record::Record;
+use evergate_tasks::Task;
 use ledger::Ledger;
 use runner::HookRunner;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ impl Hooks {
             events,
             hooks.over.clone(),
         );
-        hooks.task.spawn(hear);
+        Task::essential("updown-hooks").spawn_tracked(&hooks.task, hear);
         hooks
     }
 

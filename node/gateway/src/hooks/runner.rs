@@ -4,6 +4,7 @@
 use crate::admission::rate::PerSecondLimit;
 use evergate_catalog::log;
 use evergate_confinement::{HOOK_PATH, HookLauncher};
+use evergate_tasks::Task;
 use std::{
     hash::{BuildHasher, RandomState},
     sync::OnceLock,
@@ -107,7 +108,7 @@ fn begin(launcher: &HookLauncher) -> Vec<mpsc::Sender<LaneMessage>> {
     let lane = |_| {
         let (sender, mut orders) = mpsc::channel(QUEUE);
         let launcher = launcher.clone();
-        tokio::spawn(async move {
+        Task::contained("updown-hook").spawn(async move {
             while let Some(order) = orders.recv().await {
                 match order {
                     LaneMessage::Run(job) => run(&launcher, job, RUN_TIMEOUT).await,

@@ -21,6 +21,9 @@ pub(crate) async fn begin(
     let Some(config) = policy.connection(connection) else {
         return Some(Err(Failure::Unconfigured(connection.to_owned())));
     };
+    if config.disabled {
+        return Some(Err(Failure::Disabled(connection.to_owned())));
+    }
     let (pairs, unknown) = outer::pairs(service, config).await;
     let (reply, answer) = oneshot::channel();
     let message = WorkerMessage::Initiate {

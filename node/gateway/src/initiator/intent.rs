@@ -14,6 +14,9 @@ evergate_catalog::limits! {
     const FIRST_WAIT: Duration = Duration::from_secs(1);
     /// Maximum retry delay for `start_action`. A peer that is back is noticed within a minute.
     const LONGEST_WAIT: Duration = Duration::from_secs(60);
+    /// Time that the peer of a connection with `always_up` gets to start a child. If both ends
+    /// started at once, there would be two tunnels.
+    const PEERS_TURN: Duration = Duration::from_secs(5);
 }
 
 /// The desired state of a Child SA, from least to most active.
@@ -45,6 +48,8 @@ pub(super) struct Actions {
     dpd: StartAction,
     /// Maximum consecutive attempts; zero means unlimited.
     tries: u32,
+    /// Whether the child is wanted, whatever the actions say.
+    always_up: bool,
 }
 
 impl Actions {
@@ -53,12 +58,17 @@ impl Actions {
             start: child.start_action,
             close: child.close_action,
             dpd: child.dpd_action,
-            tries: connection.keyingtries,
+            tries: if connection.always_up {
+                0
+            } else {
+                connection.keyingtries
+            },
+            always_up: connection.always_up && connection.can_call_peer(),
         }
     }
 
     pub(super) fn any(self) -> bool {
-        [self.start, self.close, self.dpd] != [StartAction::None; 3]
+        self.always_up || [self.start, self.close, self.dpd] != [StartAction::None; 3]
     }
 
     /// Returns the mode after the SA closed. A configured trap stays in place. If the reason was
@@ -104,6 +114,8 @@ pub(super) struct ChildIntent {
     pub(super) acts: bool,
     /// The time until which a sibling's report of why the Child SA has ended is awaited.
     reason_due: Option<Instant>,
+    /// The time since which a child with `always_up` is down.
+    missing_since: Option<Instant>,
     /// Whether an attempt is being started.
     pub(super) busy: bool,
     pub(super) attempts: u32,
@@ -126,6 +138,7 @@ impl ChildIntent {
             backoff: narrowing::AcquireBackoff::default(),
             acts: true,
             reason_due: None,
+            missing_since: None,
             busy: false,
             attempts: 0,
             gave_up: false,
@@ -152,6 +165,7 @@ impl ChildIntent {
         self.attempts = 0;
         self.next = None;
         self.reason_due = None;
+        self.missing_since = None;
     }
 
     /// Delays the next attempt, because the Child SA has ended and the reason is not known yet.
@@ -164,6 +178,14 @@ impl ChildIntent {
     pub(super) fn give_up_on_reason(&mut self, now: Instant) {
         if self.reason_due.take_if(|due| *due <= now).is_some() {
             self.mode = self.actions.after(None);
+        }
+    }
+
+    /// Makes a missing child with `always_up` wanted, once the peer has had its turn. A packet for
+    /// a trap does not wait for that.
+    pub(super) fn insist(&mut self, now: Instant) {
+        if self.actions.always_up && *self.missing_since.get_or_insert(now) + PEERS_TURN <= now {
+            self.mode = IntentMode::Wanted;
         }
     }
 
@@ -189,7 +211,8 @@ impl ChildIntent {
 
     /// Whether nothing is due until traffic arrives or the replicated state changes.
     pub(super) fn is_at_rest(&self) -> bool {
-        let is_wanted = self.mode == IntentMode::Wanted || self.triggered.is_some();
+        let is_wanted =
+            self.actions.always_up || self.mode == IntentMode::Wanted || self.triggered.is_some();
         !self.busy && self.reason_due.is_none() && (self.was_up || !is_wanted)
     }
 
@@ -239,6 +262,7 @@ pub(super) mod tests {
             close,
             dpd,
             tries: 0,
+            always_up: false,
         }
     }
 
@@ -280,6 +304,20 @@ pub(super) mod tests {
         intent.await_reason(now, true);
         for (at, expected) in [(now + PERIOD, false), (now + REPORT_WAIT, true)] {
             intent.give_up_on_reason(at);
+            assert_eq!(intent.due(at, 0.5), expected);
+        }
+    }
+
+    #[test]
+    fn a_child_that_is_always_up_is_called_after_the_peers_turn() {
+        let mut intent = ChildIntent::new(Actions {
+            always_up: true,
+            ..actions(Trap, Trap, Trap)
+        });
+        let now = Instant::now();
+        for (at, expected) in [(now, false), (now + PEERS_TURN, true)] {
+            intent.insist(at);
+            assert!(!intent.is_at_rest());
             assert_eq!(intent.due(at, 0.5), expected);
         }
     }

@@ -13,6 +13,7 @@ use evergate_ike::{
     sa::{SaCommand, TriggerFlow},
 };
 use evergate_model::SaId;
+use evergate_tasks::Task;
 use std::{
     collections::HashMap,
     net::IpAddr,
@@ -72,7 +73,8 @@ impl MeshInitiator {
                     Need::Ike => self.initiate(service, config, child, flow),
                     Need::Child(sa) => {
                         let command = SaCommand::CreateChildFor(child.clone(), *flow);
-                        self.calls.spawn(service.workers.command(sa, command));
+                        Task::contained("mesh-call")
+                            .spawn_in(&mut self.calls, service.workers.command(sa, command));
                     }
                 }
                 self.called.insert(key, now);
@@ -98,7 +100,7 @@ impl MeshInitiator {
             reply: oneshot::channel().0,
         };
         let (service, name) = (Arc::clone(service), connection.name.clone());
-        self.calls.spawn(async move {
+        Task::contained("mesh-call").spawn_in(&mut self.calls, async move {
             if let Some(worker) = service.workers.of_connection(&name) {
                 let _ = worker.send(message).await;
             }

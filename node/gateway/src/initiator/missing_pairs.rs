@@ -7,6 +7,7 @@ use evergate_ike::{
     record::{AnyPhase, Established, Record},
     sa::{MissingPairs, SaCommand},
 };
+use evergate_tasks::Task;
 use std::{
     collections::HashMap,
     sync::Arc,
@@ -108,7 +109,7 @@ impl MissingPairRequests {
                 && partial.due(now)
             {
                 let command = SaCommand::CompleteChild(target.1.clone());
-                tokio::spawn(service.workers.command(record.id, command));
+                Task::contained("sa-command").spawn(service.workers.command(record.id, command));
             }
             self.known.insert(target.clone(), partial);
         }

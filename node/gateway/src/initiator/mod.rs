@@ -33,6 +33,7 @@ use evergate_ike::{
 };
 use evergate_model::{GatewayId, SaId};
 use evergate_state::State;
+use evergate_tasks::Task;
 use intent::{Actions, ChildIntent, ChildStatus, IntentMode};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -211,6 +212,9 @@ impl ChildInitiator {
                 intent.await_reason(now, policy.is_shared(gateway));
             }
             intent.give_up_on_reason(now);
+            if status < ChildStatus::Pending {
+                intent.insist(now);
+            }
             let is_missing = intent.acts && intent.is_missing(status);
             if is_missing && !intent.reported_missing {
                 newly_missing.push(target.clone());
@@ -226,7 +230,7 @@ impl ChildInitiator {
                     {
                         intent.busy = true;
                         let begun = begin(&self.service, target, Some(sa), Some(flow));
-                        self.starting.spawn(begun);
+                        Task::contained("initiation").spawn_in(&mut self.starting, begun);
                     }
                     continue;
                 }
@@ -251,7 +255,8 @@ impl ChildInitiator {
             if has_room && intent.due(now, jitter) {
                 intent.busy = true;
                 begun.insert(target.0.clone());
-                self.starting.spawn(begin(&self.service, target, sa, flow));
+                Task::contained("initiation")
+                    .spawn_in(&mut self.starting, begin(&self.service, target, sa, flow));
             }
         }
         let still = |target: &Target| self.intents.get(target).is_some_and(|d| d.reported_missing);
@@ -322,7 +327,7 @@ impl ChildInitiator {
             }
             for child in &connection.children {
                 let actions = Actions::of(connection, child);
-                if !actions.any() || connection.is_mesh(child) {
+                if !actions.any() || connection.disabled || connection.is_mesh(child) {
                     continue;
                 }
                 let target = (connection.name.clone(), child.name.clone());

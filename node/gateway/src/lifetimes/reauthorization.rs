@@ -7,7 +7,7 @@ use evergate_catalog::log;
 use evergate_ike::{
     certificate::KnownCrls,
     record::{AnyPhase, CloseReason, Deadline, Record},
-    sa::{Judge, Loss, SaCommand},
+    sa::{Judge, Loss, SaCommand, Withdrawal},
 };
 use evergate_model::SaId;
 use evergate_state::State;
@@ -193,7 +193,16 @@ impl<'a> Reauthorizer<'a> {
             self.note_crls(record);
             let users = |name: &str| service.parts.log.read(|state| state.user(name).cloned());
             let owners = |name: &str| service.parts.log.read(|state| state.device_owner(name));
-            let losses = self.judge.losses(record, &users, &owners, now).into_iter();
+            let judged = evergate_tasks::contain("authorization", || {
+                self.judge.losses(record, &users, &owners, now)
+            });
+            let unjudged = || {
+                vec![Loss {
+                    child: None,
+                    reason: Withdrawal::Unjudged,
+                }]
+            };
+            let losses = judged.unwrap_or_else(unjudged).into_iter();
             let new = losses.filter(|loss| !self.told.contains(&(record.id, loss.child)));
             lost.extend(new.map(|loss| (&**record, loss)));
         }

@@ -14,6 +14,7 @@ pub(crate) use request::IncomingInit;
 
 use crate::admission::exchanges::spawn_low_priority;
 use cookie_times::CookieTimes;
+use evergate_tasks::{Task, contain};
 use std::io;
 use tokio::sync::mpsc;
 
@@ -32,10 +33,10 @@ impl InitResponder {
     /// If the thread cannot be spawned.
     pub fn start() -> io::Result<Self> {
         let (request, mut inbox) = mpsc::channel::<IncomingInit>(QUEUE_LEN);
-        spawn_low_priority("responder".to_owned(), move || {
+        spawn_low_priority(Task::essential("responder"), move || {
             let mut asked = CookieTimes::default();
             while let Some(request) = inbox.blocking_recv() {
-                request.screen(&mut asked);
+                contain("ike-sa-init", || request.screen(&mut asked));
             }
         })?;
         Ok(Self(request))

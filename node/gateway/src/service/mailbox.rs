@@ -86,6 +86,10 @@ pub(crate) enum WorkerMessage {
     PolicyChanged,
     /// Packets are being sent to the SA's peer, but none has arrived for a long time.
     CheckLiveness(SaId),
+    /// Asks for the contacts of these SAs.
+    Contacts(Vec<SaId>, oneshot::Sender<Vec<(SaId, sa::Contact)>>),
+    /// An observer wants to know whether the SA's peer answers.
+    Probe(SaId),
     /// Asks for the SAs whose peers do not answer.
     Unresponsive(oneshot::Sender<Vec<UnresponsivePeer>>),
     /// This host's addresses or routes changed.

@@ -2,12 +2,12 @@
 
 pub mod authenticator;
 mod changes;
+mod contacts;
 mod hearing;
 pub mod local;
 pub mod mailbox;
 pub(crate) mod outer;
 pub(crate) mod unknown_spi;
-mod unresponsive;
 
 use crate::{
     accounting::{meter::Meter, record::Accounting},

@@ -6,6 +6,7 @@ use evergate_ike::{
     policy::{Connection, Policy},
     wire::GatewayIdentity,
 };
+use evergate_tasks::Task;
 use ipnet::IpNet;
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::timeout};
@@ -110,7 +111,7 @@ async fn resolve(
 ) -> Result<Vec<IpAddr>, NameLookupError> {
     let resolving = service.resolve(name.to_owned());
     // The lookup holds its permit until it finishes, even after the caller has timed out.
-    let looking = tokio::spawn(async move {
+    let looking = Task::contained("peer-lookup").spawn(async move {
         let _place = RESOLVING.acquire().await;
         let found = resolving.await;
         found.map(|all| all.into_iter().take(MAX_RESOLVED).collect())

@@ -20,6 +20,7 @@ use evergate_ike::{
 };
 use evergate_model::SaId;
 use evergate_state::{Command, Counters, Outcome, Refusal, SaKey};
+use evergate_tasks::Task;
 use futures::FutureExt;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -330,7 +331,8 @@ impl Worker {
             && slot.permit.take().is_some()
             && (self.service.parts.log).read(|state| state.has_older_twin(slot.sa.record()))
         {
-            tokio::spawn(confirm_child(Arc::clone(&self.service), id));
+            Task::contained("child-confirmation")
+                .spawn(confirm_child(Arc::clone(&self.service), id));
         }
         let mut new = Vec::new();
         for created in records {
@@ -415,7 +417,7 @@ impl Worker {
                 watcher: None,
                 reply: None,
             };
-            tokio::spawn(async move { worker.send(message).await });
+            Task::contained("sa-command").spawn(async move { worker.send(message).await });
         }
     }
 

@@ -17,6 +17,7 @@ use evergate_ike::{
 };
 use evergate_model::{Endpoints, SaId, UnixMillis};
 use evergate_state::State;
+use evergate_tasks::Task;
 use std::{
     collections::HashSet,
     net::IpAddr,
@@ -103,7 +104,7 @@ impl Worker {
                     if settling && Header::parse(&datagram).is_ok_and(|h| h.is_response) =>
                 {
                     let service = Arc::clone(&self.service);
-                    tokio::spawn(async move {
+                    Task::contained("sa-effect").spawn(async move {
                         tokio::time::sleep(DELETE_RESPONSE_DELAY).await;
                         if still_answers(&service, id, &datagram) {
                             service.send_message(ends, &datagram);
@@ -170,7 +171,7 @@ impl Worker {
             }
             Effect::SkipSequenceNumbers { .. } => {} // done before the commit
             Effect::RaiseReplayEdge(edge) => {
-                tokio::spawn(replay_windows::close_window(
+                Task::contained("replay-window").spawn(replay_windows::close_window(
                     Arc::clone(&self.service),
                     edge,
                 ));
@@ -309,7 +310,7 @@ impl Worker {
         }
         let service = Arc::clone(&self.service);
         // A single task sends them all: separate tasks could overtake each other.
-        tokio::spawn(async move {
+        Task::contained("sa-command").spawn(async move {
             for (sa, command) in commands {
                 service.workers.command(sa, command).await;
             }

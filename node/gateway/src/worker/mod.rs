@@ -10,6 +10,7 @@ mod effects;
 mod init;
 mod logins;
 mod moves;
+mod panics;
 mod questions;
 mod resume;
 mod roam;
@@ -37,7 +38,8 @@ use evergate_ike::{
     record::{Phase, Record},
     sa::{Env, IkeSa, Input, RecordChange, Timer},
 };
-use evergate_model::{Endpoints, SaId};
+use evergate_model::{Endpoints, SaId, UnixMillis};
+use evergate_tasks::{Task, contain, contain_future};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use resume::Inherited;
 use slot::{QueuedInput, SaSlot};
@@ -113,7 +115,11 @@ impl Worker {
             tokio::select! {
                 () = service.passive.cancelled() => return self.abandon(),
                 () = stop.cancelled() => break,
-                Some(done) = self.pending.next(), if !self.pending.is_empty() => self.done(done),
+                done = contain_future("ike-question", self.pending.next()), if !self.pending.is_empty() => {
+                    if let Some(done) = done.flatten() {
+                        self.contained(done.sa(), |worker| worker.done(done));
+                    }
+                }
                 Ok(()) = can_commit.changed() => {
                     let now = *can_commit.borrow_and_update();
                     self.set_can_commit(now);
@@ -121,7 +127,7 @@ impl Worker {
                 _ = tick.tick(), if self.has_changes() => self.propose_changes(),
                 () = sleep_until(wake.unwrap_or_else(Instant::now).into()), if wake.is_some() => self.fire(),
                 message = inbox.recv() => match message {
-                    Some(message) => self.handle(message),
+                    Some(message) => self.contained(message.sa(), |worker| worker.handle(message)),
                     None => break,
                 },
             }
@@ -230,6 +236,11 @@ impl Worker {
             }
             WorkerMessage::CheckLiveness(sa) => self.check_liveness(sa),
             WorkerMessage::Unresponsive(reply) => drop(reply.send(self.unresponsive())),
+            WorkerMessage::Contacts(sas, reply) => {
+                let contact = |sa| Some((sa, self.slots.get(&sa)?.sa.contact()));
+                let _ = reply.send(sas.into_iter().filter_map(contact).collect());
+            }
+            WorkerMessage::Probe(sa) => self.probe(sa),
             WorkerMessage::NetworkChanged => self.roam_all(),
             WorkerMessage::EspFrom {
                 sa,
@@ -253,6 +264,23 @@ impl Worker {
         let now = self.service.parts.local.clock.now();
         if let Some(slot) = self.slots.get_mut(&sa) {
             slot.sa.check_liveness_if_silent(now);
+            self.reschedule(sa);
+        }
+    }
+
+    fn probe(&mut self, sa: SaId) {
+        if !self.waits(sa)
+            && let Some(slot) = self.slots.get_mut(&sa)
+        {
+            let path = slot.sa.record().path;
+            let ends = Endpoints {
+                local: path.local,
+                remote: path.remote,
+                transport: path.transport,
+            };
+            for datagram in slot.sa.probe() {
+                self.service.send_message(ends, &datagram);
+            }
             self.reschedule(sa);
         }
     }
@@ -337,10 +365,14 @@ impl Worker {
         self.recheck_initial_contact(id);
         let step = self.with_env(id, |slot, env| {
             slot.trace.phase("process");
-            slot.sa.step(input, env)
+            match input {
+                // Anybody may have sent the datagram, so the SA stays. A step changes no record.
+                Input::Datagram { .. } => contain("ike-message", || slot.sa.step(input, env)),
+                _ => Some(slot.sa.step(input, env)),
+            }
         });
-        let Some(step) = step else {
-            return;
+        let Some(step) = step.flatten() else {
+            return self.reschedule(id);
         };
         match step.change {
             RecordChange::None => self.perform(id, step.effects),
@@ -394,35 +426,38 @@ impl Worker {
             let Some(id) = self.timers.pop(now) else {
                 return;
             };
-            if self.waits(id) {
-                self.fire_waiting(id);
-                continue;
+            self.contained(Some(id), |worker| worker.fire_timer(id, now));
+        }
+    }
+
+    fn fire_timer(&mut self, id: SaId, now: UnixMillis) {
+        if self.waits(id) {
+            return self.fire_waiting(id);
+        }
+        let policy = self.service.parts.policy.load();
+        let Some(slot) = self.slots.get_mut(&id) else {
+            return;
+        };
+        // Inbound ESP affects whether the peer is probed or declared dead.
+        if let Some((_, Timer::Liveness | Timer::Retransmit)) = slot.sa.next_timeout(&policy)
+            && let Some(at) = effects::last_inbound(&self.service, slot.sa.record())
+        {
+            slot.sa.heard(at);
+        }
+        let last_packets = |spi_in| self.service.parts.plane.last_packets(spi_in);
+        (slot.sa).note_used_children(|spi| last_packets(spi).and_then(|l| l.inbound).is_some());
+        let due = slot
+            .sa
+            .next_timeout(&policy)
+            .is_some_and(|(at, _)| at <= now);
+        drop(policy);
+        if due {
+            if slot.sa.retransmits_by(now) {
+                slot.sa.set_hearing(self.service.hearing());
             }
-            let policy = self.service.parts.policy.load();
-            let Some(slot) = self.slots.get_mut(&id) else {
-                continue;
-            };
-            // Inbound ESP affects whether the peer is probed or declared dead.
-            if let Some((_, Timer::Liveness | Timer::Retransmit)) = slot.sa.next_timeout(&policy)
-                && let Some(at) = effects::last_inbound(&self.service, slot.sa.record())
-            {
-                slot.sa.heard(at);
-            }
-            let last_packets = |spi_in| self.service.parts.plane.last_packets(spi_in);
-            (slot.sa).note_used_children(|spi| last_packets(spi).and_then(|l| l.inbound).is_some());
-            let due = slot
-                .sa
-                .next_timeout(&policy)
-                .is_some_and(|(at, _)| at <= now);
-            drop(policy);
-            if due {
-                if slot.sa.retransmits_by(now) {
-                    slot.sa.set_hearing(self.service.hearing());
-                }
-                self.step(id, Input::Timeout);
-            } else {
-                self.reschedule(id);
-            }
+            self.step(id, Input::Timeout);
+        } else {
+            self.reschedule(id);
         }
     }
 
@@ -451,9 +486,9 @@ impl Worker {
             // The SA's SPI was chosen with a different number of workers.
             if let Some(worker) = self.service.workers.of(id) {
                 let worker = worker.clone();
-                tokio::spawn(
-                    async move { worker.send(WorkerMessage::Admit(Box::new(record))).await },
-                );
+                Task::contained("sa-admission").spawn(async move {
+                    worker.send(WorkerMessage::Admit(Box::new(record))).await
+                });
             }
             return;
         }

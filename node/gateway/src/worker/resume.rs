@@ -62,21 +62,27 @@ impl Worker {
         };
         let now = worker.service.parts.local.clock.now();
         for record in records {
-            if worker.install_all(&record, activated) < record.children().len() {
-                worker.inherited.incomplete.push(Arc::clone(&record));
-            }
-            for coming in record.pending_replacements() {
-                worker.spis.take(coming.0);
-            }
-            // Other SAs must claim their IKE_SA_INIT request or TCP connection before a message can
-            // arrive.
-            if record.phase.established().is_some() && record.path.transport == Transport::Udp {
-                worker.inherited.records.push(record);
-            } else {
-                worker.resume_sa(record, now, Duration::ZERO);
-            }
+            worker.contained(Some(record.id), |worker| {
+                worker.inherit(record, activated, now)
+            });
         }
         worker
+    }
+
+    fn inherit(&mut self, record: Arc<Record>, activated: &HashSet<u32>, now: UnixMillis) {
+        if self.install_all(&record, activated) < record.children().len() {
+            self.inherited.incomplete.push(Arc::clone(&record));
+        }
+        for coming in record.pending_replacements() {
+            self.spis.take(coming.0);
+        }
+        // Other SAs must claim their IKE_SA_INIT request or TCP connection before a message can
+        // arrive.
+        if record.phase.established().is_some() && record.path.transport == Transport::Udp {
+            self.inherited.records.push(record);
+        } else {
+            self.resume_sa(record, now, Duration::ZERO);
+        }
     }
 
     /// Completes the Child SAs that were preinstalled, and creates the runtime state of the
@@ -91,7 +97,10 @@ impl Worker {
         self.slots.reserve(records.len());
         let now = self.service.parts.local.clock.now();
         for (n, record) in (0..).zip(records) {
-            self.resume_sa(record, now, KEEPALIVE_SPREAD / count * n);
+            let keepalive_after = KEEPALIVE_SPREAD / count * n;
+            self.contained(Some(record.id), |worker| {
+                worker.resume_sa(record, now, keepalive_after)
+            });
         }
     }
 

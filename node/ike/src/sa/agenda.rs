@@ -42,6 +42,8 @@ enum AgendaItem {
     AddCpu(String, u32),
     RequestTicket,
     Liveness,
+    /// A liveness check that only serves the observation of the tunnel.
+    Observation,
     /// Give the peer a new QCD token.
     QcdToken,
     /// Send a MOBIKE request.
@@ -64,7 +66,7 @@ impl AgendaItem {
             Self::Reauthenticate | Self::ContinueReauth(_) => Timer::Reauthenticate,
             Self::RekeyChild(_) => Timer::RekeyChild,
             Self::RequestTicket => Timer::Retry,
-            Self::Liveness => Timer::Liveness,
+            Self::Liveness | Self::Observation => Timer::Liveness,
         }
     }
 
@@ -72,7 +74,7 @@ impl AgendaItem {
     fn is_optional(&self, runtime: &SaRuntime) -> bool {
         let mut commands = runtime.commands.waiting.iter();
         match self {
-            Self::SyncReplayCounters | Self::AddCpu(..) => true,
+            Self::SyncReplayCounters | Self::AddCpu(..) | Self::Observation => true,
             Self::Command => commands.all(|c| matches!(c, SaCommand::Redirect(_))),
             _ => false,
         }
@@ -95,7 +97,7 @@ impl AgendaItem {
             Self::Liveness if super::mobike::watches_nat(e, &record.path) => {
                 Some(RequestScope::IkeSa)
             }
-            Self::Liveness => Some(RequestScope::Empty),
+            Self::Liveness | Self::Observation => Some(RequestScope::Empty),
             Self::SyncReplayCounters => Some(RequestScope::children(Vec::new())),
             Self::RequestTicket => Some(RequestScope::IkeSa),
             Self::DeleteChild(spi) | Self::RekeyChild(spi) => {
@@ -219,9 +221,14 @@ fn requests<P>(
     if !runtime.stale_edges.is_empty() {
         due.push((UnixMillis(0), AgendaItem::SyncReplayCounters));
     }
+    if runtime.observation_due && e.replaced_by.is_none() {
+        due.push((UnixMillis(0), AgendaItem::Observation));
+    }
     if let Some(blocked) = runtime.message_ids.blocked_until {
-        let waits =
-            |due: &AgendaItem| runtime.message_ids.uncertain || *due == AgendaItem::Liveness;
+        let waits = |due: &AgendaItem| {
+            runtime.message_ids.uncertain
+                || matches!(due, AgendaItem::Liveness | AgendaItem::Observation)
+        };
         let waiting = due.iter_mut().filter(|(_, due)| waits(due));
         waiting.for_each(|(at, _)| *at = (*at).max(blocked));
     }
@@ -416,6 +423,12 @@ impl EstablishedContext<'_, '_> {
                     self.ask_mobike(MobikePurpose::NatProbe);
                 }
                 AgendaItem::Liveness => self.liveness_if_allowed(),
+                AgendaItem::Observation => {
+                    self.liveness_if_allowed();
+                    if self.record.outbound.next != before.0 {
+                        self.runtime.message_ids.optional_probe = Some(before.0);
+                    }
+                }
             }
             if before
                 == (
@@ -443,9 +456,10 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Whether request `id` serves only a redirect, replay counter synchronisation or another
-    /// per-CPU SA, and blocks nothing else. Without this request we would not have noticed that the
-    /// peer is unreachable, so its timeout must not close the SA (invariant 10).
+    /// Whether request `id` serves only a redirect, replay counter synchronisation, another
+    /// per-CPU SA or an observation, and blocks nothing else. Without this request we would not
+    /// have noticed that the peer is unreachable, so its timeout must not close the SA
+    /// (invariant 10).
     pub(super) fn is_optional(&self, id: u32) -> bool {
         let record = &self.record;
         let serves_option = match record.outbound.get(id).map(|p| &p.task) {

@@ -273,6 +273,7 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         };
         self.send(&datagrams);
         self.runtime.probe_due = false;
+        self.runtime.observation_due = false;
         if self.record.outbound.pending.is_empty() {
             self.runtime.requests.since = self.env.now;
         }

@@ -240,7 +240,9 @@ impl Failure {
     pub fn reason(&self) -> FailureReason {
         match self {
             Self::Ikev1 => FailureReason::Version,
-            Self::NoConnection { .. } | Self::Unconfigured(_) => FailureReason::NoConnection,
+            Self::NoConnection { .. } | Self::Unconfigured(_) | Self::Disabled(_) => {
+                FailureReason::NoConnection
+            }
             Self::NoIkeProposal(_) => FailureReason::NoIkeProposal,
             Self::NoChildProposal(_) | Self::NoWesp => FailureReason::NoChildProposal,
             Self::NoSelectors(_)

@@ -224,6 +224,9 @@ pub enum Failure {
     /// The configuration that the SA came from is gone.
     #[error("connection {0:?} is no longer configured")]
     Unconfigured(String),
+    /// The connection with this name is disabled.
+    #[error("connection {0:?} is disabled")]
+    Disabled(String),
     /// The command is not valid in the SA's current state.
     #[error("{0}")]
     Command(&'static str),

@@ -23,6 +23,7 @@ mod child;
 mod child_client;
 mod childless;
 mod configuration;
+mod contact;
 mod context;
 mod coverage;
 mod diagnosis;
@@ -76,6 +77,7 @@ mod windows_clients;
 #[cfg(test)]
 pub(crate) use tests::testing_policy;
 
+pub use contact::Contact;
 pub use coverage::{MissingPairs, SelectorPair};
 pub use diagnosis::{Diagnosis, FailureReason, Mismatch};
 pub use ending::Displaced;

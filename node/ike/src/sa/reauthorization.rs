@@ -38,6 +38,12 @@ pub enum Withdrawal {
     /// The SA's connection was removed or renamed.
     #[error("the SA's connection is not configured")]
     NoConnection,
+    /// The SA's connection is disabled.
+    #[error("the SA's connection is disabled")]
+    Disabled,
+    /// The check has panicked, so the SA may have lost its access.
+    #[error("the SA's access could not be checked")]
+    Unjudged,
     /// An earlier connection, with this name, now matches the peer.
     #[error("the peer now belongs to connection {0:?}")]
     OtherConnection(String),
@@ -199,6 +205,9 @@ impl Judge {
         let position = self.positions.get(&case.record.connection);
         let position = *position.ok_or(Withdrawal::NoConnection)?;
         let own = &self.policy.connections[position];
+        if own.disabled {
+            return Err(Withdrawal::Disabled);
+        }
         if case.proof.ppk.is_some_and(|p| !self.ppks.contains(&p.key)) {
             return Err(Withdrawal::Ppk);
         }

@@ -101,6 +101,8 @@ pub(super) struct SaRuntime {
     /// Whether to send a request soon, to announce a new TCP connection or check liveness after a
     /// long silence.
     pub(super) probe_due: bool,
+    /// Whether [`IkeSa::probe`] has asked for a request.
+    pub(super) observation_due: bool,
     /// Whether the answer to a liveness check lets the first Child SA send.
     pub(super) confirms_child: bool,
     /// Whether our last message could not leave, because the load balancer has no mapping for the
@@ -290,6 +292,7 @@ impl IkeSa {
         let runtime = SaRuntime {
             heard: now,
             probe_due: false,
+            observation_due: false,
             confirms_child: false,
             unreachable: false,
             silence: super::silence::Silence::default(),

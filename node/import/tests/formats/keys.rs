@@ -8,7 +8,7 @@ use evergate_config::{
 
 /// The keys that the importer does not take from a setting of the same name in swanctl.conf.
 const NOT_FROM_SWANCTL: &str = "
-    access_rules route_all local_users
+    access_rules route_all local_users always_up disabled
     rekey_bytes reauth_bytes over_bytes rand_bytes rekey_packets reauth_packets over_packets
     rand_packets message_id_sync crash_detection window_size strict_eku ppk_intermediate
     downgrade_prevention return_routability redirect_in_auth max_devices

@@ -14,6 +14,7 @@ use evergate_gateway::moves::{self, ReleasedSas};
 use evergate_ike::record::{AnyPhase, Record};
 use evergate_model::{GatewayId, SaId};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::pin,
@@ -134,7 +135,9 @@ pub(crate) async fn run(gateways: Arc<Gateways>, masquerades: bool) {
         let before = gateways.moved_sas();
         for (route, batch) in batches {
             // In a task of its own, a move is completed even if this future is dropped.
-            let _ = tokio::spawn(move_batch(Arc::clone(&gateways), route, batch)).await;
+            let _ = Task::essential("sa-move")
+                .spawn(move_batch(Arc::clone(&gateways), route, batch))
+                .await;
         }
         sleep(pause).await;
         match next {
@@ -307,7 +310,7 @@ impl Departure {
                 pass_on();
             });
         });
-        tokio::spawn(async move {
+        Task::essential("sa-move").spawn(async move {
             sleep(LINGER).await;
             block_in_place(|| plane.unhold(&scope, &queue));
         });

@@ -20,6 +20,7 @@ use evergate_ownership::{
 };
 use evergate_state::{Command, Outcome, Owner, State};
 use evergate_sync::{Mutex, MutexGuard};
+use evergate_tasks::Task;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,6 @@ use std::{
 };
 use tokio::{
     sync::{Notify, watch},
-    task::spawn_blocking,
     time::{Instant, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
@@ -112,7 +112,7 @@ async fn respond(
         LeaderRequest::Move { gateway, member } => {
             let gateways = gateways.upgrade().ok_or(CoordinationError::Stopping)?;
             // This call waits for the lock of the replicated state.
-            let asked = spawn_blocking(move || {
+            let asked = Task::essential("placement").spawn_blocking(move || {
                 let log = &gateways.parts.log;
                 log.read(|state| ask_to_move(state, &coordinator, gateway, &member))
             });

@@ -51,6 +51,7 @@ use evergate_model::GatewayId;
 use evergate_ownership::lease::{BootTime, LeaseTiming};
 use evergate_state::{Owner, State};
 use evergate_store::KeyRing;
+use evergate_tasks::Task;
 use leader::Leader;
 use lease::Leases;
 use mailbox::Mailbox;
@@ -396,7 +397,8 @@ pub(crate) fn serve(
     lease::spawn(context, switch, detector, rebalance, &over, &ended)?;
     if config.is_some() {
         let following = lease::follow_measurements(context.clone());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(following));
+        Task::essential("cluster-watch")
+            .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(following));
     }
     let standby = WarmStandby::new(&context.gateways.parts, warm_standby);
     let followed = supervisor::run(
@@ -407,7 +409,7 @@ pub(crate) fn serve(
         stop.clone(),
     );
     let guard = over.clone().drop_guard();
-    tasks.spawn(async move {
+    Task::essential("supervisor").spawn_tracked(tasks, async move {
         followed.await;
         drop(guard);
         ended.cancelled().await;

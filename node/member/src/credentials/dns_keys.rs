@@ -9,6 +9,7 @@ use crate::marked;
 use evergate_dns::dnssec::{DnssecError, SecureQuery};
 use evergate_ike::ipseckey::{self, DnsKeyError, KeyAnswer, KeyQuery};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -103,7 +104,7 @@ impl DnsKeyCache {
             .boxed()
             .shared();
         // The lookup must end and free its slot even if its handshake has ended.
-        tokio::spawn(lookup.clone());
+        Task::contained("dns-key-lookup").spawn(lookup.clone());
         lookups.insert(query.clone(), lookup.clone());
         Ok(lookup)
     }
@@ -130,7 +131,7 @@ async fn limited(
         let late = DnsKeyError::Unavailable("the DNS lookup timed out".to_owned());
         (Err(late), MIN_KEPT)
     });
-    tokio::spawn(async move {
+    Task::contained("dns-key-lookup").spawn(async move {
         sleep_until(free_at).await;
         drop(slot);
     });

@@ -28,13 +28,11 @@ use evergate_ike::{
     signature::Scheme,
 };
 use evergate_model::UnixMillis;
+use evergate_tasks::Task;
 use futures::{FutureExt, future::BoxFuture};
 use revocation::{CrlCache, OcspCache};
 use std::{sync::Arc, thread};
-use tokio::{
-    sync::{Semaphore, watch},
-    task,
-};
+use tokio::sync::{Semaphore, watch};
 
 /// Creates signatures and verifies peers' certificates.
 pub struct MemberAuthenticator {
@@ -257,5 +255,8 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     let _permit = threads.acquire_owned().await.ok()?;
-    task::spawn_blocking(work).await.ok()
+    Task::contained("credentials")
+        .spawn_blocking(work)
+        .await
+        .ok()
 }

@@ -10,6 +10,7 @@ use evergate_catalog::log;
 use evergate_dataplane::PlaneEvent;
 use evergate_gateway::{children::reservations, responder::InitResponder};
 use evergate_model::Transport;
+use evergate_tasks::{Task, contain};
 use std::{net::SocketAddr, sync::Arc};
 use tokio::{
     sync::mpsc,
@@ -51,12 +52,12 @@ impl Dispatcher {
                 () = self.health.halted().cancelled() => return,
                 event = events.recv() => event,
                 () = retry, if deadline.is_some() => {
-                    self.retry_strays();
+                    contain("plane-event", || self.retry_strays());
                     continue;
                 }
             };
             match event {
-                Some(event) => self.event(event),
+                Some(event) => _ = contain("plane-event", || self.event(event)),
                 None => return self.health.fail(&"the data plane ended"),
             }
         }
@@ -78,7 +79,8 @@ impl Dispatcher {
                     "extending a reservation"
                 );
                 if let Some(service) = self.gateways.of_child(spi_in) {
-                    tokio::spawn(reservations::extend(service, spi_in, rate));
+                    Task::essential("reservation")
+                        .spawn(reservations::extend(service, spi_in, rate));
                 }
             }
             PlaneEvent::Connected { local, remote } => self.connected(local, remote),

@@ -15,6 +15,7 @@ use crate::{gateways::Gateways, running::RunningMember};
 use evergate_catalog::log;
 use evergate_ike::{policy::Pool, record::Record};
 use evergate_state::State;
+use evergate_tasks::{Task, restarting};
 use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::sleep;
 
@@ -26,16 +27,23 @@ pub(crate) fn serve(member: &RunningMember, tun: &str) {
     let (gateways, replica) = (Arc::clone(&member.gateways), member.replica.clone());
     let proxy = async move {
         let run = || neighbours::run(&gateways, &replica);
-        while_needed(&gateways, "proxy_arp", |pool| pool.proxy_arp, run).await;
+        restarting("neighbour-proxy", || {
+            while_needed(&gateways, "proxy_arp", |pool| pool.proxy_arp, run)
+        })
+        .await;
     };
     let (gateways, tun) = (Arc::clone(&member.gateways), tun.to_owned());
     let dhcp = async move {
         let run = || inform::run(&gateways, &tun);
-        while_needed(&gateways, "dhcp_inform", |pool| pool.dhcp_inform, run).await;
+        restarting("dhcp-inform", || {
+            while_needed(&gateways, "dhcp_inform", |pool| pool.dhcp_inform, run)
+        })
+        .await;
     };
     let stop = || member.stopping.clone();
-    member.tasks.spawn(stop().run_until_cancelled_owned(proxy));
-    member.tasks.spawn(stop().run_until_cancelled_owned(dhcp));
+    Task::essential("neighbour-proxy")
+        .spawn_tracked(&member.tasks, stop().run_until_cancelled_owned(proxy));
+    Task::essential("dhcp").spawn_tracked(&member.tasks, stop().run_until_cancelled_owned(dhcp));
 }
 
 async fn while_needed<F: Future<Output = anyhow::Result<Infallible>>>(

@@ -13,6 +13,7 @@ use dhcproto::{
 use evergate_gateway::dhcp::query::{DhcpError, DhcpGrant, DhcpQuery};
 use evergate_model::rights::DHCP_SERVER_PORT;
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use socket2::{Domain, Socket, Type};
 use std::{
     collections::HashMap,
@@ -100,7 +101,7 @@ impl Port {
         let socket = Arc::new(UdpSocket::from_std(socket.into())?);
         let (own, answers) = (Arc::clone(&socket), broadcast::Sender::new(BACKLOG));
         let to_exchanges = answers.clone();
-        let reader = tokio::spawn(async move {
+        let reader = Task::contained("dhcp-answers").spawn(async move {
             let mut buffer = [0; 1500];
             while let Ok(len) = own.recv(&mut buffer).await {
                 let _ = to_exchanges.send(Arc::from(&buffer[..len]));

@@ -21,6 +21,7 @@ use evergate_radius::{
 };
 use evergate_state::{Command, ORDER_WINDOW, SessionKey, SessionOrder, SessionTerms, State};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::{StreamExt, stream::FuturesUnordered};
 use std::{
     collections::BTreeMap,
@@ -134,8 +135,12 @@ impl Listeners {
                         listener,
                         log_limit: PerSecondLimit::new(1),
                     };
-                    self.open
-                        .insert((port, ipv6), self.tasks.spawn(server.run()));
+                    self.open.insert(
+                        (port, ipv6),
+                        Task::contained("radius-requests").spawn_in(&mut self.tasks, async move {
+                            evergate_tasks::restarting("radius-requests", || server.run()).await
+                        }),
+                    );
                 }
                 Err(why) if ipv6 && why.raw_os_error() == Some(nix::libc::EAFNOSUPPORT) => {}
                 Err(why) => {
@@ -159,7 +164,7 @@ struct DaeServer {
 }
 
 impl DaeServer {
-    async fn run(self) {
+    async fn run(&self) {
         let mut serving = FuturesUnordered::new();
         loop {
             tokio::select! {

@@ -21,6 +21,7 @@ use crate::cluster::MemberContext;
 use evergate_dataplane::{DataPlane, DatagramKind, GatewayQueue, HeldPacket, Hold, OuterDatagram};
 use evergate_model::{Endpoints, GatewayId};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::{mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -222,15 +223,20 @@ pub(crate) fn start(
 ) {
     receiver::answer(context);
     let following = follow::run(context.clone(), !is_standalone);
-    tasks.spawn(over.clone().run_until_cancelled_owned(following));
+    Task::essential("relay-routes")
+        .spawn_tracked(tasks, over.clone().run_until_cancelled_owned(following));
     let leading = keep_members_informed(context.clone());
-    tasks.spawn(over.clone().run_until_cancelled_owned(leading));
+    Task::essential("relay-leader")
+        .spawn_tracked(tasks, over.clone().run_until_cancelled_owned(leading));
     let unsent = context.gateways.relays.unsent.lock().take();
     let (context, over, senders) = (context.clone(), over.clone(), tasks.clone());
-    tasks.spawn(async move {
+    Task::essential("relay-senders").spawn_tracked(tasks, async move {
         let Some(mut unsent) = unsent else { return };
         while let Some(Some((to, queue))) = over.run_until_cancelled(unsent.recv()).await {
-            senders.spawn(sender::run(context.clone(), to, queue, over.clone()));
+            Task::essential("relay-sender").spawn_tracked(
+                &senders,
+                sender::run(context.clone(), to, queue, over.clone()),
+            );
         }
     });
 }

@@ -8,6 +8,7 @@ use crate::cluster::{CoordinationError, MemberContext};
 use bytes::Bytes;
 use evergate_catalog::log;
 use evergate_dataplane::Hold;
+use evergate_tasks::Task;
 use futures::{
     FutureExt,
     future::{BoxFuture, pending},
@@ -163,7 +164,7 @@ impl Sender {
         let (receiver, _) = Self::receiver(&context, &destination);
         if let Some(former) = self.stream.take_if(|stream| stream.to != receiver) {
             // Dropping the stream would discard the messages that are on their way.
-            tokio::spawn(timeout(MAX_WAIT, former.close()));
+            Task::contained("relay-end").spawn(timeout(MAX_WAIT, former.close()));
         }
         let sending = async {
             tokio::select! {
@@ -250,7 +251,7 @@ impl Sender {
             .and_then(|d| d.now_or_never())
             && let Some(detour) = self.stream.replace(direct)
         {
-            tokio::spawn(timeout(MAX_WAIT, detour.close()));
+            Task::contained("relay-end").spawn(timeout(MAX_WAIT, detour.close()));
         }
         if self.stream.is_none() {
             let began = self
@@ -328,7 +329,7 @@ async fn open_detour(context: &MemberContext, owner: &str, header: RelayHeader) 
     let stream = open(context, &leader, header).await.ok()?;
     let to = Receiver::Other(owner.to_owned(), header);
     let (context, owner) = (context.clone(), owner.to_owned());
-    let direct = tokio::spawn(async move {
+    let direct = Task::contained("relay-connection").spawn(async move {
         loop {
             sleep(DIRECT_AGAIN).await;
             if let Ok(stream) = open(&context, &owner, header).await {

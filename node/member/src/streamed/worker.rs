@@ -11,6 +11,7 @@ use evergate_catalog::log;
 use evergate_cluster::{Replica, raft::StreamError};
 use evergate_model::{GatewayId, wire};
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::{
     StreamExt,
     stream::{self, BoxStream},
@@ -23,7 +24,6 @@ use std::{
     os::fd::OwnedFd,
     rc::Rc,
     sync::Arc,
-    thread,
     time::{Duration, Instant},
 };
 use tokio::{
@@ -31,7 +31,7 @@ use tokio::{
     net::UdpSocket,
     runtime,
     sync::{Notify, broadcast, mpsc, oneshot, watch},
-    task::{LocalSet, spawn_local, yield_now},
+    task::{LocalSet, yield_now},
     time::{sleep, sleep_until, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
@@ -122,13 +122,17 @@ pub(super) fn spawn<T: Topic>(
             retry: Notify::new(),
             status,
         });
-        let tasks = LocalSet::new();
-        tasks.spawn_local(Rc::clone(&worker).work(notifications));
-        tasks.spawn_local(Rc::clone(&worker).follow_state());
-        tasks.block_on(&runtime, worker.obey(orders));
+        LocalSet::new().block_on(&runtime, async {
+            Task::essential("streamed-state").spawn_local(Rc::clone(&worker).work(notifications));
+            Task::essential("streamed-state").spawn_local(Rc::clone(&worker).follow_state());
+            worker.obey(orders).await;
+        });
     };
     let name = format!("evergate-{}", T::KIND.label());
-    thread::Builder::new().name(name).spawn(run).map(drop)
+    Task::essential("streamed-state")
+        .thread_name(name)
+        .spawn_thread(run)
+        .map(drop)
 }
 
 impl<T: Topic> Worker<T> {
@@ -143,7 +147,8 @@ impl<T: Topic> Worker<T> {
                 Order::Flush(member, done) => self.flush(&member, done),
                 Order::Confirm(done) => self.confirm(done),
                 Order::Receive(from, messages, answers) => {
-                    let task = spawn_local(Rc::clone(&self).receive(messages, answers));
+                    let task = Task::contained("streamed-state")
+                        .spawn_local(Rc::clone(&self).receive(messages, answers));
                     receivers.insert(from, AbortOnDropHandle::new(task));
                 }
             }
@@ -205,7 +210,8 @@ impl<T: Topic> Worker<T> {
         for name in others {
             followers.entry(name).or_insert_with_key(|name| {
                 let (sender, progress) = watch::channel(Progress::default());
-                let task = spawn_local(Rc::clone(self).keep_stream(name.clone(), sender));
+                let task = Task::contained("streamed-state")
+                    .spawn_local(Rc::clone(self).keep_stream(name.clone(), sender));
                 Follower {
                     progress,
                     has_missed: false,
@@ -249,7 +255,7 @@ impl<T: Topic> Worker<T> {
         if is_hopeless {
             return;
         }
-        spawn_local(async move {
+        Task::contained("streamed-state").spawn_local(async move {
             for progress in &mut all {
                 tokio::select! {
                     got = progress.wait_for(|p| p.confirmed >= number) => if got.is_err() { return },
@@ -270,7 +276,7 @@ impl<T: Topic> Worker<T> {
         };
         let (kind, member) = (T::KIND.label(), member.to_owned());
         let has_entries = T::KIND.loss().is_some() && self.store.borrow().count(true) > 0;
-        spawn_local(async move {
+        Task::contained("streamed-state").spawn_local(async move {
             tokio::select! {
                 _ = progress.wait_for(|p| p.confirmed >= number || p.refusal.is_some()) => {}
                 () = done.closed() => if has_entries {

@@ -16,6 +16,7 @@ use evergate_host::{
 use evergate_ike::policy::{Connection, GatewayConfig, Policy};
 use evergate_model::GatewayId;
 use evergate_ownership::{placement::Impairment, survey::LinkView};
+use evergate_tasks::Task;
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -125,7 +126,9 @@ impl LinkSensor for Checker {
     fn end_survey(&mut self, gateway: GatewayId) {
         // Closing the sockets would delay the surveys of other gateways.
         let inquiry = self.inquiries.remove(&gateway);
-        self.runtime.spawn_blocking(move || drop(inquiry));
+        Task::contained("close-sockets")
+            .on(&self.runtime)
+            .spawn_blocking(move || drop(inquiry));
     }
 }
 

@@ -114,7 +114,8 @@ structs! {
     Policy {
         connections secrets ppks private_keys acme authorities former_authorities pools interfaces
         retransmit radius gateways users access = ""
-    };
+    } since SECOND { alerts };
+    AlertPolicy {} since SECOND { webhook authorities = "cacert" heartbeat };
     GatewayConfig[name] { id outer inner forwarded } since SECOND { hook shared };
     ForwardedPorts { ike_port nat_port };
     RetransmitPolicy { timeout growth_percent tries };
@@ -127,7 +128,7 @@ structs! {
         accounting crash_detection message_id_sync window_size keyingtries enable_tcp
         tcp_remote_port mobike return_routability childless unique max_devices redirect
         redirect_in_auth follow_redirects fragmentation fragment_size session_resumption children
-    } since SECOND { access_rules route_all local_users };
+    } since SECOND { access_rules route_all local_users always_up disabled };
     IkeProposal { encryption integrity prf groups additional };
     IkeVolume { rekey reauth over rand };
 

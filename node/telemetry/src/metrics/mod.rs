@@ -7,6 +7,7 @@ mod certificates;
 mod cluster;
 mod events;
 mod faults;
+mod observed;
 mod radius;
 mod relaying;
 mod server;
@@ -22,7 +23,9 @@ use events::EventCounts;
 use evergate_catalog::log;
 use evergate_config::TelemetryTable;
 use evergate_member::{marked, running::RunningMember};
+use evergate_monitor::Monitor;
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, prometheus_text},
@@ -41,6 +44,7 @@ use writer::MetricWriter;
 pub(crate) fn serve(
     listener: &std::net::TcpListener,
     member: &Arc<RunningMember>,
+    monitor: &Arc<Monitor>,
     config: &TelemetryTable,
     exports: Option<Arc<ExportCounts>>,
     dropped_lines: fn() -> u64,
@@ -52,16 +56,17 @@ pub(crate) fn serve(
     let listener = TcpListener::from_std(listener)?;
     let events = Arc::<EventCounts>::default();
     let stream = member.gateways.parts.events.subscribe();
-    tokio::spawn(Arc::clone(&events).follow(stream));
+    Task::contained("event-counts").spawn(Arc::clone(&events).follow(stream));
     let mut registry = Registry::with_prefix("evergate");
     registry.register_collector(Box::new(MemberCollector {
         member: Arc::clone(member),
+        monitor: Arc::clone(monitor),
         events,
         exports,
         dropped_lines,
         remembered: Mutex::new((Certificates::default(), Traffic::new(config))),
     }));
-    tokio::spawn(server::run(listener, move || {
+    Task::contained("metrics").spawn(server::run(listener, move || {
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry).map(|()| text)
     }));
@@ -72,6 +77,7 @@ pub(crate) fn serve(
 /// Reads all metrics of a member.
 struct MemberCollector {
     member: Arc<RunningMember>,
+    monitor: Arc<Monitor>,
     events: Arc<EventCounts>,
     exports: Option<Arc<ExportCounts>>,
     dropped_lines: fn() -> u64,
@@ -111,6 +117,7 @@ impl Collector for MemberCollector {
         cluster::write(writer, member, &policy)?;
         state_counts.write(writer)?;
         tunnels::write(writer, member)?;
+        observed::write(writer, member, &self.monitor)?;
         relaying::write(writer, member)?;
         streamed::write(writer, member)?;
         radius::write(writer, member, &policy)?;

@@ -2,6 +2,7 @@
 //! lifetime, requests and the work for them are bounded.
 
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -111,7 +112,7 @@ where
             // The connection's descriptor is free only once the task is gone.
             let _ = oldest.await;
         }
-        open.push_back(tokio::spawn(converse(stream, Arc::clone(&page))));
+        open.push_back(Task::contained("scrape").spawn(converse(stream, Arc::clone(&page))));
     }
 }
 

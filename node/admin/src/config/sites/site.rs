@@ -223,6 +223,7 @@ impl Site {
         let mut connection = toml! {
             proposals = [IKE_PROPOSAL]
             dpd_delay = dpd_delay
+            always_up = true
             local = { id = own_id }
             remote = { id = peer_id }
         };

@@ -35,7 +35,7 @@ const fn kind(key: &'static str, title: &'static str, noun: &'static str) -> Kin
     Kind { key, title, noun }
 }
 
-const KINDS: [Kind; 15] = [
+const KINDS: [Kind; 16] = [
     kind("connections", "Connections", "connection"),
     kind("secrets", "Secrets", "secret"),
     kind("pools", "Pools", "pool"),
@@ -50,6 +50,7 @@ const KINDS: [Kind; 15] = [
     kind("acme", "ACME", "ACME certificate"),
     kind("ppks", "PPKs", "PPK"),
     kind("interfaces", "Interfaces", "interface"),
+    kind("alerts", "Alerts", "webhook"),
     kind("retransmit", "Retransmission", "retransmission"),
 ];
 
@@ -61,7 +62,7 @@ impl Kind {
 
     /// Whether the table has entries, rather than settings of its own.
     fn has_entries(&self) -> bool {
-        !matches!(self.key, "retransmit" | "portal")
+        !matches!(self.key, "retransmit" | "portal" | "alerts")
     }
 
     fn path(&self) -> String {

@@ -15,7 +15,7 @@ use drawing::Drawing;
 use evergate_proto::admin::{
     Alert, DiagnoseRequest, DiagnoseResponse, GetHistoryRequest, GetTopologyRequest,
     ListAlertsRequest, ListGatewaysRequest, ListMembersRequest, ListTakeoversRequest,
-    SinglePointOfFailure,
+    SinglePointOfFailure, TrafficSummary,
 };
 
 /// Takeovers that are marked in the charts.
@@ -28,6 +28,7 @@ struct Overview<'a> {
     charts: [Chart; 3],
     drawing: Drawing,
     alerts: Vec<Alert>,
+    traffic: TrafficSummary,
     weak_points: Vec<SinglePointOfFailure>,
     latest: Option<Timeline>,
 }
@@ -50,6 +51,7 @@ pub(super) async fn page(visit: Visit) -> Page {
         charts: chart::all(&history, visit.status.ike_established, &marks),
         drawing: Drawing::new(members.members, gateways.gateways, &topology),
         alerts: alerts.alerts,
+        traffic: alerts.traffic.unwrap_or_default(),
         weak_points: topology.single_points_of_failure,
         latest: takeovers.takeovers.into_iter().next().map(Timeline::new),
     })

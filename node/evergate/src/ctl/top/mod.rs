@@ -10,6 +10,7 @@ use evergate_proto::admin::{
     GetStatusRequest, ListGatewaysRequest, ListMembersRequest, ListTrafficRequest,
     WatchEventsRequest,
 };
+use evergate_tasks::Task;
 use ratatui::{
     DefaultTerminal,
     crossterm::event::{self, Event, KeyCode, KeyModifiers},
@@ -52,7 +53,8 @@ pub(super) async fn run(arguments: &CtlArgs) -> Result<String, CtlError> {
     let (inputs, received) = mpsc::channel(16);
     let keys = inputs.clone();
     // The thread blocks on the terminal, and ends with the process.
-    std::thread::spawn(move || read_keys(&keys));
+    let reader = Task::essential("keys").spawn_thread(move || read_keys(&keys));
+    reader.map_err(CtlError::Runtime)?;
     let shown = tokio::select! {
         shown = show(&mut terminal, state, received) => shown,
         () = poll(arguments, position, inputs) => Ok(()),

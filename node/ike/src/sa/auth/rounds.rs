@@ -209,10 +209,12 @@ impl<'e> StepContext<'_, 'e> {
 
     pub(super) fn connection_named(&self, name: &str) -> Result<&'e Connection, Refused> {
         let policy = self.env.policy;
-        policy.connection(name).ok_or_else(|| {
-            let gone = Failure::Unconfigured(name.to_owned());
-            Refused::new(NotifyType::AUTHENTICATION_FAILED, gone)
-        })
+        let failure = match policy.connection(name) {
+            Some(connection) if !connection.disabled => return Ok(connection),
+            Some(_) => Failure::Disabled(name.to_owned()),
+            None => Failure::Unconfigured(name.to_owned()),
+        };
+        Err(Refused::new(NotifyType::AUTHENTICATION_FAILED, failure))
     }
 }
 

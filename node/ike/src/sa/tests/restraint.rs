@@ -95,3 +95,21 @@ fn a_child_that_is_asked_for_during_setup_comes_in_the_same_ike_sa() {
     let names = pair.a.children().iter().map(|c| &c.name[..]);
     assert_eq!(names.collect::<Vec<_>>(), ["net", "second"]);
 }
+
+#[test]
+fn a_probe_shows_an_outage_and_never_ends_the_sa() {
+    let mut pair = Pair::new();
+    pair.connect();
+    for is_dead in [false, true, false] {
+        pair.b.dead = is_dead;
+        let before = pair.sent.len();
+        pair.a.sas.values_mut().for_each(|sa| drop(sa.probe()));
+        pair.pass(Duration::from_secs(600));
+        assert!(pair.sent.len() > before);
+        assert_eq!(
+            pair.a.sas.values().any(|sa| sa.contact().is_waiting),
+            is_dead
+        );
+        assert_eq!(pair.a.children().len(), 1);
+    }
+}

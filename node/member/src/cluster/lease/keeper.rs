@@ -28,12 +28,12 @@ use evergate_ownership::{
     leadership::Renewal,
     lease::{BootTime, Permission},
 };
+use evergate_tasks::Task;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::Arc,
-    thread,
     time::Duration,
 };
 use tokio::{
@@ -109,7 +109,7 @@ pub(in crate::cluster) fn spawn(
 /// Runs a future on a new thread, with real-time priority if that is wanted. The thread holds
 /// `ended` until the future is done.
 fn on_own_thread(
-    name: &str,
+    name: &'static str,
     context: &MemberContext,
     ended: &Arc<DropGuard>,
     work: impl Future<Output = ()> + Send + 'static,
@@ -119,9 +119,8 @@ fn on_own_thread(
         .build()
         .with_context(|| format!("cannot create the runtime for {name}"))?;
     let (realtime, ended) = (context.coordinator.realtime.clone(), Arc::clone(ended));
-    thread::Builder::new()
-        .name(name.into())
-        .spawn(move || {
+    Task::essential(name)
+        .spawn_thread(move || {
             realtime.raise_thread();
             runtime.block_on(work);
             drop(ended);

@@ -9,9 +9,10 @@ use evergate_gateway::{
     takeover::standby::Preinstalled,
 };
 use evergate_model::GatewayId;
+use evergate_tasks::Task;
 use futures::FutureExt;
 use std::{future::pending, panic::resume_unwind, sync::Arc, time::Instant};
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 impl GatewaySupervisor {
@@ -41,7 +42,7 @@ impl GatewaySupervisor {
         let preinstalled = self.standby.take(gateway);
         let service = preinstalled.new_service(&self.gateways.parts, gateway, epoch);
         let (passive, ended) = (service.passive.clone(), Arc::clone(&self.ended));
-        tokio::spawn(async move {
+        Task::essential("takeover").spawn(async move {
             passive.cancelled().await;
             ended.notify_one();
         });
@@ -132,7 +133,8 @@ impl GatewaySupervisor {
     ) -> PreparedGateway {
         self.register(service);
         let own = Arc::clone(service);
-        let mut installing = spawn_blocking(move || prepare(&own, preinstalled));
+        let mut installing =
+            Task::essential("takeover").spawn_blocking(move || prepare(&own, preinstalled));
         let leased = async {
             streamed.await;
             while !service.may_send() || self.coordinator.is_in_holdover(service) {

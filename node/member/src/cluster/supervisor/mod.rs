@@ -31,6 +31,7 @@ use evergate_host::drift::{DriftPart, DriftTracker};
 use evergate_model::GatewayId;
 use evergate_ownership::leadership::HandOver;
 use evergate_state::{Command, MemberCapabilities, Tenure};
+use evergate_tasks::Task;
 use std::{
     collections::BTreeMap,
     sync::Arc,
@@ -365,7 +366,7 @@ impl GatewaySupervisor {
         }
         assignment.tasks.close();
         let (tasks, ended) = (assignment.tasks.clone(), Arc::clone(&self.ended));
-        tokio::spawn(async move {
+        Task::essential("supervisor-step").spawn(async move {
             tasks.wait().await;
             ended.notify_one();
         });
@@ -386,7 +387,7 @@ impl GatewaySupervisor {
             if has_ended && self.conceded.get(&tenure.gateway) < Some(&tenure.epoch) {
                 self.conceded.insert(tenure.gateway, tenure.epoch);
                 let stopped = Command::NoteFormerOwner(tenure, Duration::ZERO);
-                tokio::spawn(self.gateways.parts.log.propose(stopped));
+                Task::essential("supervisor-step").spawn(self.gateways.parts.log.propose(stopped));
             }
         }
     }
@@ -407,7 +408,7 @@ impl GatewaySupervisor {
         let release = Command::ReleaseGateway { gateway, epoch };
         let done = self.gateways.parts.log.propose(release);
         let name = self.gateways.parts.gateway_name(gateway);
-        tokio::spawn(async move {
+        Task::essential("supervisor-step").spawn(async move {
             if let Err(e) = done.await {
                 log!(
                     HandoverFailed,

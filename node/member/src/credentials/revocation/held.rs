@@ -1,8 +1,9 @@
 //! The CRLs that are part of the policy, parsed once.
 
 use evergate_ike::certificate::Crl;
+use evergate_tasks::Task;
 use std::sync::{Arc, Weak};
-use tokio::{sync::Mutex, task};
+use tokio::sync::Mutex;
 
 /// A CRL of the policy, and its parsed form.
 type Parsed = (Weak<Vec<u8>>, Arc<Crl>);
@@ -21,7 +22,9 @@ impl HeldCrls {
             return Some(Arc::clone(crl));
         }
         let bytes = Arc::clone(held);
-        let parsed = task::spawn_blocking(move || Crl::parse(&bytes)).await;
+        let parsed = Task::contained("crl")
+            .spawn_blocking(move || Crl::parse(&bytes))
+            .await;
         let crl = Arc::new(parsed.ok()?.ok()?);
         all.push((wanted, Arc::clone(&crl)));
         Some(crl)

@@ -20,12 +20,12 @@ use evergate_gateway::service::authenticator::FetchedCrls;
 use evergate_ike::certificate::Crl;
 use evergate_model::UnixMillis;
 use evergate_sync::Mutex;
+use evergate_tasks::Task;
 use futures::future::join_all;
 use std::{collections::HashSet, sync::Arc, time::Duration};
 use tokio::{
     fs,
     sync::{Notify, watch},
-    task,
     time::timeout,
 };
 
@@ -169,7 +169,11 @@ impl CrlCache {
                     log!(CrlLoaded, uri, "loaded a CRL");
                     let (earlier, new) = (cached.lists(), Arc::clone(&crl));
                     let proven = move || earlier.into_iter().rfind(|old| old.outlasts(&new));
-                    cached.proven = task::spawn_blocking(proven).await.ok().flatten();
+                    cached.proven = Task::contained("crl")
+                        .spawn_blocking(proven)
+                        .await
+                        .ok()
+                        .flatten();
                     let lists = std::iter::once(&crl)
                         .chain(&cached.proven)
                         .cloned()
@@ -267,7 +271,7 @@ async fn load(
             None => Crl::parse(&bytes).map(|crl| (Arc::new(crl), hash)),
         }
     };
-    let parsed = task::spawn_blocking(parse).await;
+    let parsed = Task::contained("crl").spawn_blocking(parse).await;
     let parsed = parsed.map_err(|e| CrlLoadError::Malformed(e.to_string()))?;
     parsed.map_err(|e| CrlLoadError::Malformed(e.to_string()))
 }

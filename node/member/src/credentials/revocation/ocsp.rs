@@ -10,9 +10,9 @@ use evergate_ike::certificate::ocsp::{
     CertificateId, MAX_OCSP_RESPONSE, NONCE_LEN, OcspError, OcspQuery, OcspStatus,
 };
 use evergate_model::UnixMillis;
+use evergate_tasks::Task;
 use futures::future::join_all;
 use std::sync::Arc;
-use tokio::task;
 
 evergate_catalog::limits! {
     /// Cached OCSP responses. About a kilobyte each.
@@ -94,6 +94,8 @@ async fn ask(
     let request = inquiry.request(&nonce).ok_or(OcspQueryError::Request)?;
     let bytes = fetch::post(uri, "application/ocsp-request", request, MAX_OCSP_RESPONSE).await?;
     let inquiry = inquiry.clone();
-    let read = task::spawn_blocking(move || inquiry.read(&bytes, &nonce, now)).await;
+    let read = Task::contained("ocsp")
+        .spawn_blocking(move || inquiry.read(&bytes, &nonce, now))
+        .await;
     Ok(read.map_err(|_| OcspQueryError::Request)??)
 }

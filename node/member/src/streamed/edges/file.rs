@@ -8,6 +8,7 @@ use evergate_catalog::log;
 use evergate_gateway::takeover::RecentEdge;
 use evergate_model::UnixMillis;
 use evergate_sync::{Condvar, Mutex};
+use evergate_tasks::Task;
 use std::{
     collections::HashMap,
     fs::{File, OpenOptions},
@@ -16,7 +17,6 @@ use std::{
     os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
-    thread,
     time::{Duration, Instant},
 };
 
@@ -74,8 +74,7 @@ impl EdgeFile {
             changed: Condvar::new(),
         });
         let own = Arc::clone(&shared);
-        let writer = thread::Builder::new().name("edge-file".into());
-        writer.spawn(move || own.keep_written(&path))?;
+        Task::essential("edge-file").spawn_thread(move || own.keep_written(&path))?;
         Ok(Self(shared))
     }
 
@@ -253,7 +252,7 @@ mod tests {
         let until = Instant::now() + Duration::from_secs(30);
         while !condition() {
             assert!(Instant::now() < until);
-            thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(Duration::from_millis(1));
         }
     }
 

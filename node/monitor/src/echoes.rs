@@ -1,0 +1,303 @@
+//! Probes through the tunnels of sites with `always_up`. They tell a dead SA, or a path that drops
+//! ESP, from a far server that is down.
+//!
+//! Not every gateway answers an [`Echo`], so silence counts only for a site that has answered.
+
+use crate::{
+    losses::{Losses, Party},
+    round::PROBES,
+    tunnel::{Evidence, PROBE_AFTER, is_recent},
+};
+use evergate_host::{host_links, packet_path::Echo};
+use evergate_ike::{
+    policy::Connection,
+    record::{ChildRecord, ChildState, Record},
+};
+use evergate_member::running::RunningMember;
+use evergate_model::SaId;
+use std::{
+    cell::LazyCell,
+    collections::HashMap,
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+evergate_catalog::limits! {
+    /// Interval between two probes through the tunnel of a site that answers none. Its filter may
+    /// change.
+    const ECHO_RETRY: Duration = Duration::from_secs(60);
+    /// Probes through a tunnel that must be missed in a row, while no TCP connection works. Routers
+    /// limit the rate of ICMP.
+    pub(crate) const MISSED_ECHOES: u8 = 4;
+}
+
+/// The sites, by the names of their connections.
+#[derive(Default)]
+pub(crate) struct Echoes(HashMap<String, Site>);
+
+#[derive(Default)]
+struct Site {
+    /// The IKE SA, if it was visited in this round.
+    record: Option<Arc<Record>>,
+    sent: Option<Instant>,
+    pending: Option<Pending>,
+    answered: Option<Instant>,
+    /// The probes in a row that were missed.
+    missed: u8,
+    /// Whether the site has answered, but not the last probe.
+    is_in_doubt: bool,
+    /// The large probes in a row that were missed beside an answer to a small one; `None` until a
+    /// large one is answered.
+    missed_large: Option<u8>,
+    /// Whether the site has had traffic lately. An idle one may pay for each byte.
+    is_used: bool,
+    /// Inbound and outbound.
+    traffic: [RealTraffic; 2],
+}
+
+/// A probe, with the Child SA and its packets in and out before the probe.
+struct Pending {
+    small: Echo,
+    large: Option<Echo>,
+    sa: SaId,
+    spi_in: u32,
+    packets: [u64; 2],
+}
+
+/// Keeps probes and their answers from counting as traffic.
+#[derive(Default)]
+struct RealTraffic {
+    last: Option<Instant>,
+    /// The time up to which all later packets were probes.
+    only_probes: Option<Instant>,
+}
+
+impl RealTraffic {
+    fn age(&mut self, of_any_packet: Option<Duration>) -> Option<Duration> {
+        let at = of_any_packet.and_then(|age| Instant::now().checked_sub(age));
+        if at > self.only_probes {
+            self.last = at;
+        }
+        self.last.map(|at| at.elapsed())
+    }
+}
+
+impl Site {
+    /// Notes the answers to a probe, with the packets that the Child SA has had since.
+    fn note(
+        &mut self,
+        small: bool,
+        large: Option<bool>,
+        [received, sent]: [u64; 2],
+        has_tcp: bool,
+    ) {
+        const MUCH: u64 = 100;
+        const FILTERED_AFTER: Duration = Duration::from_secs(60);
+        // The kernel's data plane dates a packet when it is asked for its counters.
+        const MARGIN: Duration = Duration::from_millis(100);
+        let answers = u64::from(small) + u64::from(large == Some(true));
+        if answers > 0 {
+            self.missed = 0;
+            self.answered = self.sent;
+        } else if received > MUCH || has_tcp {
+            // Our packets must arrive too, so the far side filters or limits ICMP.
+            self.missed = 0;
+            self.answered.take_if(|at| at.elapsed() > FILTERED_AFTER);
+        } else if sent > 0 && self.answered.is_some() {
+            self.missed = self.missed.saturating_add(1);
+        }
+        self.missed_large = match large {
+            Some(true) => Some(0),
+            Some(false) if small => self.missed_large.map(|missed| missed.saturating_add(1)),
+            Some(false) => self.missed_large,
+            None => self.missed_large.and(Some(0)),
+        };
+        self.is_in_doubt = (self.answered.is_some() && answers == 0) || self.missed_large > Some(0);
+        let only_probes = [received == answers, sent == 1 + u64::from(large.is_some())];
+        for (traffic, _) in self
+            .traffic
+            .iter_mut()
+            .zip(only_probes)
+            .filter(|(_, only)| *only)
+        {
+            traffic.only_probes = Some(Instant::now() + MARGIN);
+        }
+    }
+}
+
+impl Echoes {
+    /// Reads the answers to the probes of the last round.
+    pub(crate) fn collect(&mut self, node: &RunningMember, losses: &Losses) {
+        const FORGOTTEN_AFTER: Duration = Duration::from_secs(3 * 3600);
+        self.0
+            .retain(|_, site| site.sent.is_some_and(|at| at.elapsed() < FORGOTTEN_AFTER));
+        for site in self.0.values_mut() {
+            if let Some(probe) = site.pending.take()
+                && let Some(now) = packets(node, probe.spi_in)
+            {
+                let has_tcp = losses.has_tcp_from(Party::Tunnel(probe.sa));
+                let passed = [0, 1].map(|way| now[way].saturating_sub(probe.packets[way]));
+                // The host itself may answer with an error.
+                let is_answered = |echo: Echo| passed[0] > 0 && echo.is_answered();
+                site.note(
+                    is_answered(probe.small),
+                    probe.large.map(is_answered),
+                    passed,
+                    has_tcp,
+                );
+            }
+        }
+    }
+
+    /// Adds the results of a site's probes to its evidence, and takes their packets out of it.
+    pub(crate) fn visit(
+        &mut self,
+        connection: &Connection,
+        record: &Arc<Record>,
+        evidence: &mut Evidence,
+    ) {
+        if !connection.always_up {
+            return;
+        }
+        let site = self.0.entry(connection.name.clone()).or_default();
+        // Of two SAs, the newer one sends.
+        if site
+            .record
+            .as_ref()
+            .is_none_or(|other| other.created < record.created)
+        {
+            site.record = Some(Arc::clone(record));
+        }
+        evidence.received = site.traffic[0].age(evidence.received);
+        evidence.sent = site.traffic[1].age(evidence.sent);
+        evidence.echoed = site.answered.map(|at| at.elapsed());
+        evidence.is_echo_missing = site.is_in_doubt;
+        evidence.loses_large = site.missed_large >= Some(MISSED_ECHOES);
+        site.is_used = is_recent(evidence.sent);
+        evidence.missed_echoes = site.missed;
+    }
+
+    /// Probes the visited sites that have waited longest for it.
+    pub(crate) fn send(&mut self, node: &RunningMember, mtu: u32) {
+        let own = LazyCell::new(|| {
+            Vec::from_iter(
+                host_links()
+                    .iter()
+                    .flat_map(|link| &link.addresses)
+                    .map(|net| net.addr()),
+            )
+        });
+        let visited = self
+            .0
+            .values_mut()
+            .filter_map(|site| Some((site.record.take()?, site)));
+        let due = visited.filter(|(_, site)| {
+            let pause = if site.answered.is_some() {
+                PROBE_AFTER
+            } else {
+                ECHO_RETRY
+            };
+            site.is_in_doubt || site.sent.is_none_or(|at| at.elapsed() >= pause)
+        });
+        let (in_doubt, others): (Vec<_>, Vec<_>) = due.partition(|(_, site)| site.is_in_doubt);
+        for mut due in [in_doubt, others] {
+            due.sort_by_key(|(_, site)| (site.missed >= MISSED_ECHOES, site.sent));
+            for (record, site) in due.into_iter().take(PROBES) {
+                let is_first = site.sent.replace(Instant::now()).is_none();
+                site.pending = record.children().iter().find_map(|child| {
+                    probe(
+                        node,
+                        record.id,
+                        child,
+                        &own,
+                        (site.is_used || is_first).then_some(mtu),
+                    )
+                });
+                if site.pending.is_none() {
+                    site.missed = 0;
+                    site.is_in_doubt = site.answered.is_some();
+                }
+            }
+        }
+    }
+}
+
+/// Sends a probe, if one of this host's `own` addresses may send it through a Child SA. With an
+/// `mtu`, a large one follows.
+fn probe(
+    node: &RunningMember,
+    sa: SaId,
+    child: &ChildRecord,
+    own: &[IpAddr],
+    mtu: Option<u32>,
+) -> Option<Pending> {
+    // The selectors of a route-based tunnel do not say what is behind it.
+    if child.state != ChildState::Live || child.interface.is_some() || child.per_cpu.is_some() {
+        return None;
+    }
+    let mut remote = child
+        .remote_ts
+        .iter()
+        .filter(|s| s.protocol == 0 && !s.start.is_unspecified());
+    let (from, to) = remote.find_map(|selector| {
+        let to = selector
+            .networks()
+            .first()?
+            .hosts()
+            .take(2)
+            .find(|host| *host != selector.start)
+            .unwrap_or(selector.start);
+        let fits = |from: &&IpAddr| {
+            from.is_ipv4() == to.is_ipv4()
+                && child.local_ts.iter().any(|s| s.matches(**from, 0, None))
+        };
+        Some((*own.iter().find(fits)?, to))
+    })?;
+    const OVERHEAD: u32 = 130;
+    let of_path = node
+        .gateways
+        .parts
+        .plane
+        .stats(child.spi_in)?
+        .path_mtu
+        .unwrap_or(1500);
+    let size = mtu.map(|mtu| mtu.min(of_path.saturating_sub(OVERHEAD)) as usize);
+    Some(Pending {
+        sa,
+        spi_in: child.spi_in,
+        packets: packets(node, child.spi_in)?,
+        // After a large packet, a small one would travel in the same GSO buffer.
+        small: Echo::send(from, to, 0).ok()?,
+        large: size.and_then(|size| Echo::send(from, to, size).ok()),
+    })
+}
+
+fn packets(node: &RunningMember, spi_in: u32) -> Option<[u64; 2]> {
+    let stats = node.gateways.parts.plane.stats(spi_in)?;
+    Some([stats.packets_in, stats.packets_out])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_was_answered_before_can_be_missed() {
+        let mut site = Site {
+            sent: Some(Instant::now()),
+            ..Site::default()
+        };
+        for (small, large, has_tcp, expected) in [
+            (false, false, false, (0, None)),
+            (true, false, false, (0, None)),
+            (true, true, false, (0, Some(0))),
+            (true, false, true, (0, Some(1))),
+            (false, false, false, (1, Some(1))),
+            (false, false, true, (0, Some(1))),
+        ] {
+            site.note(small, Some(large), [5, 5], has_tcp);
+            assert_eq!((site.missed, site.missed_large), expected);
+        }
+    }
+}
