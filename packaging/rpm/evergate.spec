@@ -61,6 +61,7 @@ fi
 
 %files
 /usr/bin/evergate
+/usr/lib/firewalld/services/evergate*.xml
 /usr/lib/systemd/system/evergate*.service
 /usr/lib/sysusers.d/evergate.conf
 /usr/lib/tmpfiles.d/evergate.conf
