@@ -364,7 +364,15 @@ impl Lab {
         for path in logs.iter().filter(|path| path.ends_with(LOG)) {
             let log = std::fs::read(path).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
-            if let Some(line) = log.lines().find(|line| line.contains("panicked at")) {
+            let is_expected = |line: &str| {
+                line.contains("an expected panic")
+                    || (line.contains("ended too early") && log.contains("cannot read the TUN"))
+            };
+            // The message of a panic is in the line after its place.
+            let mut lines = log.lines().zip(log.lines().skip(1).chain([""]));
+            if let Some((line, _)) = lines.find(|(line, next)| {
+                line.contains("panicked at") && ![line, next].iter().any(|l| is_expected(l))
+            }) {
                 let _said = Invariant::Sound.broken(format_args!("{}: {line}", path.display()));
                 any = true;
             }

@@ -366,20 +366,26 @@ impl Member {
 
     /// `evergate ctl ARGS` against this member.
     pub fn ctl(&self, args: &[&str]) -> Result<String> {
+        self.diagnosis(args).map(|(text, _)| text)
+    }
+
+    /// Like [`Self::ctl`], and returns whether `doctor` or `trace` has found a fault.
+    pub fn diagnosis(&self, args: &[&str]) -> Result<(String, bool)> {
         let (program, socket) = (binary()?, self.path("admin.sock")?);
         let mut command = vec![program.as_str(), "ctl", "--socket", &socket];
         command.extend(args);
         let output = output(&command, &[])?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         // The doctor's findings are its result, whatever their severity.
-        let has_findings = args.first() == Some(&"doctor") && output.status.code() == Some(3);
+        let has_findings =
+            matches!(args, ["doctor" | "trace", ..]) && output.status.code() == Some(3);
         if !output.status.success() && !has_findings {
             bail!(
                 "ctl {args:?}: {text}{}",
                 String::from_utf8_lossy(&output.stderr)
             );
         }
-        Ok(text)
+        Ok((text, has_findings))
     }
 
     /// Runs `evergate COMMAND --config … ARGS` on the host of a stopped member and returns all its

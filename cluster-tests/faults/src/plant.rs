@@ -99,6 +99,10 @@ pub(crate) enum Plant {
     Rights,
     /// The member panics while it starts.
     Panic,
+    /// The supervisor panics when it begins a handover.
+    SupervisorPanic,
+    /// A worker panics whenever it sends a CREATE_CHILD_SA message.
+    SaPanic,
 }
 
 impl Plant {
@@ -133,6 +137,8 @@ impl Plant {
             "move" => Self::Move,
             "rights" => Self::Rights,
             "panic" => Self::Panic,
+            "supervisor-panic" => Self::SupervisorPanic,
+            "sa-panic" => Self::SaPanic,
             _ => return None,
         })
     }
@@ -165,6 +171,12 @@ impl Plant {
             Self::Move => keep_moved_sas(parts),
             Self::Rights => plane::on_install(parts, |child| child.rights = None),
             Self::Panic => panic!("a planted panic"),
+            Self::SupervisorPanic => panic_at_handover(parts),
+            Self::SaPanic => plane::on_send(parts, |plane, ends, message| {
+                const CREATE_CHILD_SA: u8 = 36;
+                assert!(message[18] != CREATE_CHILD_SA, "an expected panic");
+                plane.send_ike(ends, message)
+            }),
             Self::Takeover => plane::on_install(parts, |child| {
                 if child.reservation.start > 1 {
                     std::thread::sleep(Duration::from_secs(5));
@@ -423,4 +435,12 @@ impl LinkSensor for NoSurvey {
     }
 
     fn end_survey(&mut self, _: GatewayId) {}
+}
+
+fn panic_at_handover(parts: &mut ServiceParts) {
+    plane::on_hold(parts, |plane, scope, hold| {
+        // A successor holds packets too, but has carried none.
+        assert!(plane.totals().packets_in == 0, "an expected panic");
+        plane.hold(scope, hold);
+    });
 }

@@ -79,6 +79,19 @@ tests:
               runbook_url: http://localhost:3000/how-to/runbooks.html#evergategatewaynotserved
   - interval: 1m
     input_series:
+      - series: 'evergate_alerts{job="vpn", instance="a", name="tunnel-outage"}'
+        values: 0x30 1x30
+    alert_rule_test:
+      - {alertname: EvergateAlertRaised, eval_time: 29m}
+      - alertname: EvergateAlertRaised
+        eval_time: 1h
+        exp_alerts:
+          - exp_labels: {severity: critical, job: vpn, name: tunnel-outage}
+            exp_annotations:
+              summary: "A member raises the alert tunnel-outage."
+              runbook_url: http://localhost:3000/how-to/runbooks.html#evergatealertraised
+  - interval: 1m
+    input_series:
       - series: 'evergate_child_up{job="vpn", instance="a", connection="site", child="net", start_action="start"}'
         values: 1x30 0x30
       - series: 'evergate_child_up{job="vpn", instance="a", connection="road", child="net", start_action="none"}'

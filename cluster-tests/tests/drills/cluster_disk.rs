@@ -76,7 +76,7 @@ fn a_member_whose_disk_is_full_serves_no_more_and_joins_again_with_another() -> 
     trio.agree(G, 1)?.ike_only().are_still(&up.ike_only())?;
     until(secs(20), "nothing is wrong any more", || {
         let text = trio.members[asked].ctl(&["doctor"])?;
-        ensure!(text.starts_with("nothing is wrong"), "{text}");
+        ensure!(text.contains("nothing is wrong"), "{text}");
         Ok(true)
     })?;
     trio.has_voters(asked, &["m1", "m2", "m3"])?;

@@ -101,7 +101,10 @@ impl Run {
             .chain(Gateway::usual().inner);
         ensure!(!all.any(|a| addresses.contains(&a)), "{addresses}");
         let rules = lab.exec(&host, &["nft", "list", "ruleset"])?;
-        let is_closed = rules.contains("live4") && !rules.contains("expires");
+        let mut switches = rules
+            .split("table ")
+            .filter(|table| table.contains("live4"));
+        let is_closed = rules.contains("live4") && !switches.any(|table| table.contains("expires"));
         Invariant::Owner.kept(is_closed, format_args!("the switch is open: {rules}"))?;
         until(secs(20), "the successor answers neighbours", || {
             self.trio.has_changed_hands_once(since)

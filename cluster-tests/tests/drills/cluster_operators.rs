@@ -125,8 +125,8 @@ fn the_doctor_says_in_words_what_is_wrong() -> Result<()> {
     let name = |n: usize| format!("m{}", n + 1);
     until(secs(30), "nothing is wrong", || {
         let text = trio.members[asked].ctl(&["doctor"])?;
-        let well = "nothing is wrong; examined: m1, m2, m3\n";
-        ensure!(text.starts_with(well), "{text}");
+        let well = "nothing is wrong in what was examined: m1, m2, m3\n";
+        ensure!(text.contains(well), "{text}");
         ensure!(text.contains("redundancy: no single failure"), "{text}");
         ensure!(text.contains("renewals were at most"), "{text}");
         Ok(found(&trio, asked)?.is_empty())

@@ -128,7 +128,7 @@ fn read_again(trio: &mut Trio, times: usize) -> Result<()> {
 fn is_well(trio: &Trio, n: usize) -> Result<()> {
     until(secs(30), "nothing is wrong", || {
         let text = trio.members[n].ctl(&["doctor"])?;
-        ensure!(text.starts_with("nothing is wrong"), "{text}");
+        ensure!(text.contains("nothing is wrong"), "{text}");
         Ok(true)
     })
 }

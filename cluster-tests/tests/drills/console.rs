@@ -142,7 +142,7 @@ fn in_a_browser_a_site_is_added_and_a_takeover_appears() -> Result<()> {
     trio.members[here].ctl(&["user", "add", "carol", "--no-password"])?;
     branch.load_text(&add_site(&mut tour)?)?;
     tour.open("/connections/branch")?;
-    browser.wait_for("main [class*=badge]", "Up")?;
+    browser.wait_for("main [class*=badge]", "Idle")?;
     let ends = ((on.as_str(), "10.10.3.1"), ("host", PROTECTED[0]));
     let flow = Flow::start(&trio.lab, ends.0, ends.1, millis(50), 200)?;
     flow.runs(5, secs(20))?;

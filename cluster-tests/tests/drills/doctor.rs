@@ -26,7 +26,7 @@ fn what_keeps_a_tunnel_from_working_is_found() -> Result<()> {
     says(
         &duo,
         &[
-            "error: m1: tunnel: child \"c1\" of connection \"c1\" should be up",
+            "error: m1: traffic: child \"c1\" of connection \"c1\" should be up",
             "AUTHENTICATION_FAILED",
         ],
     )?;

@@ -78,6 +78,7 @@ mod fragments;
 mod frozen;
 mod guard;
 mod headers;
+mod health;
 mod hooks;
 mod ikev1;
 mod import;

@@ -189,7 +189,7 @@ fn prometheus_fires_for_a_tunnel_a_certificate_a_pool_and_refused_peers() -> Res
     let duo = Duo::start(&setup)?;
     let (lab, target) = (&duo.lab, "10.10.2.1:9451".to_owned());
     let prometheus = Prometheus::start(lab, "host", &[target])?;
-    prometheus.fires(lab, &["TunnelDown", "CertificateExpiring"])?;
+    prometheus.fires(lab, &["AlertRaised", "TunnelDown", "CertificateExpiring"])?;
     let exhausted = "EvergatePoolNearlyExhausted".to_owned();
     assert!(!prometheus.firing(lab)?.contains(&exhausted));
 

@@ -45,6 +45,9 @@ spec:
                   The RADIUS group that does the accounting for this connection's sessions,
                   however its peers authenticate.
                 type: string
+              alwaysUp:
+                description: "The connection is meant to be up, whichever end starts it: its loss is an alert. If the peer does not bring a child up within a few seconds, this end calls it, also after `ctl terminate`. `ctl site add` sets this key. Default: false."
+                type: boolean
               childless:
                 description: "Whether IKE SAs are set up without a Child SA (RFC 6023). The Child SA then gets its own exchange, optionally with its own key exchange. `\"allow\"`: the peer may do so. `\"prefer\"`: we do too, if the peer supports it. `\"force\"`: both must; a Child SA in IKE_AUTH is rejected with NO_ADDITIONAL_SAS. `\"never\"`: neither does. Default: \"allow\"."
                 enum:
@@ -266,6 +269,9 @@ spec:
                 - "yes"
                 - always
                 type: string
+              disabled:
+                description: "End the connection's SAs, and refuse its peers. Its networks stay protected. Default: false."
+                type: boolean
               downgradePrevention:
                 description: "Authenticate both IKE_SA_INIT messages if the peer supports it, so that an attacker cannot remove the stronger proposals. `\"require\"` rejects other peers; `ctl sas --json` shows which peers have it. As responder, we announce it if any connection for the two addresses does. Default: \"yes\"."
                 enum:

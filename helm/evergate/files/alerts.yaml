@@ -45,6 +45,13 @@ groups:
         annotations:
           summary: "No member serves gateway {{ $labels.gateway }}."
           runbook_url: http://localhost:3000/how-to/runbooks.html#evergategatewaynotserved
+      - alert: EvergateAlertRaised
+        expr: sum by (namespace, job, name) (evergate_alerts) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "A member raises the alert {{ $labels.name }}."
+          runbook_url: http://localhost:3000/how-to/runbooks.html#evergatealertraised
       - alert: EvergateTunnelDown
         expr: max by (namespace, job, connection, child) (evergate_child_up{start_action="start"}) == 0
         for: 5m

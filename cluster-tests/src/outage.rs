@@ -1,0 +1,147 @@
+//! The checker of invariant 16: an outage is reported within 30 s of its start, and is cleared
+//! within 30 s of its end.
+
+use crate::lab::Lab;
+use crate::member::Member;
+use crate::{Result, secs, until};
+use anyhow::{bail, ensure};
+use serde_json::Value;
+use std::io::{self, Read, Write};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+/// The time of invariant 16.
+const LIMIT: Duration = Duration::from_secs(30);
+
+/// The interval between two tries of the wanted traffic.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a member says about the cluster at one moment.
+#[derive(Debug)]
+pub struct Story {
+    /// The output of `ctl doctor`.
+    pub doctor: String,
+    /// The output of `ctl alerts --json`.
+    pub alerts: Value,
+    has_error: bool,
+}
+
+impl Story {
+    /// Asks a member.
+    pub fn of(member: &Member) -> Result<Self> {
+        let (doctor, has_error) = member.diagnosis(&["doctor"])?;
+        let alerts = serde_json::from_str(&member.ctl(&["--json", "alerts"])?)?;
+        Ok(Self {
+            doctor,
+            alerts,
+            has_error,
+        })
+    }
+
+    fn is_red(&self) -> bool {
+        let first = self.doctor.lines().next().unwrap_or_default();
+        self.has_error && first.contains("NOT passing") && self.alerts.get(0).is_some()
+    }
+
+    fn is_clear(&self) -> bool {
+        !self.has_error && self.alerts.get(0).is_none()
+    }
+}
+
+/// Checks that a member reports a fault that has just begun. `passes` tries the wanted traffic.
+pub fn is_reported(member: &Member, passes: impl Fn() -> Result<bool>) -> Result<Story> {
+    within_limit(member, "an outage is not reported", Story::is_red, || {
+        ensure!(!passes()?, "the fault does not stop the traffic");
+        Ok(())
+    })
+}
+
+/// Waits until the wanted traffic is back, and checks that the reports end.
+pub fn is_cleared(member: &Member, passes: impl Fn() -> Result<bool>) -> Result<Story> {
+    until(secs(90), "the traffic passes", &passes)?;
+    within_limit(
+        member,
+        "an outage is still reported",
+        Story::is_clear,
+        || passes().map(drop),
+    )
+}
+
+/// Checks that nothing is reported in the time in which an outage would be.
+pub fn is_not_reported(member: &Member, traffic: impl Fn() -> Result<bool>) -> Result<Story> {
+    let began = Instant::now();
+    let story = within_limit(
+        member,
+        "",
+        |story| !story.is_clear() || began.elapsed() >= LIMIT,
+        || traffic().map(drop),
+    )?;
+    ensure!(story.is_clear(), "a false alarm: {story:#?}");
+    Ok(story)
+}
+
+fn within_limit(
+    member: &Member,
+    otherwise: &str,
+    is_expected: impl Fn(&Story) -> bool,
+    traffic: impl Fn() -> Result<()>,
+) -> Result<Story> {
+    let began = Instant::now();
+    loop {
+        for _ in 0..2 {
+            let tried = Instant::now();
+            traffic()?;
+            sleep(INTERVAL.saturating_sub(tried.elapsed()));
+        }
+        let is_late = began.elapsed() > LIMIT;
+        let story = Story::of(member)?;
+        if is_expected(&story) {
+            eprintln!("after {:.0?}: {}", began.elapsed(), story.doctor);
+            return Ok(story);
+        }
+        if is_late {
+            bail!(
+                "invariant 16: {otherwise} after {LIMIT:?}:\n{}{}",
+                story.doctor,
+                story.alerts
+            );
+        }
+    }
+}
+
+/// Wanted traffic: short TCP connections from one host to a server on another.
+pub struct Service {
+    client: String,
+    listener: TcpListener,
+    /// The server's address and port.
+    pub address: SocketAddr,
+}
+
+impl Service {
+    /// Starts a server on a host, at this address of it.
+    pub fn open(lab: &Lab, client: &str, (host, address): (&str, &str)) -> Result<Self> {
+        let address: IpAddr = address.parse()?;
+        let listener = lab.on(host, || Ok(TcpListener::bind((address, 0))?))?;
+        listener.set_nonblocking(true)?;
+        Ok(Self {
+            client: client.to_owned(),
+            address: listener.local_addr()?,
+            listener,
+        })
+    }
+
+    /// Whether a new connection carries a byte to the server.
+    pub fn works(&self, lab: &Lab) -> Result<bool> {
+        let carries = || -> io::Result<()> {
+            while self.listener.accept().is_ok() {}
+            let mut client = TcpStream::connect_timeout(&self.address, INTERVAL)?;
+            client.write_all(&[1])?;
+            sleep(INTERVAL / 5);
+            let (mut server, _) = self.listener.accept()?;
+            server.set_read_timeout(Some(INTERVAL))?;
+            server.read_exact(&mut [0])
+        };
+        lab.on(&self.client, || Ok(carries().is_ok()))
+    }
+}
