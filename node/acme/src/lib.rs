@@ -17,16 +17,16 @@ mod responder;
 mod schedule;
 
 use evergate_member::running::RunningMember;
-use evergate_tasks::Task;
+use evergate_tasks::{Task, restarting};
 use std::sync::Arc;
 
 /// Starts the tasks of a member, which end when the member stops.
 pub fn start(node: &Arc<RunningMember>) {
     let (stop, tasks) = (&node.stopping, &node.tasks);
-    let orders = schedule::run(Arc::clone(node));
-    Task::contained("acme-orders")
-        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(orders));
-    let answers = responder::run(Arc::clone(node));
-    Task::contained("acme-answers")
-        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(answers));
+    let own = Arc::clone(node);
+    let orders = restarting("acme-orders", move || schedule::run(Arc::clone(&own)));
+    Task::contained("acme-orders").spawn_until(tasks, stop, orders);
+    let own = Arc::clone(node);
+    let answers = restarting("acme-answers", move || responder::run(Arc::clone(&own)));
+    Task::contained("acme-answers").spawn_until(tasks, stop, answers);
 }

@@ -91,8 +91,7 @@ pub async fn serve(
         signals,
     ));
     let hangups = Arc::clone(&reloader).on_hangup();
-    Task::essential("reloads")
-        .spawn_tracked(&tasks, stop.clone().run_until_cancelled_owned(hangups));
+    Task::essential("reloads").spawn_until(&tasks, &stop, hangups);
     let service = AdminService {
         node: Arc::clone(&node),
         access: Arc::clone(&access),
@@ -168,15 +167,9 @@ fn accept_over_tcp(
     let listener = listener.with_context(|| format!("cannot listen on {}", config.listen))?;
     let (accepted, incoming) = mpsc::channel(1);
     let follow = Arc::clone(&tls).follow(Arc::clone(node));
-    Task::essential("api-tls-files").spawn_tracked(
-        &node.tasks,
-        node.stopping.clone().run_until_cancelled_owned(follow),
-    );
+    Task::essential("api-tls-files").spawn_until(&node.tasks, &node.stopping, follow);
     let accept = access::accept(listener, tls, Arc::clone(access), accepted);
-    Task::essential("api-listener").spawn_tracked(
-        &node.tasks,
-        node.stopping.clone().run_until_cancelled_owned(accept),
-    );
+    Task::essential("api-listener").spawn_until(&node.tasks, &node.stopping, accept);
     Ok(ReceiverStream::new(incoming).map(Ok).boxed())
 }
 
@@ -204,13 +197,12 @@ fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access)
             events::webhook::keep(member(), monitor(), published).boxed(),
         ),
     ] {
-        task.spawn_tracked(
-            &node.tasks,
-            node.stopping.clone().run_until_cancelled_owned(work),
-        );
+        task.spawn_until(&node.tasks, &node.stopping, work);
     }
     // These tasks have work to do when the member stops.
-    Task::essential("monitor").spawn_tracked(&node.tasks, monitor().run(member()));
+    Task::essential("monitor")
+        .until(&node.stopping)
+        .spawn_tracked(&node.tasks, monitor().run(member()));
     Task::essential("event-reports").spawn_tracked(&node.tasks, events::report::start(member()));
     let (own, known) = (member(), providers());
     let follow = move || evergate_oidc::follow(Arc::clone(&own), Arc::clone(&known));

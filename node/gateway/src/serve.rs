@@ -154,12 +154,12 @@ impl PreparedGateway {
         later.spawn_restarting("accounting", &service, stop, accounting::run);
         later.spawn_restarting("unknown-spi", &service, stop, unknown_spi::run);
         later.spawn(
-            Task::essential("terminations"),
+            lasting("terminations"),
             terminations::run(Arc::clone(&service), stop.clone()),
         );
         later.spawn_restarting("dhcp", &service, stop, dhcp::run);
         later.spawn(
-            Task::essential("reauthorization"),
+            lasting("reauthorization"),
             reauthorization::run(Arc::clone(&service), stop.clone()),
         );
         later.spawn(
@@ -167,8 +167,8 @@ impl PreparedGateway {
             replay_windows::run(Arc::clone(&service), stop.clone()),
         );
         later.spawn(
-            Task::essential("replay-edges"),
-            replay_edges::run(service, stop.clone()),
+            lasting("replay-edges"),
+            replay_edges::run(Arc::clone(&service), stop.clone()),
         );
     }
 }

@@ -41,7 +41,9 @@ impl Enforcement {
         };
         let enforcement = Self::default();
         let is_over = enforcement.is_over.clone();
-        Task::essential("access-rules").spawn_tracked(&enforcement.task, enforcer.keep(is_over));
+        Task::essential("access-rules")
+            .until(&is_over)
+            .spawn_tracked(&enforcement.task, enforcer.keep(is_over));
         enforcement
     }
 

@@ -90,7 +90,7 @@ pub async fn start(
         log!(FlowLogUnavailable, "no flows are logged: {error:#}");
     }
     let resolver = resolver::Resolver::new(member, &tun, privileges.resolver.clone());
-    Task::essential("resolver").spawn_tracked(
+    Task::essential("resolver").until(stop).spawn_tracked(
         tasks,
         resolver.keep(Arc::clone(&running.gateways), stop.clone()),
     );
@@ -98,14 +98,16 @@ pub async fn start(
         .spawn_tracked(tasks, network::watch(running.context(), tun, stop.clone()));
     let (cluster, parts) = (running.coordinator.cluster.clone(), &running.gateways.parts);
     let (found, others) = watch::channel(Vec::new());
-    Task::essential("member-addresses").spawn_tracked(
-        tasks,
-        reach::keep(cluster, parts.clone(), found, stop.clone()),
-    );
+    Task::essential("member-addresses")
+        .until(stop)
+        .spawn_tracked(
+            tasks,
+            reach::keep(cluster, parts.clone(), found, stop.clone()),
+        );
     let guard = GuardSettings::of(config);
     let ports = guard.ports.clone();
     let guarding = guard.keep(parts.clone(), running.replica.clone(), others.clone());
-    Task::essential("guard").spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(guarding));
+    Task::essential("guard").spawn_until(tasks, stop, guarding);
     if let Some((source, fence_order)) = fencer.zip(kernel.into_fence_order()) {
         let keeper = FencerKeeper {
             source,
@@ -119,17 +121,17 @@ pub async fn start(
     if config.cluster.is_some() {
         let me = running.coordinator.me.clone();
         let reports = own_addresses::report(Arc::clone(&running.gateways), me, ports);
-        Task::essential("own-addresses")
-            .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(reports));
+        Task::essential("own-addresses").spawn_until(tasks, stop, reports);
     }
     let radius = Arc::clone(&running.radius).run(Arc::clone(&running.gateways));
-    Task::essential("radius").spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(radius));
+    Task::essential("radius").spawn_until(tasks, stop, radius);
     let files = ReloadPaths::new(member, config.cluster.as_ref());
     let needs = (
         running.replica.clone(),
         Some(Arc::clone(&running.coordinator)),
     );
     Task::essential("file-reloads")
+        .until(stop)
         .spawn_tracked(tasks, reload::watch(needs, files, now, stop.clone()));
     Ok(running)
 }
@@ -405,7 +407,7 @@ fn keep_up(
     let me = context.coordinator.me.clone();
     Task::essential("secret-rotation")
         .spawn_tracked(tasks, secrets::rotate(context.clone(), stop.clone()));
-    Task::essential("protection").spawn_tracked(
+    Task::essential("protection").until(stop).spawn_tracked(
         tasks,
         protect_for_all(replica.clone(), parts.clone(), stop.clone()),
     );
@@ -415,11 +417,9 @@ fn keep_up(
             .run_until_cancelled_owned(failure::watch_log(context.clone())),
     );
     let reports = balance::report::run(Arc::clone(&context.gateways), me.clone());
-    Task::essential("load-reports")
-        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(reports));
+    Task::essential("load-reports").spawn_until(tasks, stop, reports);
     let shedding = balance::shed::run(Arc::clone(&context.gateways), destinations);
-    Task::essential("shedding")
-        .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(shedding));
+    Task::essential("shedding").spawn_until(tasks, stop, shedding);
     let moving = balance::moves::run(Arc::clone(&context.gateways), config.dataplane.masquerade);
     Task::essential("sa-moves")
         .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(moving));
@@ -427,6 +427,7 @@ fn keep_up(
         .spawn_tracked(tasks, keys::announce(replica.clone(), me, stop.clone()));
     let (log, clock) = (parts.log.clone(), Arc::clone(&parts.local.clock));
     Task::essential("clock")
+        .until(stop)
         .spawn_tracked(tasks, time::keep(log, replica.clone(), clock, stop.clone()));
 }
 

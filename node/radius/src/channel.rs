@@ -14,7 +14,7 @@ use crate::{
 };
 use evergate_model::Secret;
 use evergate_sync::Mutex;
-use evergate_tasks::Task;
+use evergate_tasks::{Task, contain};
 use std::{
     collections::{HashMap, VecDeque},
     convert::Infallible,
@@ -259,7 +259,8 @@ impl Reader {
     }
 
     fn take(&self, packet: &[u8], from: SocketAddr) {
-        if let Err(why) = self.port.deliver(packet, from, &self.server.secret) {
+        let deliver = || self.port.deliver(packet, from, &self.server.secret);
+        if let Some(Err(why)) = contain("radius-answer", deliver) {
             self.discards[why as usize].fetch_add(1, Ordering::Relaxed);
         }
     }

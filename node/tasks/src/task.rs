@@ -11,7 +11,7 @@ use tokio::{
     runtime::Handle,
     task::{AbortHandle, JoinHandle, JoinSet},
 };
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// A task or a thread that is about to start.
 #[must_use]
@@ -48,6 +48,12 @@ impl Task {
         self
     }
 
+    /// Treats it as a panic if the task returns before `stop` is cancelled.
+    pub fn until(self, stop: &CancellationToken) -> Self {
+        let stop = stop.clone();
+        self.lasting_until(move || stop.is_cancelled())
+    }
+
     /// Chooses another runtime than the caller's.
     pub fn on(mut self, runtime: &Handle) -> Self {
         self.runtime = Some(runtime.clone());
@@ -76,6 +82,18 @@ impl Task {
     ) {
         self.runtime()
             .spawn(tracker.track_future(self.supervised(work)));
+    }
+
+    /// Starts work that has no end of its own, and drops it when `stop` is cancelled. An earlier
+    /// return is treated as a panic.
+    pub fn spawn_until<T: Send + 'static>(
+        self,
+        tracker: &TaskTracker,
+        stop: &CancellationToken,
+        work: impl Future<Output = T> + Send + 'static,
+    ) {
+        let work = stop.clone().run_until_cancelled_owned(work);
+        self.until(stop).spawn_tracked(tracker, work);
     }
 
     /// Starts a task that is cancelled when `set` is dropped.

@@ -7,6 +7,7 @@ use std::{
     process::{self, Command, Output},
     thread,
 };
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 const CHILD: &str = "EVERGATE_SUPERVISED_TEST";
 const SIGABRT: i32 = 6;
@@ -60,6 +61,20 @@ fn so_does_the_early_return_of_a_thread() {
         task.spawn_thread(|| ()).unwrap().join()
     }));
     assert!(said.contains("too early"), "{said}");
+}
+
+#[test]
+fn and_that_of_a_task_unless_it_was_stopped() {
+    let said = last_words(supervised(async {
+        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        tasks.close();
+        Task::essential("stopped").spawn_until(&tasks, &stop, std::future::pending::<()>());
+        stop.cancel();
+        tasks.wait().await;
+        Task::essential("returned").spawn_until(&tasks, &CancellationToken::new(), async {});
+        tasks.wait().await;
+    }));
+    assert!(said.contains("task \"returned\""), "{said}");
 }
 
 #[test]

@@ -409,10 +409,12 @@ pub(crate) fn serve(
         stop.clone(),
     );
     let guard = over.clone().drop_guard();
-    Task::essential("supervisor").spawn_tracked(tasks, async move {
-        followed.await;
-        drop(guard);
-        ended.cancelled().await;
-    });
+    Task::essential("supervisor")
+        .until(stop)
+        .spawn_tracked(tasks, async move {
+            followed.await;
+            drop(guard);
+            ended.cancelled().await;
+        });
     Ok(over)
 }

@@ -40,10 +40,9 @@ pub(crate) fn serve(member: &RunningMember, tun: &str) {
         })
         .await;
     };
-    let stop = || member.stopping.clone();
-    Task::essential("neighbour-proxy")
-        .spawn_tracked(&member.tasks, stop().run_until_cancelled_owned(proxy));
-    Task::essential("dhcp").spawn_tracked(&member.tasks, stop().run_until_cancelled_owned(dhcp));
+    let (stop, tasks) = (&member.stopping, &member.tasks);
+    Task::essential("neighbour-proxy").spawn_until(tasks, stop, proxy);
+    Task::essential("dhcp").spawn_until(tasks, stop, dhcp);
 }
 
 async fn while_needed<F: Future<Output = anyhow::Result<Infallible>>>(

@@ -223,8 +223,7 @@ pub(crate) fn start(
 ) {
     receiver::answer(context);
     let following = follow::run(context.clone(), !is_standalone);
-    Task::essential("relay-routes")
-        .spawn_tracked(tasks, over.clone().run_until_cancelled_owned(following));
+    Task::essential("relay-routes").spawn_until(tasks, over, following);
     let leading = keep_members_informed(context.clone());
     Task::essential("relay-leader")
         .spawn_tracked(tasks, over.clone().run_until_cancelled_owned(leading));
