@@ -181,6 +181,12 @@ impl Ledger {
                     (None, _) => {}
                 }
             }
+            // Only an SA that was dropped after a panic still has Child SAs.
+            sa::IkeEvent::IkeClosed { .. } => {
+                for child in record.children() {
+                    jobs.extend(self.remove(child.spi_in, Verb::Down(None)));
+                }
+            }
             sa::IkeEvent::ChildClosed { spi_in, reason, .. } => {
                 let Some(up) = self.up.get(spi_in) else {
                     return;

@@ -11,6 +11,7 @@ use evergate_ike::{
     sa::SaCommand,
 };
 use evergate_model::SaId;
+use evergate_tasks::contain_future;
 use std::{sync::Arc, time::Duration};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -109,10 +110,15 @@ pub(crate) async fn close_window(service: Arc<GatewayService>, edge: ReplayEdge)
             }
         }
     };
+    let close_or_replace = async {
+        if contain_future("replay-window", close).await.is_none() {
+            rekey(&service, edge.spi_in).await;
+        }
+    };
     tokio::select! {
         biased;
         () = service.passive.cancelled() => {}
-        () = close => {}
+        () = close_or_replace => {}
     }
 }
 

@@ -56,6 +56,8 @@ pub(super) enum WorkerCompletion {
     },
     /// An SA's query was answered without the log.
     Answered { sa: SaId, answer: QueuedInput },
+    /// The work for which an SA waits has panicked.
+    Panicked { sa: SaId },
 }
 
 /// Whether a change gives a peer an address that the rules for pools do not know yet. The peer's
@@ -129,11 +131,8 @@ impl Worker {
             effects,
             before,
         }));
-        self.pending.push(
-            proposal
-                .map(move |outcome| WorkerCompletion::Put { sa: id, outcome })
-                .boxed(),
-        );
+        let put = move |outcome| WorkerCompletion::Put { sa: id, outcome };
+        self.await_outcome(id, proposal.map(put).boxed());
     }
 
     /// Builds the command that writes these records. For an SA that stays half-open, the command
@@ -262,6 +261,7 @@ impl Worker {
                     log!(ChangeRefused, "records could not be removed: {refusal}");
                 }
             }
+            WorkerCompletion::Panicked { sa } => self.drop_after_panic(sa),
             WorkerCompletion::Moved { sas, have_moved } => self.move_decided(&sas, have_moved),
             WorkerCompletion::Answered { sa, answer } => {
                 if matches!(

@@ -257,7 +257,7 @@ impl Worker {
     }
 
     /// Publishes an IKE SA event.
-    fn publish(&self, id: SaId, what: IkeEvent) {
+    pub(super) fn publish(&self, id: SaId, what: IkeEvent) {
         let Some(slot) = self.slots.get(&id) else {
             return;
         };

@@ -87,11 +87,8 @@ impl Worker {
             before: None,
         }));
         self.insert(id, slot);
-        self.pending.push(
-            proposal
-                .map(move |outcome| WorkerCompletion::Put { sa: id, outcome })
-                .boxed(),
-        );
+        let put = move |outcome| WorkerCompletion::Put { sa: id, outcome };
+        self.await_outcome(id, proposal.map(put).boxed());
     }
 
     /// The IKE SA that we are already setting up for a connection, with the peer at one of these

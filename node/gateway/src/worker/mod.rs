@@ -39,7 +39,7 @@ use evergate_ike::{
     sa::{Env, IkeSa, Input, RecordChange, Timer},
 };
 use evergate_model::{Endpoints, SaId, UnixMillis};
-use evergate_tasks::{Task, contain, contain_future};
+use evergate_tasks::Task;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use resume::Inherited;
 use slot::{QueuedInput, SaSlot};
@@ -115,10 +115,8 @@ impl Worker {
             tokio::select! {
                 () = service.passive.cancelled() => return self.abandon(),
                 () = stop.cancelled() => break,
-                done = contain_future("ike-question", self.pending.next()), if !self.pending.is_empty() => {
-                    if let Some(done) = done.flatten() {
-                        self.contained(done.sa(), |worker| worker.done(done));
-                    }
+                Some(done) = self.pending.next(), if !self.pending.is_empty() => {
+                    self.contained(done.sa(), |worker| worker.done(done));
                 }
                 Ok(()) = can_commit.changed() => {
                     let now = *can_commit.borrow_and_update();
@@ -153,7 +151,7 @@ impl Worker {
                 if self.service.passive.is_cancelled() {
                     return;
                 }
-                self.done(done);
+                self.contained(done.sa(), |worker| worker.done(done));
                 self.propose_changes();
             }
         };
@@ -365,11 +363,8 @@ impl Worker {
         self.recheck_initial_contact(id);
         let step = self.with_env(id, |slot, env| {
             slot.trace.phase("process");
-            match input {
-                // Anybody may have sent the datagram, so the SA stays. A step changes no record.
-                Input::Datagram { .. } => contain("ike-message", || slot.sa.step(input, env)),
-                _ => Some(slot.sa.step(input, env)),
-            }
+            let is_datagram = matches!(input, Input::Datagram { .. });
+            panics::contained_step(is_datagram, || slot.sa.step(input, env))
         });
         let Some(step) = step.flatten() else {
             return self.reschedule(id);

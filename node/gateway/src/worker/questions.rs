@@ -95,7 +95,7 @@ impl Worker {
             }
         };
         let answered = move |answer| WorkerCompletion::Answered { sa: id, answer };
-        self.pending.push(answer.map(answered).boxed());
+        self.await_outcome(id, answer.map(answered).boxed());
     }
 
     /// Proposes a lease, which only the log can decide (invariant 6).
@@ -147,7 +147,7 @@ impl Worker {
             }
             WorkerCompletion::Leased { sa, outcome }
         };
-        self.pending.push(leased.boxed());
+        self.await_outcome(sa, leased.boxed());
     }
 
     /// Whether another peer, which merely shares the identity, holds an address that this peer

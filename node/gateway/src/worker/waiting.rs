@@ -5,6 +5,7 @@
 
 use super::{
     Worker,
+    panics::contained_step,
     slot::{QueuedInput, SaSlot, WaitingRequest},
 };
 use crate::admission::counters::IkeDrop;
@@ -106,7 +107,10 @@ impl Worker {
             return false;
         }
         let step = self.with_env(id, |slot, env| {
-            slot.sa.step_without_commit(input, is_overdue, env)
+            let is_datagram = matches!(input, Input::Datagram { .. });
+            contained_step(is_datagram, || {
+                slot.sa.step_without_commit(input, is_overdue, env)
+            })?
         });
         let Some(step) = step.flatten() else {
             return false;

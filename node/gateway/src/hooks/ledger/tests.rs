@@ -279,3 +279,17 @@ fn what_came_goes_and_what_is_up_is_known_whatever_was_missed() {
     }
     assert!(missed > 1000, "only {missed} events were missed");
 }
+
+#[test]
+fn the_children_of_a_dropped_sa_go_down() {
+    let (policy, mut world, mut ledger) = (policy(), World::new(1), Ledger::new("m"));
+    world
+        .sas
+        .insert(SaId(1), established(1, vec![child("a", 1000)]));
+    world.change_hands(GatewayId(0));
+    let reason = CloseReason::DeletedByUs;
+    world.publish(SaId(1), sa::IkeEvent::IkeClosed { reason });
+    let events = world.events.iter();
+    let jobs: Vec<Job> = events.flat_map(|e| ledger.on_event(e, &policy)).collect();
+    assert_eq!(verbs(&jobs), ["takeover-client", "down-client"]);
+}

@@ -58,6 +58,7 @@ pub(super) struct Disk(Arc<OnDisk>);
 struct OnDisk {
     state: RwLock<State>,
     is_full: AtomicBool,
+    panics: AtomicBool,
     hangs: watch::Sender<bool>,
     applied: watch::Sender<u64>,
     rival: Mutex<Option<Command>>,
@@ -65,6 +66,11 @@ struct OnDisk {
 }
 
 impl Disk {
+    /// Lets the wait for the next proposal panic.
+    pub(super) fn panic_once(&self) {
+        self.0.panics.store(true, Ordering::Relaxed);
+    }
+
     /// Lets a command into the log just ahead of the next record of an established SA.
     pub(super) fn overtake_with(&self, rival: Command) {
         *self.0.rival.lock() = Some(rival);
@@ -146,6 +152,7 @@ impl Replicated for Disk {
         }
         let disk = self.clone();
         let written = async move {
+            assert!(!disk.0.panics.swap(false, Ordering::Relaxed), "planted");
             drop(disk.0.hangs.subscribe().wait_for(|hangs| !hangs).await);
             if let Command::PutSas { records, .. } = &command
                 && matches!(records[0].phase, Phase::Established(_))

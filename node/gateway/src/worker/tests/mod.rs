@@ -532,3 +532,19 @@ async fn who_is_kept_has_to_live() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_panic_in_the_work_for_which_an_sa_waits_costs_only_that_sa() {
+    let (_net, a, _b) = pair("", "").await;
+    let (sa, spi) = up(&a).await.unwrap();
+    a.disk.panic_once();
+    a.service
+        .workers
+        .command(sa, sa::SaCommand::RekeyChild(spi))
+        .await;
+    until("the SA is dropped", || {
+        a.established().is_empty() && a.sending().is_empty()
+    })
+    .await;
+    up(&a).await.unwrap();
+}
