@@ -29,6 +29,9 @@ const CONNECT: Duration = Duration::from_secs(1);
 /// A warning against a recovery on the wrong one of two members.
 const PAIR: &str = "of two members, the one that was stopped last has the newer state and starts alone, and a recovery on the other loses that state";
 
+/// The way to tell a fault of this member from a lost majority.
+const ASK_OTHERS: &str = "run `evergate ctl doctor` on another member. If that one has a majority, it refuses this member's certificate or key (member-key-unlisted in this log), or knows it by another address";
+
 /// Keeps the doctor from removing the file with which the start probes the disk.
 static PROBING: Mutex<()> = Mutex::new(());
 
@@ -132,12 +135,14 @@ pub fn diagnosis(member: &MemberTable, cluster: &ClusterConfig, absent: &[String
         return awaited_admission(absent);
     }
     if has_joined && absent.is_empty() {
-        return "waiting for a majority, although the members in `join` accept connections: `evergate ctl doctor` on one of them says whether they lack a majority too. If not, they refuse this member's certificate or key (member-key-unlisted in its log), or know it by another address".to_owned();
+        return format!(
+            "waiting for a majority, although the members in `join` accept connections: {ASK_OTHERS}"
+        );
     }
     // These files do not list the present members, which the member has in its state.
     if has_joined || cluster.members.len() == 1 {
         return format!(
-            "waiting for a majority of the members that it last knew, unless they refuse its key (member-key-unlisted in its log); {ADVICE}; {PAIR}"
+            "waiting for a majority of the members that it last knew: {ASK_OTHERS}. Otherwise {ADVICE}; {PAIR}"
         );
     }
     if absent.is_empty() {
