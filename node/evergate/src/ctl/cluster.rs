@@ -365,8 +365,10 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
     let examined = told.members.join(", ");
     let mut text = String::from_iter(told.traffic.iter().map(|t| format!("{}\n", t.text)));
     text += &match told.findings.iter().all(|f| f.severity() == Severity::Info) {
-        true => format!("nothing is wrong in what was examined: {examined}\n{findings}"),
-        false => format!("{findings}examined: {examined}\n"),
+        true if !is_outage => {
+            format!("nothing is wrong in what was examined: {examined}\n{findings}")
+        }
+        _ => format!("{findings}examined: {examined}\n"),
     };
     text.extend(
         told.unexamined
@@ -456,7 +458,14 @@ async fn gateways(client: &mut Client, arguments: &CtlArgs) -> Result<String, St
         ]
     });
     let head = ["GATEWAY", "MEMBER", "EPOCH", "IKE", "CHILD", "ADDRESSES"];
-    let text = table(head, rows.collect());
+    let mut text = table(head, rows.collect());
+    // The table shows assignments, which stay during an outage.
+    if !arguments.json
+        && let Some(traffic) = super::observed::summary(client.clone(), arguments).await
+        && traffic.passing == Some(false)
+    {
+        text += &format!("\n{}\n", traffic.text);
+    }
     Ok(either(arguments.json, &json, text))
 }
 

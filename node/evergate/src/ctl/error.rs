@@ -15,6 +15,10 @@ pub(super) enum CtlError {
     Usage(&'static str),
     #[error("no answer within {seconds} s; the operation continues")]
     TimedOut { seconds: u64 },
+    #[error(
+        "whether traffic is passing is unknown: the member has not answered within {seconds} s. Its process may hang; ask another member, or restart this one"
+    )]
+    Undiagnosed { seconds: u64 },
     #[error("not {condition} within {seconds} s: {}", missing.join("; "))]
     NotReached {
         condition: &'static str,

@@ -380,7 +380,13 @@ async fn status(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
     let status = client
         .get_status(timed(arguments, GetStatusRequest {}))
         .await?;
-    Ok(tables::status(&status.into_inner(), arguments.json))
+    let text = tables::status(&status.into_inner(), arguments.json);
+    if !arguments.json
+        && let Some(traffic) = observed::summary(client.clone(), arguments).await
+    {
+        return Ok(format!("{}\n{text}", traffic.text));
+    }
+    Ok(text)
 }
 
 async fn sas(client: &mut Client, arguments: &CtlArgs, wanted: &Sas) -> Result<String, Status> {
@@ -529,6 +535,11 @@ fn timed<T>(arguments: &CtlArgs, message: T) -> Request<T> {
 fn error_message(arguments: &CtlArgs, status: &Status) -> CtlError {
     match status.code() {
         // With DEADLINE_EXCEEDED, the member itself has stopped waiting, and says for what.
+        Code::Cancelled if matches!(arguments.command, CtlCommand::Doctor) => {
+            CtlError::Undiagnosed {
+                seconds: arguments.timeout,
+            }
+        }
         Code::Cancelled => CtlError::TimedOut {
             seconds: arguments.timeout,
         },

@@ -6,7 +6,9 @@ use super::{
     timed,
 };
 use evergate_monitor::state_label;
-use evergate_proto::admin::{Observation, TracePacketRequest, TraceStep};
+use evergate_proto::admin::{
+    ListAlertsRequest, Observation, TracePacketRequest, TraceStep, TrafficSummary,
+};
 use serde_json::{Value, json};
 
 /// Arguments of `evergate ctl trace`.
@@ -54,6 +56,14 @@ pub(super) async fn trace(
         Some(true) => Ok(report),
         _ => Err(CtlError::Unhealthy(report)),
     }
+}
+
+/// Asks whether traffic is passing. A member of an earlier release does not know.
+pub(super) async fn summary(mut client: Client, arguments: &CtlArgs) -> Option<TrafficSummary> {
+    let listed = client
+        .list_alerts(timed(arguments, ListAlertsRequest {}))
+        .await;
+    listed.ok()?.into_inner().traffic
 }
 
 /// The state, with the age of its evidence.

@@ -122,7 +122,10 @@ async fn sample(
         let status = client.get_status(GetStatusRequest {}).await?.into_inner();
         let members = client.list_members(ListMembersRequest {}).await?;
         let gateways = client.list_gateways(ListGatewaysRequest {}).await?;
-        let traffic = client.list_traffic(ListTrafficRequest {}).await?;
+        let (observed, traffic) = tokio::join!(
+            super::observed::summary(client.clone(), arguments),
+            client.list_traffic(ListTrafficRequest {})
+        );
         let known = position.filter(|(generation, _)| *generation == status.generation);
         let after = known.map(|(_, number)| number);
         // Past handshakes are of no interest, but past takeovers are.
@@ -142,7 +145,10 @@ async fn sample(
             status,
             members: members.into_inner().members,
             gateways: gateways.into_inner().gateways,
-            traffic: traffic.into_inner().members,
+            traffic: traffic?.into_inner().members,
+            outage: observed
+                .filter(|seen| seen.passing == Some(false))
+                .map(|seen| seen.text),
             events,
         })
     };

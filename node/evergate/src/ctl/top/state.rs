@@ -18,6 +18,8 @@ pub(super) struct Sample {
     pub(super) gateways: Vec<ClusterGateway>,
     /// The traffic of the members that have answered.
     pub(super) traffic: Vec<MemberTraffic>,
+    /// The text of an outage that is observed.
+    pub(super) outage: Option<String>,
     /// The events since the previous sample.
     pub(super) events: Vec<Event>,
 }

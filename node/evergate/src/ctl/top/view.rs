@@ -50,9 +50,10 @@ fn summary(state: &State) -> Text<'static> {
     let status = &state.latest.status;
     let cluster = tables::cluster_line(status);
     let first = Line::from(format!("{}: {cluster} (q quits)", status.member)).bold();
-    let second = match &state.failure {
-        Some(failure) => Line::from(format!("STALE: {failure}")).red().bold(),
-        None => Line::from(format!(
+    let second = match (&state.failure, &state.latest.outage) {
+        (Some(failure), _) => Line::from(format!("STALE: {failure}")).red().bold(),
+        (None, Some(outage)) => Line::from(outage.clone()).red().bold(),
+        (None, None) => Line::from(format!(
             "{} IKE SAs, {} half-open, {} Child SAs; {} dropped packets/s",
             status.ike_established,
             status.ike_half_open,
