@@ -4,15 +4,18 @@ use crate::{
     AlertKind, Symptom, View,
     condition::unix_ms_before,
     losses::{Losses, Party},
+    round::VISITS,
     sites::DownConnection,
     state_label,
     tunnel::{PeerKind, Tunnel},
 };
+use evergate_host::host_links;
 use evergate_member::running::RunningMember;
 use evergate_model::SaId;
 use evergate_proto::admin::{Observation, TrafficState};
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
+    net::IpAddr,
     time::{Duration, Instant},
 };
 
@@ -21,7 +24,18 @@ evergate_catalog::limits! {
     const TUNNEL_ALERTS: usize = 16;
 }
 
-/// Derives the state of each connection, and returns the outages.
+/// Returns the state of a connection, if this member has a tunnel of it or misses one.
+pub(crate) fn observation(view: &View, node: &RunningMember, name: &str) -> Option<Observation> {
+    view.connections.get(name).cloned().or_else(|| {
+        let sas: Vec<SaId> = node
+            .replica
+            .read(|state| state.sas_for(name).take(VISITS).map(|r| r.id).collect());
+        let tunnels = sas.iter().filter_map(|sa| view.tunnels.get_key_value(sa));
+        Some(representatives(tunnels).get(name)?.1.observation())
+    })
+}
+
+/// Derives the states of the connections that are in doubt, and returns the outages.
 pub(crate) fn summarise(
     view: &mut View,
     node: &RunningMember,
@@ -31,16 +45,25 @@ pub(crate) fn summarise(
     let before = std::mem::take(&mut view.connections);
     let mut outages = BTreeMap::new();
     view.counts.clear();
+    let mut doubtful = HashSet::new();
     for tunnel in view.tunnels.values() {
-        *view
-            .counts
-            .entry(tunnel.verdict().state.into())
-            .or_default() += 1;
+        let verdict = tunnel.verdict();
+        *view.counts.entry(verdict.state.into()).or_default() += 1;
+        if verdict.is_outage || verdict.state == TrafficState::OneWay {
+            doubtful.insert(&tunnel.connection);
+        }
     }
-    for (name, (sa, tunnel)) in representatives(&view.tunnels) {
+    doubtful.extend(down.iter().map(|down| &down.connection.name));
+    let judged = view
+        .tunnels
+        .iter()
+        .filter(|(_, tunnel)| doubtful.contains(&tunnel.connection));
+    for (name, (sa, tunnel)) in representatives(judged) {
         let observation = tunnel.observation();
         if observation.outage {
-            outages.insert(name, outage(node, sa, tunnel, losses));
+            // An explanation asks the kernel, and only the first ones are shown.
+            let is_shown = outages.len() < TUNNEL_ALERTS;
+            outages.insert(name, is_shown.then(|| outage(node, sa, tunnel, losses)));
         } else if observation.state() == TrafficState::OneWay
             && tunnel.evidence.peer != PeerKind::Device
             && view.unexamined.len() < TUNNEL_ALERTS
@@ -70,9 +93,11 @@ pub(crate) fn summarise(
         if outage {
             outages.insert(
                 name,
-                AlertKind::TunnelOutage
-                    .of(name, text.clone())
-                    .with_remedy(loss.map(|loss| loss.remedy.clone())),
+                Some(
+                    AlertKind::TunnelOutage
+                        .of(name, text.clone())
+                        .with_remedy(loss.map(|loss| loss.remedy.clone())),
+                ),
             );
         }
         let state = TrafficState::Down.into();
@@ -94,7 +119,7 @@ pub(crate) fn summarise(
         }
     }
     let more = outages.len().saturating_sub(TUNNEL_ALERTS);
-    let mut symptoms = Vec::from_iter(outages.into_values().take(TUNNEL_ALERTS));
+    let mut symptoms = Vec::from_iter(outages.into_values().flatten().take(TUNNEL_ALERTS));
     if more > 0 {
         let text = format!(
             "{more} more connections have an outage on {}: see `ctl connections`",
@@ -133,7 +158,9 @@ fn host_blocking(view: &View, node: &RunningMember, losses: &Losses) -> Option<S
 }
 
 /// Chooses the tunnel that stands for each connection.
-fn representatives(tunnels: &BTreeMap<SaId, Tunnel>) -> BTreeMap<&str, (SaId, &Tunnel)> {
+fn representatives<'t>(
+    tunnels: impl Iterator<Item = (&'t SaId, &'t Tunnel)>,
+) -> BTreeMap<&'t str, (SaId, &'t Tunnel)> {
     let rank = |tunnel: &Tunnel| {
         let verdict = tunnel.verdict();
         let is_device = tunnel.evidence.peer == PeerKind::Device;
@@ -182,18 +209,48 @@ fn outage(node: &RunningMember, sa: SaId, tunnel: &Tunnel, losses: &Losses) -> S
         .or(own.and(losses.latest(Party::Tunnel(sa))))
         .filter(|_| observation.state() != TrafficState::Blocked);
     text.extend(cause.map(|loss| format!("; {}", loss.text)));
-    let mut remedy = cause.or(own).map(|loss| loss.remedy.clone());
-    if path.is_some_and(|path| {
-        node.gateways
-            .parts
-            .plane
-            .source_to(Some(path.local.ip()), path.remote.ip())
-            .is_none()
-    }) {
-        text += "; the host has no route to the peer, or has lost its own address";
-        remedy = Some(crate::host::REPAIR_ROUTES.to_owned());
+    let suspect = own.and_then(|loss| loss.egress.as_ref()?.suspect());
+    text.extend(suspect.map(|suspect| format!("; {suspect}")));
+    let of_size = tunnel
+        .evidence
+        .loses_large
+        .then_some("Repair the path's MTU, or lower `mtu` in [dataplane].");
+    let mut remedy = cause.or(own).map(|loss| &loss.remedy[..]).or(of_size);
+    if let Some((why, cure)) =
+        path.and_then(|path| unroutable(node, path.local.ip(), path.remote.ip()))
+    {
+        text += &format!("; {why}");
+        remedy = Some(cure);
     }
     AlertKind::TunnelOutage
         .of(&tunnel.connection, text)
-        .with_remedy(remedy)
+        .with_remedy(remedy.map(str::to_owned))
+}
+
+/// Says why this host cannot send to a peer, and what helps.
+pub(crate) fn unroutable(
+    node: &RunningMember,
+    from: IpAddr,
+    to: IpAddr,
+) -> Option<(String, &'static str)> {
+    if node
+        .gateways
+        .parts
+        .plane
+        .source_to(Some(from), to)
+        .is_some()
+    {
+        return None;
+    }
+    let mut own = host_links().into_iter().flat_map(|link| link.addresses);
+    Some(match own.any(|net| net.addr() == from) {
+        true => (
+            format!("there is no route from {from} to the peer {to}"),
+            crate::host::REPAIR_ROUTES,
+        ),
+        false => (
+            format!("the host no longer has the tunnel's address {from}"),
+            "Restore that address, or give the peer the new one.",
+        ),
+    })
 }

@@ -9,10 +9,7 @@ use crate::{
     tunnel::{Evidence, PROBE_AFTER, is_recent},
 };
 use evergate_host::{host_links, packet_path::Echo};
-use evergate_ike::{
-    policy::Connection,
-    record::{ChildRecord, ChildState, Record},
-};
+use evergate_ike::record::{ChildRecord, ChildState, Record};
 use evergate_member::running::RunningMember;
 use evergate_model::SaId;
 use std::{
@@ -151,16 +148,8 @@ impl Echoes {
     }
 
     /// Adds the results of a site's probes to its evidence, and takes their packets out of it.
-    pub(crate) fn visit(
-        &mut self,
-        connection: &Connection,
-        record: &Arc<Record>,
-        evidence: &mut Evidence,
-    ) {
-        if !connection.always_up {
-            return;
-        }
-        let site = self.0.entry(connection.name.clone()).or_default();
+    pub(crate) fn visit(&mut self, record: &Arc<Record>, evidence: &mut Evidence) {
+        let site = self.0.entry(record.connection.clone()).or_default();
         // Of two SAs, the newer one sends.
         if site
             .record

@@ -58,6 +58,7 @@ pub struct Monitor {
 struct View {
     at: Option<Instant>,
     tunnels: BTreeMap<SaId, Tunnel>,
+    /// The connections that are in doubt. The states of the others are derived on demand.
     connections: HashMap<String, Observation>,
     /// The number of tunnels in each state.
     counts: HashMap<i32, u32>,
@@ -116,7 +117,7 @@ impl Monitor {
         } else if !forwarding.is_empty() {
             let of_sa = |sa: &u64| Some((*sa, view.tunnels.get(&SaId(*sa))?.observation()));
             let of_connection =
-                |name: &String| Some((name.clone(), view.connections.get(name)?.clone()));
+                |name: &String| Some((name.clone(), connections::observation(&view, node, name)?));
             observed.tunnels.clone_from(&view.counts);
             observed.sas = request.sas.iter().filter_map(of_sa).collect();
             observed.connections = request

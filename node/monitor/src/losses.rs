@@ -3,6 +3,7 @@
 //! Firewalls drop some packets on purpose. A loss therefore counts only if no sample of the same
 //! class and direction has passed in between.
 
+use crate::host::Egress;
 use evergate_host::packet_path::Packet;
 use evergate_model::{SaId, rights::UDP};
 use evergate_proto::admin::TrafficState;
@@ -34,6 +35,8 @@ pub(crate) struct Loss {
     pub(crate) is_inner: bool,
     pub(crate) text: String,
     pub(crate) remedy: String,
+    /// The way of a packet that has passed all rules and routes.
+    pub(crate) egress: Option<Egress>,
 }
 
 /// Those whose packets are judged together.
@@ -215,6 +218,7 @@ mod tests {
         let loss = Arc::new(Loss {
             state: TrafficState::Blocked,
             is_inner: true,
+            egress: None,
             text: String::new(),
             remedy: String::new(),
         });

@@ -22,15 +22,15 @@ use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, HashMap},
     net::IpAddr,
-    ops::Bound,
-    sync::Arc,
+    ops::{Bound, RangeBounds},
+    sync::{Arc, Weak},
     time::{Duration, Instant, SystemTime},
 };
 use tokio::task::yield_now;
 
 evergate_catalog::limits! {
 /// IKE SAs that the monitor visits in a round of three seconds. More take turns.
-const VISITS: usize = 10_240;
+pub(crate) const VISITS: usize = 10_240;
 /// Probes that a member sends in such a round: so many to peers in doubt, and so many to
 /// others. An idle member stays cheap.
 pub(crate) const PROBES: usize = 30;
@@ -54,6 +54,34 @@ pub(crate) struct Rounds {
     links: BTreeMap<IpAddr, String>,
     /// The remote networks whose packets get samples of their own.
     suspects: Vec<IpNet>,
+    expected: Expectations,
+}
+
+/// What a policy expects of its peers.
+#[derive(Default)]
+struct Expectations {
+    policy: Weak<Policy>,
+    /// For each connection that is not for devices: its kind, and whether it has `always_up`.
+    sites: HashMap<String, (PeerKind, bool)>,
+    /// Whether peers may come from any address.
+    is_open: bool,
+}
+
+impl Expectations {
+    fn follow(&mut self, policy: &Arc<Policy>) {
+        if self.policy.as_ptr() == Arc::as_ptr(policy) {
+            return;
+        }
+        let all = || policy.connections.iter();
+        let sites = all().filter(|c| peer_kind(c) != PeerKind::Device);
+        *self = Self {
+            policy: Arc::downgrade(policy),
+            sites: sites
+                .map(|c| (c.name.clone(), (peer_kind(c), c.always_up)))
+                .collect(),
+            is_open: all().any(|c| c.remote_addrs.is_empty() && !c.can_call_peer()),
+        };
+    }
 }
 
 impl Rounds {
@@ -91,43 +119,38 @@ impl Rounds {
         let visited = (first, self.after.map_or(Bound::Unbounded, Bound::Included));
 
         let now = Instant::now();
-        let is_open = policy
-            .connections
-            .iter()
-            .any(|c| c.remote_addrs.is_empty() && !c.can_call_peer());
+        self.expected.follow(&policy);
         self.losses.forget_old(now);
         Sorter {
             node,
             losses: &mut self.losses,
             now,
-            is_open,
+            is_open: self.expected.is_open,
             sees_all: !is_selective,
             links: &mut self.links,
         }
         .sort(&samples, &records);
         self.echoes.collect(node, &self.losses);
-        let mut tunnels = self.visit(monitor, node, &policy, &records).await;
+        let mut tunnels = self.visit(monitor, node, &records).await;
         probe(node, &mut tunnels);
         if monitor.host.is_some() {
             self.echoes.send(node, monitor.mtu);
         }
         if is_selective {
-            self.suspects = self.suspects(&records, &tunnels);
+            self.suspects = self.suspects(&tunnels);
         }
         let down = self.down.update(node, &policy);
         symptoms.extend(of_member(node));
         symptoms.extend(monitor.reported.lock().values().cloned());
 
         let mut view = monitor.view.lock();
-        let gone = view
-            .tunnels
-            .range(visited)
-            .map(|(sa, _)| *sa)
-            .filter(|sa| !tunnels.contains_key(sa));
-        for sa in Vec::from_iter(gone) {
-            view.tunnels.remove(&sa);
-        }
-        view.tunnels.extend(tunnels);
+        view.tunnels.extend(
+            tunnels
+                .into_iter()
+                .map(|(record, tunnel)| (record.id, tunnel)),
+        );
+        view.tunnels
+            .retain(|sa, tunnel| tunnel.visited >= now || !visited.contains(sa));
         view.unexamined = unexamined;
         symptoms.extend(connections::summarise(&mut view, node, &self.losses, down));
         view.conditions.set(symptoms);
@@ -155,38 +178,33 @@ impl Rounds {
         }
     }
 
-    async fn visit(
+    async fn visit<'r>(
         &mut self,
         monitor: &Monitor,
         node: &RunningMember,
-        policy: &Policy,
-        records: &[Arc<Record>],
-    ) -> BTreeMap<SaId, Tunnel> {
-        let mut tunnels = BTreeMap::new();
+        records: &'r [Arc<Record>],
+    ) -> Vec<(&'r Record, Tunnel)> {
+        let mut tunnels = Vec::with_capacity(records.len());
         for service in node.gateways.all() {
-            let connections: HashMap<_, _> =
-                policy.connections.iter().map(|c| (&c.name, c)).collect();
             let own = Vec::from_iter(records.iter().filter(|r| r.gateway == service.gateway));
             for piece in own.chunks(PIECE) {
                 let contacts = service
                     .contacts(&Vec::from_iter(piece.iter().map(|r| r.id)))
                     .await;
                 let view = monitor.view.lock();
-                for record in piece {
-                    let connection = connections
-                        .get(&record.connection)
-                        .filter(|_| record.peer_vips().is_empty());
+                for &record in piece {
+                    let site = self.expected.sites.get(&record.connection);
+                    let site = site.filter(|_| record.peer_vips().is_empty());
+                    let (peer, is_always_up) = site.copied().unwrap_or_default();
                     let mut evidence = Evidence {
-                        peer: connection.map(|c| peer_kind(c)).unwrap_or_default(),
+                        peer,
                         ..self.evidence(&service, record, contacts.get(&record.id))
                     };
-                    if let Some(connection) = connection {
-                        self.echoes.visit(connection, record, &mut evidence);
+                    if is_always_up {
+                        self.echoes.visit(record, &mut evidence);
                     }
-                    tunnels.insert(
-                        record.id,
-                        Tunnel::new(&record.connection, evidence, view.tunnels.get(&record.id)),
-                    );
+                    let before = view.tunnels.get(&record.id);
+                    tunnels.push((&**record, Tunnel::new(&record.connection, evidence, before)));
                 }
             }
         }
@@ -236,24 +254,20 @@ impl Rounds {
 
     /// The networks of the sites that have lost a sample, or do not carry. Unless they are blocked,
     /// they have few packets, so their own share of the samples is enough for all of them.
-    fn suspects(&self, records: &[Arc<Record>], tunnels: &BTreeMap<SaId, Tunnel>) -> Vec<IpNet> {
-        let suspected = records.iter().filter(|record| {
-            tunnels.get(&record.id).is_some_and(|tunnel| {
-                let is_doubtful = !tunnel.evidence.is_busy()
-                    || self
-                        .losses
-                        .latest(Party::Tunnel(record.id))
-                        .is_some_and(|loss| loss.is_inner);
-                is_doubtful
-                    && (tunnel.evidence.peer != PeerKind::Device
-                        || matches!(
-                            tunnel.verdict().state,
-                            TrafficState::OneWay | TrafficState::Blocked
-                        ))
-            })
+    fn suspects(&self, tunnels: &[(&Record, Tunnel)]) -> Vec<IpNet> {
+        let suspected = tunnels.iter().filter(|(record, tunnel)| {
+            let loss = self.losses.latest(Party::Tunnel(record.id));
+            let is_doubtful = !tunnel.evidence.is_busy() || loss.is_some_and(|loss| loss.is_inner);
+            let fails = || {
+                matches!(
+                    tunnel.verdict().state,
+                    TrafficState::OneWay | TrafficState::Blocked
+                )
+            };
+            is_doubtful && (tunnel.evidence.peer != PeerKind::Device || fails())
         });
         let selectors = suspected
-            .flat_map(|record| record.children())
+            .flat_map(|(record, _)| record.children())
             .flat_map(|child| child.remote_ts.iter());
         let networks = selectors.flat_map(|selector| selector.networks());
         networks
@@ -276,18 +290,19 @@ fn peer_kind(connection: &Connection) -> PeerKind {
 }
 
 /// Probes the peers that have waited longest for it.
-fn probe(node: &RunningMember, tunnels: &mut BTreeMap<SaId, Tunnel>) {
+fn probe(node: &RunningMember, tunnels: &mut [(&Record, Tunnel)]) {
     let due = tunnels
         .iter_mut()
         .filter(|(_, tunnel)| tunnel.wants_probe());
     let (in_doubt, others): (Vec<_>, Vec<_>) = due.partition(|(_, tunnel)| tunnel.is_in_doubt());
     for mut due in [in_doubt, others] {
-        due.sort_by_key(|(_, tunnel)| tunnel.probed);
-        for (sa, tunnel) in due.into_iter().take(PROBES) {
+        if due.len() > PROBES {
+            due.select_nth_unstable_by_key(PROBES, |(_, tunnel)| tunnel.probed);
+        }
+        for (record, tunnel) in due.into_iter().take(PROBES) {
             tunnel.probed = Some(Instant::now());
-            let gateway = node.replica.read(|state| Some(state.sa(*sa)?.gateway));
-            if let Some(service) = gateway.and_then(|gateway| node.gateways.get(gateway)) {
-                service.probe(*sa);
+            if let Some(service) = node.gateways.get(record.gateway) {
+                service.probe(record.id);
             }
         }
     }

@@ -4,16 +4,18 @@
 use crate::{
     PERIOD,
     flow::Flow,
-    host::{JudgedSample, Outcome, REPAIR_ROUTES},
+    host::{Egress, JudgedSample, Outcome, REPAIR_ROUTES},
     losses::{Class, Loss, Losses, Party, Stream},
 };
-use evergate_host::packet_path::{Fate, Packet};
+use evergate_host::packet_path::{Fate, Packet, Sample};
+use evergate_ike::policy::Policy;
 use evergate_ike::record::{ChildRecord, Record};
 use evergate_member::running::RunningMember;
 use evergate_model::rights::TCP;
 use evergate_proto::admin::TrafficState;
 use std::{
-    collections::BTreeMap,
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     sync::Arc,
     time::{Instant, SystemTime},
@@ -50,6 +52,7 @@ impl Sorter<'_> {
                 }
             }
         }
+        let mut without_sa = Vec::new();
         for sample in samples {
             let Some(flow) = sample.flow else {
                 self.outer(sample);
@@ -76,8 +79,41 @@ impl Sorter<'_> {
                     Stream::of(&flow.packet, true),
                     &sample.outcome,
                 ),
+                None if sample.is_tunnelled && sample.sample.input.is_some() => {
+                    without_sa.push((flow, sample))
+                }
                 None => {}
             }
+        }
+        self.without_sa(&without_sa);
+    }
+
+    /// Notes the packets for tunnels that this member has no SA for. They must reach the data plane
+    /// all the same, which sets the tunnel up or relays them to its owner.
+    fn without_sa(&mut self, samples: &[(Flow, &JudgedSample)]) {
+        let node = self.node;
+        let of_sites = LazyCell::new(|| {
+            let addresses = samples.iter().map(|(flow, _)| flow.remote().ip());
+            behind_sites(&node.gateways.parts.policy.load(), addresses.collect())
+        });
+        let is_wanted = |to| {
+            of_sites.contains(&to)
+                || node
+                    .replica
+                    .read(|state| state.sas_with(to).next().is_some())
+        };
+        for (flow, sample) in samples {
+            let outcome = match sample.sample.fate {
+                // A tunnel interface without an SA has no link, which is no fault of the host.
+                Fate::Sent(..) => &Outcome::Passed,
+                _ if flow.interface.is_some() || is_wanted(flow.remote().ip()) => &sample.outcome,
+                _ => continue,
+            };
+            self.note(
+                &[Party::Everybody],
+                Stream::of(&flow.packet, false),
+                outcome,
+            );
         }
     }
 
@@ -120,7 +156,7 @@ impl Sorter<'_> {
             let outcome = match self.is_active(packet.spi, true) {
                 true => Outcome::Passed,
                 false => self.lost_in_plane(
-                    packet,
+                    sample,
                     "has ESP that the data plane does not accept",
                     packet.spi,
                 ),
@@ -150,7 +186,13 @@ impl Sorter<'_> {
             (Outcome::Detoured(loss), _) if flow.is_inbound && !is_answered => {
                 Outcome::Lost(Arc::clone(loss))
             }
-            (Outcome::Passed, &Fate::Sent(_, packet))
+            // The packet is for this host, or a transparent proxy has taken it.
+            (Outcome::Passed, Fate::Delivered(packet))
+                if packet.destination == flow.packet.destination && flow.fits(child) =>
+            {
+                Outcome::Passed
+            }
+            (Outcome::Passed, &(Fate::Sent(_, packet) | Fate::Delivered(packet)))
                 if !flow.is_inbound && sample.is_tunnelled =>
             {
                 let still_fits = record
@@ -160,7 +202,7 @@ impl Sorter<'_> {
                 match still_fits {
                     true if sends || has_rules => Outcome::Passed,
                     true => self.lost_in_plane(
-                        &packet,
+                        &sample.sample,
                         "is passed to the tunnel device, but does not leave as ESP",
                         child.spi_in,
                     ),
@@ -206,6 +248,7 @@ impl Sorter<'_> {
         (heard_on != device).then(|| Arc::new(Loss {
 state: TrafficState::Blocked,
 is_inner: true,
+egress: None,
 text: format!("{packet} is routed to {device}, although its destination was heard on {heard_on}"),
 remedy: REPAIR_ROUTES.into(),
 }))
@@ -220,19 +263,15 @@ remedy: REPAIR_ROUTES.into(),
             .losses
             .has_passed(party, of_asker.with(Class::Syn), self.now);
         let outcome = match fate {
-_ if !self.sees_all => Outcome::Passed,
-Fate::Sent(device, _) if is_asked && packet.is_syn_ack() => Outcome::Lost(Arc::new(Loss {
-state: TrafficState::OneWay,
-is_inner: false,
-text: format!("{} keeps asking for connections, and none of our answers reaches it by {device}", packet.destination.ip()),
-remedy: match flow.is_inbound {
-true => "Check the route, `tc` and `ip neigh` for that interface, and the network behind it.".into(),
-false => "Check that the path to the peer passes ESP, and the peer's firewall. `ctl rekey` replaces an SA that the peer has lost.".into(),
-},
-})),
-_ if packet.protocol == TCP && !packet.is_syn() && !packet.is_syn_ack() => Outcome::Passed,
-_ => return,
-};
+            _ if !self.sees_all => Outcome::Passed,
+            Fate::Sent(device, _) if is_asked && packet.is_syn_ack() => {
+                unacknowledged(flow, device)
+            }
+            _ if packet.protocol == TCP && !packet.is_syn() && !packet.is_syn_ack() => {
+                Outcome::Passed
+            }
+            _ => return,
+        };
         self.note(&[party], of_asker.with(Class::Handshake), &outcome);
         if packet.is_syn_ack() {
             // Its sender has got a packet of ours, and its other segments may get no sample.
@@ -254,7 +293,15 @@ _ => return,
         last.is_some_and(|at| at + 2 * PERIOD > SystemTime::now())
     }
 
-    fn lost_in_plane(&self, packet: &Packet, what: &str, spi_in: u32) -> Outcome {
+    fn lost_in_plane(&self, sample: &Sample, what: &str, spi_in: u32) -> Outcome {
+        let packet = sample.packet;
+        let egress = match &sample.fate {
+            Fate::Sent(device, _) => Some(Egress {
+                device: device.clone(),
+                to: packet.destination.ip(),
+            }),
+            _ => None,
+        };
         let drops = self
             .node
             .gateways
@@ -273,6 +320,7 @@ _ => return,
         Outcome::Lost(Arc::new(Loss {
             state: TrafficState::Blocked,
             is_inner: false,
+            egress,
             text: format!("{packet} {what}{reason}"),
             remedy:
                 "Look at the drops in `ctl status`, at `tc qdisc`, and at the route to the peer."
@@ -281,10 +329,50 @@ _ => return,
     }
 }
 
+/// Returns those addresses that are in a remote network of an enabled connection.
+fn behind_sites(policy: &Policy, addresses: BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+    let enabled = policy.connections.iter().filter(|c| !c.disabled);
+    let selectors = enabled
+        .flat_map(|c| &c.children)
+        .flat_map(|child| &child.remote_ts);
+    selectors
+        .flat_map(|selector| selector.fixed_networks())
+        .filter(|net| net.prefix_len() > 0)
+        .flat_map(|net| addresses.range(net.network()..=net.broadcast()))
+        .copied()
+        .collect()
+}
+
+/// The loss of a SYN-ACK that has left on a device.
+fn unacknowledged(flow: Flow, device: &str) -> Outcome {
+    let to = flow.packet.destination.ip();
+    let remedy = match flow.is_inbound {
+        true => {
+            "Check the route, `tc` and `ip neigh` for that interface, and the network behind it."
+        }
+        false => {
+            "Check that the path to the peer passes ESP, and the peer's firewall. `ctl rekey` replaces an SA that the peer has lost."
+        }
+    };
+    Outcome::Lost(Arc::new(Loss {
+        state: TrafficState::OneWay,
+        is_inner: false,
+        egress: Some(Egress {
+            device: device.to_owned(),
+            to,
+        }),
+        text: format!(
+            "{to} keeps asking for connections, and none of our answers reaches it by {device}"
+        ),
+        remedy: remedy.into(),
+    }))
+}
+
 fn translated(sample: &JudgedSample, sent: &Packet) -> Outcome {
     Outcome::Lost(Arc::new(Loss {
         state: TrafficState::Blocked,
         is_inner: true,
+        egress: None,
         text: format!(
             "{} becomes {sent} by NAT, which is outside the tunnel's selectors",
             sample.sample.packet

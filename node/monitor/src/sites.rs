@@ -92,7 +92,9 @@ impl DownTimes {
         policy
             .connections
             .iter()
-            .filter(|c| !c.disabled)
+            .filter(|c| {
+                !c.disabled && (c.always_up || c.can_call_peer() || called.contains_key(&c.name))
+            })
             .filter_map(down)
             .collect()
     }

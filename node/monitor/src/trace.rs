@@ -6,7 +6,7 @@
 use crate::{
     Monitor,
     flow::Flow,
-    host::{Explainer, Host, Outcome},
+    host::{Explainer, Host, Outcome, is_leak_filter},
     round::PIECE,
     state_label,
 };
@@ -242,10 +242,11 @@ impl Tracer<'_> {
         };
         let outcome = self.explainer.outcome(&sample);
         if let Outcome::Denied(loss) | Outcome::Lost(loss) = &outcome {
-            let name = if matches!(sample.fate, Fate::Dropped(..) | Fate::Diverted(_)) {
-                "firewall"
-            } else {
-                "route"
+            let name = match &sample.fate {
+                Fate::Dropped(place, _) | Fate::Diverted(place) if !is_leak_filter(place) => {
+                    "firewall"
+                }
+                _ => "route",
             };
             self.step(
                 name,
@@ -280,7 +281,21 @@ impl Tracer<'_> {
             },
         )?;
         if (after.source, after.destination) != (packet.source, packet.destination) {
-            self.step("nat", true, format!("translated to {after}"))?;
+            let tunnel = self.explainer.tunnel_towards(packet.destination.ip());
+            let is_diverted = tunnel.is_some()
+                && [input, &output]
+                    .iter()
+                    .all(|name| self.explainer.tunnel_device(name).is_none());
+            let consequence = if is_diverted {
+                ", which keeps it out of its tunnel"
+            } else {
+                ""
+            };
+            self.step(
+                "nat",
+                !is_diverted,
+                format!("translated to {after}{consequence}"),
+            )?;
         }
         Some((output, after))
     }
@@ -395,22 +410,10 @@ impl Tracer<'_> {
     /// The way of ESP is known from real packets only.
     fn peer(&mut self, record: &Record) -> Option<()> {
         let peer = record.path.remote.ip();
-        if self
-            .node
-            .gateways
-            .parts
-            .plane
-            .source_to(Some(record.path.local.ip()), peer)
-            .is_none()
+        if let Some((why, _)) =
+            crate::connections::unroutable(self.node, record.path.local.ip(), peer)
         {
-            return self.step(
-                "peer",
-                false,
-                format!(
-                    "there is no route from {} to the peer {peer}",
-                    record.path.local.ip()
-                ),
-            );
+            return self.step("route", false, why);
         }
         let tunnel = self.monitor.view.lock().tunnels.get(&record.id).cloned();
         let Some(tunnel) = tunnel else {
@@ -432,7 +435,11 @@ impl Tracer<'_> {
         }
         let fails = seen.state() == TrafficState::Silent || seen.outage;
         self.step(
-            "peer",
+            if seen.state() == TrafficState::Blocked {
+                "member"
+            } else {
+                "peer"
+            },
             !fails,
             format!(
                 "the tunnel with {peer} is {}: {}",

@@ -114,7 +114,7 @@ pub(crate) fn is_recent(age: Option<Duration>) -> bool {
 pub(crate) struct Tunnel {
     pub(crate) connection: String,
     pub(crate) evidence: Evidence,
-    visited: Instant,
+    pub(crate) visited: Instant,
     pub(crate) probed: Option<Instant>,
     deaf_visits: u8,
 }
@@ -185,7 +185,7 @@ impl Tunnel {
             return verdict(
                 State::OneWay,
                 true,
-                "small probes pass the tunnel, but large ones no longer: the path drops large packets without ICMP; lower `mtu` in [dataplane]",
+                "small probes pass the tunnel, but large ones no longer: the path drops large packets without ICMP",
                 e.echoed,
             );
         }

@@ -92,6 +92,7 @@ impl<'a> Explainer<'a> {
             Arc::new(Loss {
                 state: TrafficState::Blocked,
                 is_inner: sample.kind != SampleKind::Outer,
+                egress: None,
                 text: format!("{} {what}", sample.packet),
                 remedy: remedy.to_owned(),
             })
@@ -132,12 +133,10 @@ impl<'a> Explainer<'a> {
                     _ => Outcome::Passed,
                 }
             }
-            Fate::Dropped(place, _) if place.table.starts_with("evergate-clear-") => {
-                Outcome::Lost(loss(
-                    "is routed past the tunnel, and dropped so that it does not leak".into(),
-                    REPAIR_ROUTES,
-                ))
-            }
+            Fate::Dropped(place, _) if is_leak_filter(place) => Outcome::Lost(loss(
+                "is routed past the tunnel, and dropped so that it does not leak".into(),
+                REPAIR_ROUTES,
+            )),
             Fate::Dropped(place, scope) => {
                 let what = format!("is dropped by {place}");
                 let is_for_ports = scope.has_ports && sample.kind != SampleKind::Outer;
@@ -194,6 +193,15 @@ impl<'a> Explainer<'a> {
         let Some(output) = self.route(to) else {
             return (format!("there is no route to {to}"), REPAIR_ROUTES);
         };
+        let has_source = |link: &&HostLink| link.addresses.iter().any(|net| net.addr() == from);
+        if input != "lo"
+            && let Some(link) = self.links.iter().find(has_source)
+        {
+            return (
+                format!("{} of this host has the sender's address too", link.name),
+                "Give that interface another network.",
+            );
+        }
         let forwarding = if to.is_ipv4() {
             format!("ipv4/conf/{input}/forwarding")
         } else {
@@ -232,9 +240,39 @@ impl<'a> Explainer<'a> {
                 "The lines with TRACE in the kernel's log name the rule.",
             );
         }
+        if let Some(counter) = xfrm_drops() {
+            return (
+                format!("probably at an IPsec policy of the kernel, which counts {counter}"),
+                "Look in `ip xfrm policy` for policies that another daemon has left.",
+            );
+        }
         (
             "no rule of nf_tables has dropped it".into(),
             "Look at `ip rule`, `iptables-legacy-save`, `ip xfrm policy` and the MTU.",
         )
     }
+}
+
+/// Whether a rule belongs to our filter for protected packets that are routed past their tunnel.
+pub(crate) fn is_leak_filter(place: &RulePlace) -> bool {
+    place.table.starts_with("evergate-clear-")
+}
+
+/// The name of a counter of packets that the kernel's IPsec policies have dropped, if one has any.
+fn xfrm_drops() -> Option<&'static str> {
+    let counts = fs::read_to_string("/proc/thread-self/net/xfrm_stat").ok()?;
+    let has_any = |name: &&str| {
+        counts
+            .lines()
+            .filter_map(|line| line.strip_prefix(name))
+            .any(|count| count.trim() != "0")
+    };
+    [
+        "XfrmOutNoStates",
+        "XfrmOutPolBlock",
+        "XfrmInPolBlock",
+        "XfrmInTmplMismatch",
+    ]
+    .into_iter()
+    .find(has_any)
 }

@@ -1,9 +1,11 @@
 //! The monitor's work on the host. All of it blocks.
 
 mod addresses;
+mod egress;
 mod explain;
 
-pub(crate) use explain::{Explainer, Outcome, REPAIR_ROUTES};
+pub(crate) use egress::Egress;
+pub(crate) use explain::{Explainer, Outcome, REPAIR_ROUTES, is_leak_filter};
 
 use crate::{Symptom, flow::Flow};
 use evergate_config::Config;
