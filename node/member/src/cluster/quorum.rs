@@ -11,8 +11,8 @@ evergate_catalog::limits! {
     /// Delay before majority loss is reported. Between near members, an election takes less.
     const LONGER: Duration = Duration::from_secs(1);
 
-    /// Time without a reply after which the leader is presumed gone. The leader answers lease
-    /// requests continuously.
+    /// Time without a reply after which the leader is presumed gone, or twice `renew` if that is
+    /// longer. The leader answers lease requests continuously.
     const HEARD: Duration = Duration::from_millis(500);
 }
 
@@ -77,7 +77,9 @@ impl Quorum {
         let mut lost = self.0.lock();
         let there = match leads {
             true => counted,
-            false => lost.heard.is_some_and(|at| at.elapsed() < HEARD),
+            false => lost
+                .heard
+                .is_some_and(|at| at.elapsed() < HEARD.max(2 * coordinator.timing.renew)),
         };
         if !there {
             if lost.since.is_none() {
