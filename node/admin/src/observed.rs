@@ -14,8 +14,11 @@ use futures::future::join_all;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
+
+/// A split looks like the owner's death, but a restart would end its holdover.
+const MAY_FORWARD: &str =
+    "; if it runs, it may still forward in holdover, so ask its doctor before you restart it";
 
 /// The observations of the members that have answered.
 pub(crate) struct ClusterView {
@@ -81,19 +84,32 @@ impl ClusterView {
 
     fn unserved(&self, node: &RunningMember) -> Vec<Condition> {
         let policy = node.gateways.parts.policy.load();
+        let served = BTreeSet::from_iter(
+            self.members
+                .values()
+                .flat_map(|member| &member.gateways)
+                .map(String::as_str),
+        );
+        let who = match self.silent.is_empty() {
+            true => "no member".to_owned(),
+            false => format!("no member that {} reaches", node.name),
+        };
         let unserved = policy.gateway_ids().into_iter().filter_map(|id| {
-            let name = policy.gateway_name(id);
-            if self.members.values().flat_map(|member| &member.gateways).any(|served| served == name) {
-                return None;
-            }
-            let owner = node.replica.read(|state| Some(state.gateway(id)?.owner.as_ref()?.member.clone()));
-            let text = match owner.filter(|owner| self.silent.contains(owner)) {
+            let name = Some(policy.gateway_name(id)).filter(|name| !served.contains(name))?;
+            let owner = node
+                .replica
+                .read(|state| Some(state.gateway(id)?.owner.as_ref()?.member.clone()));
+            let mut text = format!("{who} serves gateway {name}");
+            match owner.filter(|owner| self.silent.contains(owner)) {
                 // The owner is busy, or of a release that observes nothing.
                 Some(owner) if !forward::is_unreachable(node, &owner) => return None,
-                Some(owner) => format!("no member that {} reaches serves gateway {name}, and its owner {owner} does not answer", node.name),
-                None => format!("no member serves gateway {name}"),
-            };
-            Some(AlertKind::GatewayUnowned.of(name, text).after(Duration::ZERO))
+                Some(owner) => {
+                    text += &format!(", and its owner {owner} does not answer{MAY_FORWARD}")
+                }
+                None => {}
+            }
+            let age = node.coordinator.quorum.lost_for().unwrap_or_default();
+            Some(AlertKind::GatewayUnowned.of(name, text).after(age))
         });
         unserved.collect()
     }

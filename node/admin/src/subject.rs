@@ -83,7 +83,7 @@ subjects! {
         "Remove the cause before the next takeover.";
     /// A gateway is unreachable. The gateway has no owner, or its owner does not answer.
     Gateway = "gateway",
-        "Start the owner, or restore the majority so that another member can take over.";
+        "Start the owner if it is down, or restore the majority so that another member can take over.";
     /// A gateway is unreachable. An address of the gateway is missing, or is on the wrong host.
     Address = "address",
         "Run the doctor again. If the finding stays, look for another program that \

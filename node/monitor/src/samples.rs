@@ -302,14 +302,16 @@ remedy: REPAIR_ROUTES.into(),
             }),
             _ => None,
         };
-        let drops = self
-            .node
-            .gateways
-            .parts
-            .plane
-            .stats(spi_in)
-            .unwrap_or_default()
-            .drops;
+        let stats = self.node.gateways.parts.plane.stats(spi_in);
+        let remedy = match stats {
+            Some(_) => {
+                "Look at the drops in `ctl status`, at `tc qdisc`, and at the route to the peer."
+            }
+            None => {
+                "The Child SA is not installed. After `ctl terminate` or its expiry without a majority, restore the majority; otherwise see the member's log."
+            }
+        };
+        let drops = stats.unwrap_or_default().drops;
         let usual = drops
             .iter()
             .filter(|(_, count)| *count > 0)
@@ -322,9 +324,7 @@ remedy: REPAIR_ROUTES.into(),
             is_inner: false,
             egress,
             text: format!("{packet} {what}{reason}"),
-            remedy:
-                "Look at the drops in `ctl status`, at `tc qdisc`, and at the route to the peer."
-                    .into(),
+            remedy: remedy.into(),
         }))
     }
 }

@@ -124,20 +124,18 @@ fn live(node: &RunningMember, view: &ClusterView) -> Vec<Alert> {
     let observed = view
         .conditions()
         .filter_map(|condition| condition.alert.clone());
-    let mut all = Vec::from_iter(observed.map(|seen| {
-        let mut alert = alert(node, (&seen.name, seen.subject, seen.text));
-        alert.since.0 = alert
-            .since
-            .0
-            .saturating_sub(calendar().0.saturating_sub(seen.since_ms));
+    let older = |found: (&str, String, String), age_ms: u64| {
+        let mut alert = alert(node, found);
+        alert.since.0 = alert.since.0.saturating_sub(age_ms);
         alert
+    };
+    let mut all = Vec::from_iter(observed.map(|seen| {
+        let age = calendar().0.saturating_sub(seen.since_ms);
+        older((&seen.name, seen.subject, seen.text), age)
     }));
-    if node.coordinator.quorum.lost_for().is_some() {
-        all.extend(
-            unreachable(node)
-                .into_iter()
-                .map(|found| alert(node, found)),
-        );
+    if let Some(age) = node.coordinator.quorum.lost_for() {
+        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        all.extend(unreachable(node).into_iter().map(|found| older(found, age)));
     }
     all
 }

@@ -151,8 +151,8 @@ impl Sender {
                 biased;
                 () = ended => self.stream = None,
                 () = self.queue.filled() => return,
-                // Packets that no longer come are no problem.
-                () = sleep(MAX_WAIT * 10), if self.has_problem => self.set_problem(None),
+                // Packets that no longer come are no problem. Invariant 16 bounds this wait.
+                () = sleep(MAX_WAIT * 5), if self.has_problem => self.set_problem(None),
             }
         }
     }
