@@ -1,12 +1,12 @@
 //! The checker of invariant 16: an outage is reported within 30 s of its start, and is cleared
 //! within 30 s of its end.
 
-use crate::lab::Lab;
+use crate::lab::{Lab, inside};
 use crate::member::Member;
 use crate::{Result, secs, until};
 use anyhow::{bail, ensure};
 use serde_json::Value;
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -16,6 +16,16 @@ const LIMIT: Duration = Duration::from_secs(30);
 
 /// The interval between two tries of the wanted traffic.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The alerts that tell of an outage.
+const OUTAGES: [&str; 6] = [
+    "address-conflict",
+    "gateway-impaired",
+    "gateway-unowned",
+    "host-blocking",
+    "portal-down",
+    "tunnel-outage",
+];
 
 /// What a member says about the cluster at one moment.
 #[derive(Debug)]
@@ -41,7 +51,10 @@ impl Story {
 
     fn is_red(&self) -> bool {
         let first = self.doctor.lines().next().unwrap_or_default();
-        self.has_error && first.contains("NOT passing") && self.alerts.get(0).is_some()
+        let mut alerts = self.alerts.as_array().into_iter().flatten();
+        self.has_error
+            && first.contains("NOT passing")
+            && alerts.any(|alert| OUTAGES.iter().any(|name| alert["name"] == *name))
     }
 
     fn is_clear(&self) -> bool {
@@ -110,6 +123,12 @@ fn within_limit(
     }
 }
 
+/// Wanted traffic: whether the network of `peer1` answers a ping from the protected one.
+pub fn is_answered(lab: &Lab) -> Result<bool> {
+    let [branch, _] = inside(1);
+    Ok(lab.exec("host", &["ping", "-c1", "-W1", &branch]).is_ok())
+}
+
 /// Wanted traffic: short TCP connections from one host to a server on another.
 pub struct Service {
     client: String,
@@ -133,14 +152,15 @@ impl Service {
 
     /// Whether a new connection carries a byte to the server.
     pub fn works(&self, lab: &Lab) -> Result<bool> {
-        let carries = || -> io::Result<()> {
+        let carries = || -> Result<()> {
             while self.listener.accept().is_ok() {}
             let mut client = TcpStream::connect_timeout(&self.address, INTERVAL)?;
             client.write_all(&[1])?;
-            sleep(INTERVAL / 5);
-            let (mut server, _) = self.listener.accept()?;
-            server.set_read_timeout(Some(INTERVAL))?;
-            server.read_exact(&mut [0])
+            until(INTERVAL, "the byte arrives", || {
+                let (mut server, _) = self.listener.accept()?;
+                server.set_read_timeout(Some(INTERVAL))?;
+                Ok(server.read_exact(&mut [0]).is_ok())
+            })
         };
         lab.on(&self.client, || Ok(carries().is_ok()))
     }

@@ -8,6 +8,7 @@ use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::fencer::logged;
 use evergate_cluster_tests::lab::Family::{V4, V6};
 use evergate_cluster_tests::member::{DISK, Member};
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, log, secs, until};
 
@@ -75,6 +76,7 @@ fn with_all_disks_full_the_tunnel_lasts_for_the_holdover_time() -> Result<()> {
         "the holdover ends",
         || Ok(!trio.serves(owner, G)?),
     )?;
+    outage::is_reported(&trio.members[owner], || outage::is_answered(&trio.lab))?;
     trio.finish().map(drop)
 }
 

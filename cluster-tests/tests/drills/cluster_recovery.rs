@@ -7,6 +7,7 @@ use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::invariant::{self, Invariant};
 use evergate_cluster_tests::lab::Family::V4;
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::sa::Spis;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until};
@@ -176,6 +177,7 @@ fn a_cluster_is_restored_from_a_backup() -> Result<()> {
     trio.members[1].offline(&["restore", DO_IT, &file])?;
     trio.start_again(1)?;
     let up = begins_anew(&mut trio, 1, 2)?;
+    outage::is_cleared(&trio.members[1], || outage::is_answered(&trio.lab))?;
     grows_again(&mut trio, 1, &up)?;
     trio.finish().map(drop)
 }
@@ -219,7 +221,11 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
         "{text}"
     );
     let text = trio.members[owner].ctl(&["status"])?;
-    ensure!(text.contains("no quorum for"), "{text}");
+    ensure!(
+        text.starts_with("traffic is NOT passing") && text.contains("no quorum for"),
+        "{text}"
+    );
+    outage::is_reported(&trio.members[owner], || outage::is_answered(&trio.lab))?;
     flow.stop().has_no_duplicate()?;
 
     trio.start_again(others(&[owner])[0])?;
@@ -229,6 +235,8 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
     flow.runs(50, secs(20))?;
     flow.stop().has_no_duplicate()?;
     trio.keeps(G, &up)?;
+    trio.start_again(others(&[owner])[1])?;
+    outage::is_cleared(&trio.members[owner], || outage::is_answered(&trio.lab))?;
     let found = trio.finish()?;
     found.nobody_authenticated_after(established)?;
     Ok(())

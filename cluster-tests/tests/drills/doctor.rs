@@ -4,6 +4,7 @@
 use anyhow::ensure;
 use evergate_cluster_tests::duo::{Duo, Setup};
 use evergate_cluster_tests::lab::Family::V4;
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::{Result, secs, until};
 use std::fs;
 
@@ -23,6 +24,7 @@ fn what_keeps_a_tunnel_from_working_is_found() -> Result<()> {
     setup.gateway.actions = "start_action = \"start\"".into();
     setup.peer.secret = "not what the gateway has".into();
     let duo = Duo::start(&setup)?;
+    outage::is_reported(&duo.member, || outage::is_answered(&duo.lab))?;
     says(
         &duo,
         &[

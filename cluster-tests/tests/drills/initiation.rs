@@ -3,8 +3,9 @@
 
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::invariant::Invariant;
-use evergate_cluster_tests::lab::{Family::V4, PROTECTED, inside};
+use evergate_cluster_tests::lab::{Family::V4, Lab, PROTECTED, inside};
 use evergate_cluster_tests::member::{HOSTS, Member};
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::StrongSwan;
 use evergate_cluster_tests::{Result, secs, until};
@@ -68,7 +69,11 @@ fn the_first_packet_brings_the_tunnel_up() -> Result<()> {
 }
 
 /// Kills the peer, and restarts it without its SAs when `once` returns.
-fn comes_back(duo: Duo, setup: &Setup, once: impl FnOnce(&Member) -> Result<()>) -> Result<Duo> {
+fn comes_back(
+    duo: Duo,
+    setup: &Setup,
+    once: impl FnOnce(&Member, &Lab) -> Result<()>,
+) -> Result<Duo> {
     let Duo {
         mut peer,
         member,
@@ -79,7 +84,7 @@ fn comes_back(duo: Duo, setup: &Setup, once: impl FnOnce(&Member) -> Result<()>)
     peer.process().kill9()?;
     std::fs::remove_file(lab.dir_of("peer1")?.join("vici.sock"))?;
     drop(peer);
-    once(&member)?;
+    once(&member, &lab)?;
     let peer = StrongSwan::start(&lab, "peer1", setup.esp, std::slice::from_ref(&setup.peer))?;
     Ok(Duo {
         peer,
@@ -97,13 +102,15 @@ fn it_is_started_again_when_its_peer_died_and_came_back() -> Result<()> {
     setup.gateway.retransmit = "timeout = \"300ms\"\nbase = 1.5\ntries = 4".into();
     let duo = Duo::start(&setup)?;
     let first = up(&duo)?;
-    let duo = comes_back(duo, &setup, |member| {
+    let duo = comes_back(duo, &setup, |member, lab| {
+        outage::is_reported(member, || outage::is_answered(lab))?;
         until(secs(60), "the silent peer is given up", || {
             Ok(Spis::of(&member.sas()?) == Spis::default())
         })
     })?;
     assert!(up(&duo)?.ike.is_disjoint(&first.ike));
     pings(&duo, "3")?;
+    outage::is_cleared(&duo.member, || outage::is_answered(&duo.lab))?;
     duo.finish()?;
     Ok(())
 }
@@ -117,7 +124,7 @@ fn a_peer_that_forgot_everything_is_noticed_by_its_silence() -> Result<()> {
     let duo = Duo::start(&setup)?;
     let first = up(&duo)?;
     pings(&duo, "1")?;
-    let duo = comes_back(duo, &setup, |_| Ok(()))?;
+    let duo = comes_back(duo, &setup, |_, _| Ok(()))?;
     pings_within(&duo, "1", 120)?;
     assert!(up(&duo)?.ike.is_disjoint(&first.ike));
     duo.finish().map(drop)

@@ -382,7 +382,9 @@ fn an_interrupted_join_is_repeated(hosts: &mut Hosts) -> Result<()> {
         for _ in {1..600}; do [ ! -e /var/lib/evergate/meta ] || break; sleep 0.1; done
         kill -9 $join; nft delete table ip cut";
     hosts.run("m2", cut)?;
-    hosts.run("m2", "evergate join TOKEN")?;
+    // From here on the host has the firewall of Docker, through which it later carries the tunnel.
+    hosts.run("m2", "iptables -N DOCKER-USER; iptables -P FORWARD DROP")?;
+    hosts.run("m2", "evergate join TOKEN --open-firewall")?;
     hosts.refuses("m3", &format!("evergate join {used}"), "was used already")
 }
 
@@ -441,6 +443,10 @@ fn one_host_grows_into_a_cluster_with_its_tunnel_and_leaves_nothing_behind() -> 
     );
     branch.has_its_tunnel()?;
     hosts.follow("m2", "start/install.md", "Removing")?;
+    hosts.run(
+        "m2",
+        "nft delete table ip filter; nft delete table ip6 filter",
+    )?;
     ensure!(hosts.run("m2", kernel)? == untouched, "something is left");
     has_no_web_server(&mut hosts, "m2")?;
     drop(branch);

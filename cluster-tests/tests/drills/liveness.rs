@@ -8,6 +8,7 @@ use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::flow::Flow;
 use evergate_cluster_tests::lab::{Family::V4, GATEWAY, Lab, PROTECTED};
 use evergate_cluster_tests::member::Member;
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::wire::{Exchange, Kind};
@@ -188,6 +189,7 @@ fn a_dead_peer_is_noticed() -> Result<()> {
     duo.peer.initiate(C1, C1)?;
     duo.agree(1)?;
     duo.peer.process().kill9()?;
+    outage::is_reported(&duo.member, || outage::is_answered(&duo.lab))?;
     until(secs(240), "the member gives the peer up", || {
         Ok(duo.spis()? == Spis::default())
     })?;

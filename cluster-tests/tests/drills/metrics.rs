@@ -8,6 +8,7 @@ use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::invariant::refused;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::DISK;
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::process::run;
 use evergate_cluster_tests::prometheus::{Prometheus, scrape, value};
@@ -228,6 +229,7 @@ fn prometheus_fires_for_packets_that_cannot_be_sent_and_a_full_disk() -> Result<
     let firewall =
         "table ip t { chain out { type filter hook output priority 0; udp dport 4500 drop; }; }";
     duo.lab.exec("gw", &["nft", firewall])?;
+    outage::is_reported(&duo.member, || outage::is_answered(&duo.lab))?;
     prometheus.fires(&duo.lab, &["PacketsDropped"])?;
     duo.member.fill_disk()?;
     prometheus.fires(&duo.lab, &["MemberFailed"])?;
@@ -321,6 +323,7 @@ fn prometheus_fires_as_members_die_and_answers_the_dashboard() -> Result<()> {
         &evergate_cluster_tests::cluster::host(successor),
         "link set up0 down",
     )?;
+    outage::is_reported(&trio.members[successor], || outage::is_answered(&trio.lab))?;
     prometheus.fires(&trio.lab, &of_cluster)?;
     drop(prometheus);
     trio.finish().map(drop)

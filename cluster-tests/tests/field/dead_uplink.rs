@@ -6,6 +6,7 @@ use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::{Family::V4, Lab};
 use evergate_cluster_tests::member::Member;
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
 use evergate_cluster_tests::{Result, secs, until, wire};
@@ -64,8 +65,13 @@ fn a_member_without_carrier_gives_way_unless_nobody_has_one() -> Result<()> {
         trio.active(G)? == second,
         "it moved although nobody is better off"
     );
+    outage::is_reported(&trio.members[first], || outage::is_answered(&trio.lab))?;
     port(&trio, first, "up")?;
     ensure!(moves_from(&mut trio, second)? == first);
+    for n in [second, third] {
+        port(&trio, n, "up")?;
+    }
+    outage::is_cleared(&trio.members[first], || outage::is_answered(&trio.lab))?;
     trio.keeps(G, &spis)?;
     trio.finish().map(drop)
 }

@@ -7,6 +7,7 @@ use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::invariant::refused;
 use evergate_cluster_tests::lab::Family::V4;
 use evergate_cluster_tests::member::{Member, binary};
+use evergate_cluster_tests::outage;
 use evergate_cluster_tests::process::output;
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::strongswan::Esp;
@@ -46,6 +47,7 @@ fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() 
     let (owner, other) = (&trio.members[owner], &trio.members[(owner + 1) % MEMBERS]);
     other.ctl(&["config", "apply", file.to_str().context("path")?])?;
 
+    outage::is_reported(other, || outage::is_answered(&trio.lab))?;
     until(secs(90), "it has been tried three times", || {
         let attempts = &child(other)?["attempts"];
         Ok(attempts["count"].as_u64() >= Some(3) && attempts["next_ms"].is_u64())
@@ -88,6 +90,7 @@ fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() 
             Ok(child(other)?["state"] == "up" && !said.contains("failed"))
         },
     )?;
+    outage::is_cleared(other, || outage::is_answered(&trio.lab))?;
     ensure!(child(other)?["wanted"] == true);
     other.terminate(C1)?;
     until(secs(30), "it is not wanted any more", || {

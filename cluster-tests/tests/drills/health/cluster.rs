@@ -4,7 +4,8 @@ use super::{Services, has, words};
 use anyhow::ensure;
 use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
 use evergate_cluster_tests::duo::C1;
-use evergate_cluster_tests::outage::{is_cleared, is_reported};
+use evergate_cluster_tests::ecmp::{Ecmp, Gateways};
+use evergate_cluster_tests::outage::{is_answered, is_cleared, is_not_reported, is_reported};
 use evergate_cluster_tests::pki::{Key, Pki};
 use evergate_cluster_tests::process::Process;
 use evergate_cluster_tests::sa::Endpoint;
@@ -84,6 +85,7 @@ fn the_last_member_tells_the_webhook_of_a_total_outage() -> Result<()> {
     others.iter().try_for_each(|n| trio.members[*n].kill9())?;
     is_reported(&trio.members[last], || services.office[0].works(&trio.lab))?;
     has(&trio.members[last].ctl(&["sas"])?, "established  unknown")?;
+    has(&trio.members[last].ctl(&["gateways"])?, "NOT passing")?;
     gets("gateway-unowned", 1)?;
     gets("no-majority", 1)?;
     others.iter().try_for_each(|n| trio.start_again(*n))?;
@@ -147,5 +149,69 @@ fn the_end_of_an_essential_task_leads_to_a_takeover() -> Result<()> {
         trio.keeps(G, &sas)?;
         trio.start_again(owner)?;
     }
+    trio.finish().map(drop)
+}
+
+#[drill(long)]
+fn a_block_at_a_member_that_only_relays() -> Result<()> {
+    let mut ecmp = Ecmp::unstarted(
+        Pace::Patient,
+        MEMBERS,
+        Gateways::Shared,
+        Esp::InUdp,
+        |_, served| {
+            *served = Ecmp::peer(1).mirrored();
+            Ok(())
+        },
+    )?;
+    ecmp.start(&[])?;
+    ecmp.route_outer(&[0])?;
+    ecmp.route_inner("10.0.0.0/8", &[1])?;
+    let trio = ecmp.trio;
+    trio.peer.initiate(C1, C1)?;
+    let (asked, works) = (&trio.members[2], || is_answered(&trio.lab));
+    is_cleared(asked, works)?;
+    trio.lab
+        .exec(&host(1), &words("iptables -P FORWARD DROP"))?;
+    has(&is_reported(asked, works)?.doctor, "on m2, ")?;
+    trio.lab
+        .exec(&host(1), &words("iptables -P FORWARD ACCEPT"))?;
+    is_cleared(asked, works)?;
+    trio.finish().map(drop)
+}
+
+#[drill(everything)]
+fn a_block_in_the_holdover_of_a_pair_with_an_arbiter() -> Result<()> {
+    let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |_| {})?;
+    trio.make_arbiter(true)?;
+    trio.start_members(&[])?;
+    trio.up(G)?;
+    let owner = trio.active(G)?;
+    let (asked, works) = (&trio.members[owner], || is_answered(&trio.lab));
+    is_cleared(asked, works)?;
+    trio.lab.ip("gw", "link set raft down")?;
+    trio.doctor_says(owner, &["is in holdover", "traffic is passing"])?;
+    trio.lab
+        .exec(&host(owner), &words("iptables -P FORWARD DROP"))?;
+    has(&is_reported(asked, works)?.doctor, "chain FORWARD")?;
+    trio.lab
+        .exec(&host(owner), &words("iptables -P FORWARD ACCEPT"))?;
+    trio.lab.ip("gw", "link set raft up")?;
+    is_cleared(asked, works)?;
+    trio.finish().map(drop)
+}
+
+#[drill(idle)]
+fn rare_renewals_are_no_loss_of_the_majority() -> Result<()> {
+    let mut trio = Trio::with_defaults()?;
+    for member in &trio.members {
+        member.reconfigure("[cluster]\n", "[cluster]\nlease = '20s'\nrenew = '3s'\n")?;
+    }
+    trio.start_members(&[])?;
+    trio.up(G)?;
+    let follower = (trio.leader()? + 1) % MEMBERS;
+    let (asked, works) = (&trio.members[follower], || is_answered(&trio.lab));
+    is_cleared(asked, works)?;
+    is_not_reported(asked, works)?;
     trio.finish().map(drop)
 }

@@ -5,7 +5,9 @@ use anyhow::ensure;
 use evergate_cluster_tests::connection::Plane;
 use evergate_cluster_tests::duo::{C1, Duo, Setup};
 use evergate_cluster_tests::lab::Family::V4;
-use evergate_cluster_tests::outage::{is_cleared, is_not_reported, is_reported};
+use evergate_cluster_tests::outage::{
+    Service, is_answered, is_cleared, is_not_reported, is_reported,
+};
 use evergate_cluster_tests::sa::Endpoint;
 use evergate_cluster_tests::{Result, secs, until};
 
@@ -56,7 +58,16 @@ impl Fault {
 
 #[drill(idle)]
 fn the_rules_of_the_former_daemon() -> Result<()> {
-    Fault { on: "gw", begin: "iptables -A FORWARD -m policy --dir in --pol ipsec -j ACCEPT; iptables -A FORWARD -j DROP", end: "iptables -I FORWARD -i evergate0 -j ACCEPT; iptables -I FORWARD -m state --state ESTABLISHED -j ACCEPT", named: "in chain FORWARD of table ip filter", from_office: false }.play()
+    Fault {
+        on: "gw",
+        begin: "iptables -A FORWARD -m policy --dir in --pol ipsec -j ACCEPT
+            iptables -A FORWARD -j DROP",
+        end: "iptables -I FORWARD -i evergate0 -j ACCEPT
+            iptables -I FORWARD -m state --state ESTABLISHED -j ACCEPT",
+        named: "in chain FORWARD of table ip filter",
+        from_office: false,
+    }
+    .play()
 }
 
 #[drill(idle, everything)]
@@ -101,7 +112,7 @@ fn the_tunnel_device_has_a_queue_without_room() -> Result<()> {
         on: "gw",
         begin: "tc qdisc replace dev evergate0 root pfifo limit 0",
         end: "tc qdisc del dev evergate0 root",
-        named: "does not leave as ESP",
+        named: "queueing discipline pfifo",
         from_office: true,
     }
     .play()
@@ -184,6 +195,82 @@ fn a_route_leads_out_of_the_wrong_interface() -> Result<()> {
         from_office: false,
     }
     .play()
+}
+
+#[drill(idle)]
+fn connections_are_redirected_to_a_dead_proxy() -> Result<()> {
+    Fault {
+        on: "gw",
+        begin: "iptables -t nat -A PREROUTING -i in0 -p tcp -j REDIRECT --to-ports 3128",
+        end: "iptables -t nat -F",
+        named: "keeps it out of its tunnel",
+        from_office: true,
+    }
+    .play()
+}
+
+#[drill(idle, everything)]
+fn a_proxy_that_works_raises_nothing() -> Result<()> {
+    let site = Site::start()?;
+    let mut proxy = Service::open(&site.lab, "host", ("gw", "10.10.2.1"))?;
+    proxy.address.set_ip("10.10.1.1".parse()?);
+    site.shell(
+        "gw",
+        "iptables -t nat -A PREROUTING -i in0 -p tcp -j REDIRECT",
+    )?;
+    ensure!(proxy.works(&site.lab)?, "the proxy gets no connection");
+    is_not_reported(&site.member, || proxy.works(&site.lab))?;
+    site.finish()
+}
+
+#[drill(idle, everything)]
+fn a_static_neighbour_entry_is_wrong() -> Result<()> {
+    Fault {
+        on: "gw",
+        begin: "ip neigh replace 10.10.2.10 lladdr 2:0:0:0:0:9 dev in0 nud permanent",
+        end: "ip neigh del 10.10.2.10 dev in0",
+        named: "static neighbour entry on in0",
+        from_office: true,
+    }
+    .play()
+}
+
+#[drill(idle, everything)]
+fn the_former_daemon_has_left_a_policy() -> Result<()> {
+    Fault {
+        on: "gw",
+        begin: "ip xfrm policy add dst 10.10.1.0/24 dir out action block",
+        end: "ip xfrm policy flush",
+        named: "IPsec policy of the kernel",
+        from_office: true,
+    }
+    .play()
+}
+
+#[drill(idle, everything)]
+fn a_bridge_has_an_address_of_the_branch() -> Result<()> {
+    Fault {
+        on: "gw",
+        begin: "ip link add br9 up type bridge; ip addr add 10.10.1.1/25 dev br9",
+        end: "ip link del br9",
+        named: "br9 of this host",
+        from_office: false,
+    }
+    .play()
+}
+
+#[drill(idle)]
+fn the_packets_that_would_start_a_tunnel_are_dropped() -> Result<()> {
+    let mut setup = Setup::new(V4);
+    setup.gateway.actions = "start_action = 'trap'".into();
+    let duo = Duo::start(&setup)?;
+    let works = || is_answered(&duo.lab);
+    duo.lab.exec("gw", &["iptables", "-P", "FORWARD", "DROP"])?;
+    has(&is_reported(&duo.member, works)?.doctor, "chain FORWARD")?;
+    duo.lab
+        .exec("gw", &["iptables", "-P", "FORWARD", "ACCEPT"])?;
+    is_cleared(&duo.member, works)?;
+    duo.finish().map(drop)
 }
 
 #[drill(idle)]

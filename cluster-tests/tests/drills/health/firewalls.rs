@@ -76,12 +76,13 @@ fn ufw_on_a_cluster() -> Result<()> {
     in_a_cluster(HostFirewall::ufw, 0)
 }
 
-#[drill(long)]
+/// A reload of firewalld that waits for a CPU exceeds the timeout of D-Bus.
+#[drill(timed, long)]
 fn firewalld_on_one_member() -> Result<()> {
     alone(HostFirewall::firewalld, 1)
 }
 
-#[drill(everything)]
+#[drill(everything, timed)]
 fn firewalld_on_a_cluster() -> Result<()> {
     in_a_cluster(HostFirewall::firewalld, 0)
 }

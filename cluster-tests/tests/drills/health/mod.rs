@@ -4,6 +4,7 @@
 mod cluster;
 mod faults;
 mod firewalls;
+mod pages;
 mod sites;
 
 use anyhow::ensure;

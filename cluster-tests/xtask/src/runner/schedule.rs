@@ -13,7 +13,7 @@ use std::thread::{self, ScopedJoinHandle};
 const DRILLS_PER_CPU: usize = 4;
 
 /// Idle drills that run side by side, in addition to the patient ones.
-const IDLE_DRILLS: usize = 2;
+const IDLE_DRILLS: usize = 3;
 
 /// Runs all tasks, and then repeats those drills that may have failed through the machine's fault.
 pub(super) fn play_all(mut tasks: Vec<Task>, stages: &mut Stages) -> Result<Vec<Played>> {
