@@ -199,8 +199,9 @@ impl Sorter<'_> {
                     .children()
                     .iter()
                     .any(|child| Flow { packet, ..flow }.fits(child));
+                let is_for_host = matches!(sample.sample.fate, Fate::Delivered(_));
                 match still_fits {
-                    true if sends || has_rules => Outcome::Passed,
+                    true if sends || has_rules || is_for_host => Outcome::Passed,
                     true => self.lost_in_plane(
                         &sample.sample,
                         "is passed to the tunnel device, but does not leave as ESP",
