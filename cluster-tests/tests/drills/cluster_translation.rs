@@ -139,7 +139,7 @@ fn a_route_based_child_translates() -> Result<()> {
     })
 }
 
-#[drill(guest)]
+#[drill(everything, guest)]
 fn the_kernels_data_plane_translates() -> Result<()> {
     translates_alone(|setup| {
         in_kernel(&mut setup.gateway);

@@ -85,7 +85,7 @@ fn rules_and_rates_hold_in_the_kernel() -> Result<()> {
     })
 }
 
-#[drill(guest, long)]
+#[drill(everything, guest, long)]
 fn rules_hold_in_the_kernel_on_a_tunnel_interface_with_masquerading() -> Result<()> {
     let change = |setup: &mut Setup| {
         with_kernels(setup);
