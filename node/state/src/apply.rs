@@ -129,14 +129,10 @@ impl State {
             Command::SetPolicy { .. } | Command::TryPolicy { .. } => self.new_policy(command),
             Command::ConfirmPolicy(version) => self.confirm_policy(*version),
             Command::RevertPolicy(version) => self.revert_policy(*version),
-            Command::UpdateSessions {
-                gateway,
-                epoch,
-                updates,
-            } => self.update_sessions(*gateway, *epoch, updates),
-            Command::OrderSessions(order) => self.order_sessions(order),
-            Command::AcceptLogin(login) => Ok(self.accept_login(login)),
-            Command::AnnounceNas { group, nas } => Ok(self.announce_nas(group, *nas)),
+            Command::UpdateSessions { .. }
+            | Command::OrderSessions(_)
+            | Command::AcceptLogin(_)
+            | Command::AnnounceNas { .. } => self.change_sessions(command),
             Command::UpdateDhcpLease { identity, lease } => {
                 Ok(self.update_dhcp_lease(identity, lease))
             }
@@ -160,6 +156,8 @@ impl State {
             Command::AdvanceHalfOpen { epoch, step } => self.advance_half_open(*epoch, step),
             Command::ForgetLoginFailures(of) => Ok(self.forget_login_failures(of)),
             Command::AdvanceOrder(attempt, step) => self.advance_order(attempt, step),
+            Command::ChangePki(revision, change) => self.change_pki(*revision, change),
+            Command::NoteBackup(calendar) => Ok(self.note_backup(*calendar)),
             Command::RenewCertificate(name) => self.renew_certificate(name),
             Command::RotateSecret {
                 purpose,
@@ -186,6 +184,21 @@ impl State {
             | Command::EndEnrolment { .. }
             | Command::Dismiss { .. }
             | Command::PlaceMember { .. } => self.change_members(command),
+        }
+    }
+
+    /// Applies the commands on accounting sessions.
+    fn change_sessions(&mut self, command: &Command) -> Result<Outcome, Refusal> {
+        match command {
+            Command::UpdateSessions {
+                gateway,
+                epoch,
+                updates,
+            } => self.update_sessions(*gateway, *epoch, updates),
+            Command::OrderSessions(order) => self.order_sessions(order),
+            Command::AcceptLogin(login) => Ok(self.accept_login(login)),
+            Command::AnnounceNas { group, nas } => Ok(self.announce_nas(group, *nas)),
+            _ => Ok(Outcome::Applied),
         }
     }
 

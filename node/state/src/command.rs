@@ -464,6 +464,10 @@ pub enum Command {
     /// Says for how long the process of a tenure that has ended may go on forwarding. The leader
     /// proposes this with a takeover, and the process with a time of zero once it has stopped.
     NoteFormerOwner(crate::Tenure, std::time::Duration),
+    /// Changes the [`Pki`](crate::Pki), if it still has this revision.
+    ChangePki(u64, Box<crate::PkiChange>),
+    /// Notes that a backup has been stored at this calendar time.
+    NoteBackup(UnixMillis),
 }
 
 /// Message IDs advanced by exchanges that changed no state.
@@ -651,6 +655,9 @@ pub enum Refusal {
     /// The policy has no ACME certificate of this name.
     #[error("there is no ACME certificate {0:?}")]
     UnknownCertificate(String),
+    /// The [`Pki`](crate::Pki) is not as the command expects.
+    #[error("the users' CA was changed meanwhile, and nothing was done: try again")]
+    StalePki,
     /// A login has to wait because of earlier failures.
     #[error("there were too many failed logins")]
     Throttled,

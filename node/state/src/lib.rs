@@ -57,6 +57,7 @@ mod moves;
 mod ownership;
 mod peers;
 mod people;
+mod pki;
 mod reservation;
 mod revisions;
 mod secrets;
@@ -97,6 +98,7 @@ pub use people::{
     PeopleOrder, PortalSession, ProviderGrant, Proving, Restriction, RuleCompiler, SignIn,
     SignInRefusal, Standing, Subject, TokenDigest,
 };
+pub use pki::{CertificateRecord, CertifiedKey, Issuer, Pki, PkiChange};
 pub use reservation::Reservation;
 pub use revisions::{PolicyTrial, Revision};
 pub use secrets::{ClusterSecrets, SecretPurpose, SecretRing};

@@ -47,6 +47,8 @@ impl State {
                     &body.people,
                     &body.host_keys,
                     &body.former_owners,
+                    &body.pki,
+                    &body.last_backup,
                 ),
                 out,
             ),
@@ -87,6 +89,8 @@ impl State {
             (body.people, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
             (body.host_keys, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
             (body.former_owners, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
+            (body.pki, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
+            (body.last_backup, rest) = postcard::take_from_bytes(rest).map_err(undecodable)?;
         }
         if !rest.is_empty() {
             return Err(SnapshotError::Damaged("there is trailing data"));

@@ -162,6 +162,12 @@ pub(crate) struct Body {
     /// The end of each former owner's holdover. Follows the host keys in a snapshot.
     #[serde(skip)]
     pub(crate) former_owners: BTreeMap<crate::Tenure, UnixMillis>,
+    /// Follows the former owners in a snapshot.
+    #[serde(skip)]
+    pub(crate) pki: Arc<crate::Pki>,
+    /// The cluster's time and the calendar time of the last backup. Follows the PKI in a snapshot.
+    #[serde(skip)]
+    pub(crate) last_backup: Option<(UnixMillis, UnixMillis)>,
 }
 
 impl State {

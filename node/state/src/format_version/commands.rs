@@ -3,7 +3,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use super::{FormatVersion, policy::Versioned};
-use crate::{AcmeStep, Command, ConsoleOrder, PeopleOrder, RecordOrder};
+use crate::{AcmeStep, Command, ConsoleOrder, PeopleOrder, PkiChange, RecordOrder};
 
 impl Command {
     /// The format version that introduced this command, or the settings in it.
@@ -66,10 +66,12 @@ impl Command {
             | Self::ClaimTokenWithKey { .. }
             | Self::DistrustAuthority { .. }
             | Self::NoteFormerOwner { .. }
+            | Self::NoteBackup { .. }
             | Self::ResetAccounts => FormatVersion::SECOND,
             Self::SetPolicy { policy, .. } | Self::TryPolicy { policy, .. } => policy.version(),
             Self::SetUser { user, .. } => user.version(),
             Self::AdvanceOrder(_, step) => of_acme(step),
+            Self::ChangePki(_, change) => of_pki(change),
             Self::OrderConsole(order) => of_console(order),
             Self::OrderPeople(_, order) => of_people(order),
             Self::OrderRecords(order) => of_records(order),
@@ -86,6 +88,16 @@ fn of_acme(step: &AcmeStep) -> FormatVersion {
         | AcmeStep::Listening
         | AcmeStep::Issued { .. }
         | AcmeStep::Failed { .. } => FormatVersion::FIRST,
+    }
+}
+
+fn of_pki(change: &PkiChange) -> FormatVersion {
+    match change {
+        PkiChange::Add { .. }
+        | PkiChange::Retire
+        | PkiChange::Record { .. }
+        | PkiChange::SetCrls { .. }
+        | PkiChange::SetPortal { .. } => FormatVersion::SECOND,
     }
 }
 

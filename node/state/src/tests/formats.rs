@@ -428,6 +428,8 @@ fn each_command_is_in_a_history() {
         Command::DistrustAuthority(_) => 62,
         Command::ResetAccounts => 63,
         Command::NoteFormerOwner(..) => 64,
+        Command::ChangePki(..) => 65,
+        Command::NoteBackup(_) => 66,
     };
     let entries = history();
     let mut seen: Vec<i32> = entries
@@ -438,13 +440,15 @@ fn each_command_is_in_a_history() {
         .chain(host_keys::commands().iter().map(known))
         .chain([
             known(&Command::ResetAccounts),
+            known(&Command::NoteBackup(UnixMillis(0))),
+            known(&pki::add(0)),
             known(&former_owners::note(60)),
         ])
         .chain([known(&user_records::expire("alice", None))])
         .collect();
     seen.sort_unstable();
     seen.dedup();
-    assert_eq!(seen, (0..65).collect::<Vec<_>>());
+    assert_eq!(seen, (0..67).collect::<Vec<_>>());
 }
 
 #[test]

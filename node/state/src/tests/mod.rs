@@ -20,6 +20,7 @@ mod logins;
 mod moves;
 mod ownership;
 mod people;
+mod pki;
 mod properties;
 mod rights;
 mod rules;
