@@ -12,6 +12,25 @@ pub enum AuthorityError {
     /// A key, certificate or revocation list cannot be made.
     #[error("cannot sign: {0}")]
     Signing(#[from] rcgen::Error),
+    /// A certificate is not one that IKE can use.
+    #[error("the certificate cannot be used: {0}")]
+    Certificate(#[from] evergate_ike::certificate::CertificateError),
+    /// A certificate or revocation list is malformed.
+    #[error("the certificate or revocation list cannot be read: {0}")]
+    Encoding(#[from] x509_cert::der::Error),
+    /// A certificate and a key are not those of one root CA.
+    #[error("expected the certificate of a root CA, and the private key of that certificate")]
+    NoRoot,
+    /// The CA's name constraints exclude a host name.
+    #[error(
+        "the CA is limited to {permitted}, and cannot certify {name}: another domain needs a new CA"
+    )]
+    NotPermitted {
+        /// The host name.
+        name: String,
+        /// The domains of the CA.
+        permitted: String,
+    },
     /// A PKCS #12 file cannot be made.
     #[error("cannot write PKCS #12: {0}")]
     Pkcs12(#[from] p12_keystore::error::Error),

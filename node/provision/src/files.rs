@@ -76,7 +76,7 @@ pub(crate) fn base64_lines(bytes: &[u8]) -> String {
 }
 
 /// A certificate in PEM (RFC 7468 §5).
-pub(crate) fn pem(certificate: &Certificate) -> String {
+pub fn pem(certificate: &Certificate) -> String {
     let lines = base64_lines(&certificate.der);
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }

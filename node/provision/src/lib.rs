@@ -1,8 +1,8 @@
 //! Provisioning: certificates of members ([`pki`]) and of users ([`authority`]), and client
 //! profiles. The two CAs are separate roots of trust that share one implementation.
 //!
-//! This runs in the command line and in the portal, not in a member, so the keys and passwords of
-//! users never reach the cluster through it.
+//! The keys and passwords of users are made in the command line and in the portal. A member only
+//! [signs](authority::Signer) public keys.
 
 pub mod archive;
 pub mod authority;

@@ -10,12 +10,15 @@ use crate::{
     files::{self, FileError, Readers, at, write_public},
     x509::{self, AUTHORITY_DAYS},
 };
+use evergate_ike::certificate::Certificate;
 use evergate_interconnect::tls::{ARBITER_URI, is_certifiable_name};
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
     SubjectPublicKeyInfo,
 };
-use std::{fmt, fs, io, path::Path};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use std::{fmt, fs, io, path::Path, time::Duration};
+use time::OffsetDateTime;
 use zeroize::Zeroizing;
 
 /// Lifetime of a member's certificate in days. It is long, so that a member that is left untouched
@@ -58,6 +61,18 @@ impl PemPair {
         Self::read(&dir.join(AUTHORITY.0), &dir.join(AUTHORITY.1))
     }
 
+    /// Gives a new certificate the validity period of this one.
+    fn with_validity(
+        &self,
+        mut params: CertificateParams,
+    ) -> Result<CertificateParams, AuthorityError> {
+        let der = CertificateDer::from_pem_slice(self.certificate.as_bytes());
+        let own = Certificate::parse(&der.map_err(|_| rcgen::Error::CouldNotParseCertificate)?)?;
+        params.not_before = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(own.not_before.0);
+        params.not_after = OffsetDateTime::UNIX_EPOCH + Duration::from_millis(own.not_after.0);
+        Ok(params)
+    }
+
     fn issuer(&self) -> Result<Issuer<'static, KeyPair>, rcgen::Error> {
         Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)
     }
@@ -97,7 +112,8 @@ pub fn issue_arbiter(authority: &PemPair, name: &str) -> Result<PemPair, Authori
     sign(authority, &arbiter_params(name, MEMBER_DAYS)?)
 }
 
-/// Makes a member's certificate, in PEM, for its private key in PEM.
+/// Makes a member's certificate, in PEM, for its private key in PEM. It is valid whenever the CA
+/// is, whatever the system's clock says.
 ///
 /// # Errors
 /// As for [`issue`], or if the key cannot be read.
@@ -106,12 +122,12 @@ pub fn certify_member(
     name: &str,
     key: &str,
 ) -> Result<String, AuthorityError> {
-    let params = member_params(name, MEMBER_DAYS)?;
+    let params = authority.with_validity(member_params(name, MEMBER_DAYS)?)?;
     Ok((params.signed_by(&KeyPair::from_pem(key)?, &authority.issuer()?)?).pem())
 }
 
 /// Makes an arbiter's certificate, in PEM, for a SubjectPublicKeyInfo in DER. An arbiter cannot
-/// renew its certificate, so the certificate has the lifetime of a new CA.
+/// renew its certificate, so the certificate is valid whenever the CA is.
 ///
 /// # Errors
 /// As for [`issue`], or if the key cannot be read.
@@ -121,7 +137,7 @@ pub fn certify_arbiter(
     public_key: &[u8],
 ) -> Result<String, AuthorityError> {
     let key = SubjectPublicKeyInfo::from_der(public_key)?;
-    let params = arbiter_params(name, AUTHORITY_DAYS)?;
+    let params = authority.with_validity(arbiter_params(name, AUTHORITY_DAYS)?)?;
     Ok(params.signed_by(&key, &authority.issuer()?)?.pem())
 }
 

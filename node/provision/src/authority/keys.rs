@@ -1,13 +1,13 @@
 //! The keys of an authority, and of the certificates that it issues.
 
+use super::{MAX_GATEWAY_DAYS, templates};
+use crate::AuthorityError;
 use aws_lc_rs::signature::{KeyPair as _, PqdsaKeyPair};
 use evergate_ike::signature::MlDsa;
 use rcgen::{
     Error, KeyPair, PKCS_ML_DSA_44, PKCS_ML_DSA_65, PKCS_ML_DSA_87, PKCS_RSA_SHA256, PublicKeyData,
     RsaKeySize, SignatureAlgorithm, SigningKey,
 };
-use rustls_pki_types::{PrivatePkcs8KeyDer, pem::PemObject};
-use zeroize::Zeroizing;
 
 /// The kind of all keys of an authority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +49,51 @@ fn algorithm(set: MlDsa) -> &'static SignatureAlgorithm {
     }
 }
 
+/// A new RSA key of a user, a gateway or a portal.
+pub struct HolderKey(KeyPair);
+
+impl HolderKey {
+    /// Generates a key of 2048 bits.
+    ///
+    /// # Errors
+    /// If the cryptography fails.
+    pub fn generate() -> Result<Self, AuthorityError> {
+        Ok(Self(KeyType::Rsa.generate(RsaKeySize::_2048)?))
+    }
+
+    /// The SubjectPublicKeyInfo in DER.
+    pub fn spki(&self) -> Vec<u8> {
+        self.0.subject_public_key_info()
+    }
+
+    /// The private key: PKCS #8 in DER.
+    pub fn pkcs8(&self) -> &[u8] {
+        self.0.serialized_der()
+    }
+
+    /// A PKCS #12 file with the key and its certificate in DER.
+    ///
+    /// # Errors
+    /// If the certificate cannot be read.
+    pub fn pkcs12(
+        &self,
+        name: &str,
+        certificate: &[u8],
+        password: &str,
+    ) -> Result<Vec<u8>, AuthorityError> {
+        templates::pkcs12(name, certificate, &self.0, password)
+    }
+
+    /// A self-signed certificate for a server with this host name or address, in DER.
+    ///
+    /// # Errors
+    /// If no certificate can have the name.
+    pub fn self_signed(&self, host: &str) -> Result<Vec<u8>, AuthorityError> {
+        let params = templates::gateway(host, &[host.to_owned()], |_| true, MAX_GATEWAY_DAYS)?;
+        Ok(params.self_signed(&self.0)?.der().to_vec())
+    }
+}
+
 /// The private key of an authority. rcgen makes ML-DSA keys, but cannot read them back.
 pub(super) enum AuthorityKey {
     Classical(Box<KeyPair>),
@@ -56,14 +101,10 @@ pub(super) enum AuthorityKey {
 }
 
 impl AuthorityKey {
-    pub(super) fn from_pem(pem: &str) -> Result<Self, Error> {
-        let der = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map(Zeroizing::new);
-        match der
-            .ok()
-            .and_then(|der| MlDsa::read_key(der.secret_pkcs8_der()))
-        {
+    pub(super) fn from_der(pkcs8: &[u8]) -> Result<Self, Error> {
+        match MlDsa::read_key(pkcs8) {
             Some((set, pair)) => Ok(Self::MlDsa(set, pair)),
-            None => Ok(Self::Classical(Box::new(KeyPair::from_pem(pem)?))),
+            None => Ok(Self::Classical(Box::new(KeyPair::try_from(pkcs8)?))),
         }
     }
 

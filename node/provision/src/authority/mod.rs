@@ -3,7 +3,6 @@
 //! | file | content |
 //! | --- | --- |
 //! | `ca.pem`, `ca.key` | the authority |
-//! | `permitted` | the domain that it is limited to, if it is |
 //! | `crl.pem` | its revocation list |
 //! | `gateways/NAME.pem`, `.key` | the newest certificate of a gateway, and its key |
 //! | `users/NAME.pem`, `.p12` | the newest certificate of a user, and its encrypted key |
@@ -11,13 +10,14 @@
 //! | `revoked/SERIAL` | the Unix time at which one was revoked |
 
 mod keys;
+mod signer;
 mod templates;
 #[cfg(test)]
 mod tests;
 
-pub use keys::KeyType;
+pub use keys::{HolderKey, KeyType};
+pub use signer::Signer;
 
-use self::keys::AuthorityKey;
 use crate::{
     AuthorityError,
     error::invalid_name,
@@ -25,8 +25,9 @@ use crate::{
     x509::{self, MAX_NAME},
 };
 use base16ct::lower::encode_string as hex;
-use evergate_ike::{certificate::Certificate, identity::Identity, policy::user_identity};
-use rcgen::{CertificateParams, Issuer, KeyPair, KeyUsagePurpose, RevokedCertParams};
+use evergate_ike::{certificate::Certificate, identity::Identity};
+use rcgen::{CertificateParams, KeyPair, RevokedCertParams};
+use rustls_pki_types::{PrivateKeyDer, pem::PemObject};
 use std::{
     fs::{self, File},
     io,
@@ -79,7 +80,7 @@ pub struct Terms {
 /// An authority. No other process uses its directory while this exists.
 pub struct Authority {
     directory: PathBuf,
-    issuer: Issuer<'static, AuthorityKey>,
+    signer: Signer,
     _lock: File,
 }
 
@@ -97,10 +98,7 @@ impl Authority {
         keys: KeyType,
         permitted: Option<&str>,
     ) -> Result<Self, AuthorityError> {
-        let permitted = permitted.map(canonical);
-        if let Some(name) = permitted.iter().find(|name| !crate::is_host(name)) {
-            return Err(invalid_name(name, "a domain or an IP address"));
-        }
+        let permitted = permitted.map(domain).transpose()?;
         if !(1..=MAX_NAME).contains(&name.chars().count()) || name.contains(char::is_control) {
             return Err(invalid_name(name, "1 to 64 printable characters"));
         }
@@ -110,10 +108,7 @@ impl Authority {
         let key = keys.generate(rcgen::RsaKeySize::_3072)?;
         let certificate = templates::authority(name, permitted.as_deref())?.self_signed(&key)?;
         let secret = Zeroizing::new(key.serialize_pem());
-        write_private(
-            &directory.join("permitted"),
-            permitted.unwrap_or_default().as_bytes(),
-        )?;
+
         // The certificate comes last: it marks the directory as taken.
         write_private(&directory.join("ca.key"), secret.as_bytes())?;
         write_public(&directory.join("ca.pem"), certificate.pem().as_bytes())?;
@@ -137,13 +132,21 @@ impl Authority {
         }
         let lock = File::open(&key).and_then(|file| file.lock().map(|()| file));
         let lock = lock.map_err(at(&key))?;
-        let text = |path: &Path| fs::read_to_string(path).map_err(at(path));
-        let key = AuthorityKey::from_pem(&Zeroizing::new(text(&key)?))?;
+        let key = PrivateKeyDer::from_pem_slice(&Zeroizing::new(files::read(&key)?));
+        let key = Zeroizing::new(key.map_err(|_| rcgen::Error::CouldNotParseKeyPair)?);
         Ok(Self {
             directory: directory.to_owned(),
-            issuer: Issuer::from_ca_cert_pem(&text(&certificate)?, key)?,
+            signer: Signer::new(
+                &files::read_certificate(&certificate)?.der,
+                key.secret_der(),
+            )?,
             _lock: lock,
         })
+    }
+
+    /// The CA's certificate and key.
+    pub fn signer(&self) -> &Signer {
+        &self.signer
     }
 
     /// Issues a certificate for the host names and addresses by which clients reach a gateway.
@@ -158,26 +161,16 @@ impl Authority {
     ) -> Result<[PathBuf; 2], AuthorityError> {
         let names: Vec<String> = names.iter().map(|name| canonical(name)).collect();
         let first = names.first().map_or("", String::as_str);
-        let mut all = names.iter().map(String::as_str).chain([first]);
-        if let Some(name) = all.find(|name| !crate::is_host(name)) {
-            return Err(invalid_name(name, "a host name or an IP address"));
-        }
-        let permits = self.permits()?;
-        let is_outside = |name: &&String| !permits(name) && name.parse::<IpAddr>().is_err();
-        if let Some(name) = names.iter().find(is_outside) {
-            return Err(invalid_name(
-                name,
-                "one in the domain of the authority's file `permitted`; another domain needs a new CA",
-            ));
-        }
+        let params = self
+            .signer
+            .gateway_params(&names, terms.days.min(MAX_GATEWAY_DAYS))?;
         self.check_holder(&names, true, terms)?;
-        let params = templates::gateway(first, &names, permits, terms.days.min(MAX_GATEWAY_DAYS))?;
         let (certificate, key) = self.sign(params)?;
         let paths =
             ["pem", "key"].map(|kind| self.directory.join(format!("gateways/{first}.{kind}")));
         let secret = Zeroizing::new(key.serialize_pem());
         files::write(&paths[1], secret.as_bytes(), Readers::Service)?;
-        write_public(&paths[0], certificate.pem().as_bytes())?;
+        write_public(&paths[0], files::pem(&certificate).as_bytes())?;
         Ok(paths)
     }
 
@@ -193,26 +186,15 @@ impl Authority {
         terms: Terms,
     ) -> Result<[PathBuf; 2], AuthorityError> {
         let name = canonical(name);
-        if !is_user(&name) {
-            return Err(invalid_name(
-                &name,
-                "up to 64 letters, digits and . _ - +, or an e-mail address",
-            ));
-        }
+        let params = self.signer.user_params(&name, terms.days)?;
         self.check_holder(std::slice::from_ref(&name), false, terms)?;
-        let is_email = matches!(user_identity(&name), Identity::Email(_));
-        if !is_email && !self.permits()?(&name) {
-            let expected =
-                "an e-mail address such as dave@example.org, since the authority is limited";
-            return Err(invalid_name(&name, expected));
-        }
-        let (certificate, key) = self.sign(templates::user(&name, is_email, terms.days)?)?;
+        let (certificate, key) = self.sign(params)?;
         let paths = ["pem", "p12"].map(|kind| self.directory.join(format!("users/{name}.{kind}")));
         write_private(
             &paths[1],
-            &templates::pkcs12(&name, &certificate, &key, password)?,
+            &templates::pkcs12(&name, &certificate.der, &key, password)?,
         )?;
-        write_public(&paths[0], certificate.pem().as_bytes())?;
+        write_public(&paths[0], files::pem(&certificate).as_bytes())?;
         Ok(paths)
     }
 
@@ -288,16 +270,6 @@ impl Authority {
         self.directory.join("revoked").join(serial)
     }
 
-    /// Returns the test whether the name constraints of this authority permit a DNS name.
-    fn permits(&self) -> Result<impl Fn(&str) -> bool + use<>, AuthorityError> {
-        let path = self.directory.join("permitted");
-        let permitted = match fs::read_to_string(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            read => read.map_err(at(&path))?,
-        };
-        Ok(move |name: &str| permitted.is_empty() || permitted.lines().any(|d| is_within(name, d)))
-    }
-
     fn check_holder(
         &self,
         names: &[String],
@@ -320,27 +292,26 @@ impl Authority {
     }
 
     /// Certifies a new key, and records that before anybody gets the certificate.
-    fn sign(
-        &self,
-        mut params: CertificateParams,
-    ) -> Result<(rcgen::Certificate, KeyPair), AuthorityError> {
-        let keys = self.issuer.key().certifies();
-        // The certificate of an ML-DSA key must not claim this (RFC 9881 §5).
-        if keys == KeyType::Rsa {
-            params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
-        }
-        let key = keys.generate(rcgen::RsaKeySize::_2048)?;
-        let certificate = params.signed_by(&key, &self.issuer)?;
-        let serial = params.serial_number.as_ref().map(|s| hex(s.as_ref()));
-        let record = format!("issued/{}.pem", serial.unwrap_or_default());
-        write_private(&self.directory.join(record), certificate.pem().as_bytes())?;
+    fn sign(&self, params: CertificateParams) -> Result<(Certificate, KeyPair), AuthorityError> {
+        let key = self
+            .signer
+            .issuer()
+            .key()
+            .certifies()
+            .generate(rcgen::RsaKeySize::_2048)?;
+        let certificate = self.signer.sign(params, &key)?;
+        let record = format!("issued/{}.pem", hex(&certificate.serial));
+        write_private(
+            &self.directory.join(record),
+            files::pem(&certificate).as_bytes(),
+        )?;
         Ok((certificate, key))
     }
 
     fn write_revocation_list(&self) -> Result<(), AuthorityError> {
         let list =
             x509::revocation_list(self.list()?.iter().filter_map(Issued::crl_entry).collect())
-                .signed_by(&self.issuer)?;
+                .signed_by(self.signer.issuer())?;
         Ok(write_public(
             &self.directory.join("crl.pem"),
             list.pem()?.as_bytes(),
@@ -357,6 +328,14 @@ pub fn random_password() -> Result<Zeroizing<String>, AuthorityError> {
     let random = Zeroizing::new(x509::random::<20>()?);
     let letters = random.iter().map(|byte| LETTERS[usize::from(byte % 32)]);
     Ok(Zeroizing::new(letters.map(char::from).collect()))
+}
+
+/// The canonical form of a domain or address to which a CA is limited.
+fn domain(name: &str) -> Result<String, AuthorityError> {
+    match crate::is_host(name) {
+        true => Ok(canonical(name)),
+        false => Err(invalid_name(name, "a domain or an IP address")),
+    }
 }
 
 /// Whether a host name is this domain, or below it.

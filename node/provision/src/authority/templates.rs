@@ -78,14 +78,14 @@ pub(super) fn user(name: &str, is_email: bool, days: u16) -> Result<CertificateP
 /// A PKCS #12 file with Triple DES and a SHA-1 MAC, since Apple's devices read nothing newer.
 pub(super) fn pkcs12(
     name: &str,
-    certificate: &rcgen::Certificate,
+    certificate: &[u8],
     key: &KeyPair,
     password: &str,
 ) -> Result<Vec<u8>, AuthorityError> {
     let chain = PrivateKeyChain::new(
         x509::random::<20>()?.to_vec(),
         PrivateKey::from_der(key.serialized_der())?,
-        [p12_keystore::Certificate::from_der(certificate.der())?],
+        [p12_keystore::Certificate::from_der(certificate)?],
     );
     let mut store = KeyStore::new();
     store.add_entry(name, KeyStoreEntry::PrivateKeyChain(chain));
