@@ -53,10 +53,16 @@ impl Laptop {
     /// Starts strongSwan on `host`, and unpacks a profile into its directory.
     pub fn install(lab: &Lab, host: &str, archive: &Path) -> Result<Self> {
         let charon = StrongSwan::shipped(lab, host, Esp::InUdp, "connections {\n}\n")?;
+        Self::with_charon(lab, host, charon, archive)
+    }
+
+    /// The same with a strongSwan that runs on `host`.
+    pub fn with_charon(lab: &Lab, host: &str, charon: StrongSwan, archive: &Path) -> Result<Self> {
         let dir = lab.dir_of(host)?;
         let [from, to] = [archive, dir.as_path()].map(|path| path.display().to_string());
         let files = run(&["tar", "-xvf", &from, "-C", &to])?;
-        let text = std::fs::read_to_string(dir.join("swanctl.conf"))?;
+        let profile = files.lines().find(|file| file.ends_with(".conf"));
+        let text = std::fs::read_to_string(dir.join(profile.context("no profile")?))?;
         let children = text.split_once("children {");
         let name = children.and_then(|(_, rest)| rest.split_whitespace().next());
         let name = name.with_context(|| format!("no child in the profile: {files}"))?;

@@ -97,12 +97,34 @@ impl StrongSwan {
         swanctl: &str,
         charon: &str,
     ) -> Result<Self> {
+        Self::shipped_in(lab, host, esp, swanctl, charon, &[])
+    }
+
+    /// The same with these variables in its environment.
+    pub fn shipped_in(
+        lab: &Lab,
+        host: &str,
+        esp: Esp,
+        swanctl: &str,
+        charon: &str,
+        environment: &[(&str, &str)],
+    ) -> Result<Self> {
+        let variables = Vec::from_iter(
+            environment
+                .iter()
+                .map(|(name, value)| format!("{name}={value}")),
+        );
+        let wrapper = Vec::from_iter(
+            ["env"]
+                .into_iter()
+                .chain(variables.iter().map(String::as_str)),
+        );
         let dir = lab.dir_of(host)?;
         let conf = include_str!("strongswan.conf").replace("{dir}", dir.to_str().context("path")?);
         let raw = if esp == Esp::Plain { "yes" } else { "no" };
         let conf = format!("{conf}charon {{\n{charon}\n}}\n");
         std::fs::write(dir.join(CONF), conf.replace("{raw}", raw))?;
-        let peer = Self::run(lab, host, esp, &[])?;
+        let peer = Self::run(lab, host, esp, &wrapper)?;
         peer.load_text(swanctl)?;
         Ok(peer)
     }
@@ -170,6 +192,8 @@ impl StrongSwan {
     /// Replaces all connections and credentials by those that something else has written to the
     /// directory of its host.
     pub fn load_files(&self) -> Result<()> {
+        // As in the file of the package.
+        std::fs::write(self.dir.join("swanctl.conf"), "include conf.d/*.conf\n")?;
         self.swanctl(&["--load-all", "--clear", "--noprompt"])
             .map(drop)
     }

@@ -35,7 +35,7 @@ pub enum Format {
     Windows,
     /// A shell script around an `nmcli` command.
     NetworkManager,
-    /// A `swanctl.conf` with its directories.
+    /// A file for `conf.d` of swanctl, with its certificates.
     StrongSwan,
 }
 

@@ -294,7 +294,7 @@ impl<'a> Plan<'a> {
             ),
             (
                 self.password.is_none() && by_password && format == Format::StrongSwan,
-                "swanctl does not ask for the password: write it into swanctl.conf, or use \
+                "swanctl does not ask for the password: write it into the profile, or use \
                  --password-file",
             ),
             (

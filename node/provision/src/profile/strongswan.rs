@@ -1,4 +1,4 @@
-//! A `swanctl.conf`, with the directories in which swanctl looks for certificates and keys.
+//! A file for `conf.d`, with the directories in which swanctl looks for certificates and keys.
 
 use super::{
     ProfileFile, ProfileLogin,
@@ -36,7 +36,7 @@ fn secret(password: &str) -> String {
 pub(super) fn files(plan: &Plan<'_>) -> Vec<ProfileFile> {
     let name = plan.slug();
     let text = format!("connections {{\n{}}}\n{}", connection(plan), secrets(plan));
-    let mut files = vec![ProfileFile::new("swanctl.conf".to_owned(), text)];
+    let mut files = vec![ProfileFile::new(format!("conf.d/{name}.conf"), text)];
     if let Some(authority) = &plan.gateway.authority {
         files.push(ProfileFile::new(
             format!("x509ca/{name}.pem"),
