@@ -34,6 +34,7 @@ mod empty_lists;
 mod exporter;
 pub mod fast_path;
 mod files;
+pub mod inherited;
 mod policy_tables;
 mod private_key;
 mod problem;

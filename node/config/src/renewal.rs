@@ -104,6 +104,11 @@ fn succeeds(new: &Credential, old: &Credential, now: UnixMillis) -> bool {
 }
 
 /// All our credentials in a policy.
+pub fn own_credentials(policy: &mut Policy) -> impl Iterator<Item = &mut Credential> {
+    credentials(policy).map(|(_, credential)| credential)
+}
+
+/// The same, each with its table.
 fn credentials(policy: &mut Policy) -> impl Iterator<Item = (Place, &mut Credential)> {
     let of_connections = policy.connections.iter_mut().flat_map(|connection| {
         let (name, auth) = (&connection.name, &mut connection.auth);

@@ -41,7 +41,7 @@ table! {
         key: Spanned<PathBuf>,
         /// The private key of `ca`. A member that has it lets hosts
         /// [join](../how-to/cluster.md#adding-and-removing-members) with nothing but a token, and
-        /// issues and renews `cert` itself, which must then be in `state_dir`. It founds a cluster
+        /// issues `cert` itself, which must then be in `state_dir`. It founds a cluster
         /// alone [only once](../how-to/members.md#a-member-that-has-lost-its-state).
         ca_key: Option<Spanned<PathBuf>>,
         /// CRLs in PEM, or one in DER, with [revoked certificates of
@@ -53,6 +53,11 @@ table! {
         /// Hosts and ports of any members of an existing cluster to join: see
         /// [operations](../how-to/cluster.md#adding-and-removing-members).
         join: Vec<String>,
+        /// A file in which the member keeps the addresses of the other members, so that it finds
+        /// them [without its state](../how-to/members.md#a-member-that-has-lost-its-state). It
+        /// takes the place of `members` and `join`. Its directory must be writable, and apart from
+        /// `state_dir`. It needs `ca_key` or `arbiter`.
+        members_file: Option<Spanned<PathBuf>>,
         /// Makes this member an [arbiter](../how-to/cluster.md#two-members-and-an-arbiter). It
         /// then uses only this table, and `name` and `state_dir` of `[member]`.
         arbiter: bool,
@@ -174,6 +179,8 @@ pub struct ClusterConfig {
     pub arbiters: BTreeSet<String>,
     /// Members of the cluster that this one joins.
     pub join: Vec<String>,
+    /// The file with the addresses of the other members. With it, `members` has only this member.
+    pub members_file: Option<PathBuf>,
     /// The file with the token that this member joins with.
     pub join_token_file: Option<PathBuf>,
     /// Lease timing.
@@ -221,6 +228,15 @@ impl Validator<'_> {
                 keys: Vec::new(),
             })
             .collect();
+        if let Some(member) = member
+            && cluster.members_file.is_some()
+        {
+            members = vec![RaftNode {
+                name: member.get_ref().name.clone(),
+                address: Vec::from_iter(cluster.listen.0.iter().map(ToString::to_string)).join(","),
+                keys: Vec::new(),
+            }];
+        }
         // All members must have them in the same order.
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let mut wrong = Self::member_problems(&members, &cluster.join, member);
@@ -263,6 +279,7 @@ impl Validator<'_> {
             members,
             arbiters,
             join: cluster.join,
+            members_file: cluster.members_file.map(|path| self.map.path(&path)),
             join_token_file: cluster.join_token_file.map(|f| self.map.path(&f)),
             realtime: match cluster.realtime {
                 None if !is_short => RealtimeSetting::IfPermitted,
@@ -294,7 +311,20 @@ impl Validator<'_> {
         let listed = cluster.members.iter().filter(|m| m.arbiter);
         let mut arbiters: BTreeSet<String> = listed.map(|m| m.name.clone()).collect();
         let entry = cluster.members.iter().find(|m| Some(&m.name) == own);
+        let has_file = cluster.members_file.is_some();
         let rules = [
+            (
+                has_file && !(cluster.members.is_empty() && cluster.join.is_empty()),
+                "members_file is set beside members or join, expected one of the three",
+            ),
+            (
+                has_file && !cluster.arbiter && cluster.ca_key.is_none(),
+                "members_file is set without ca_key, expected members or join: a member that has lost the file would found a second cluster",
+            ),
+            (
+                has_file && cluster.listen.0.iter().any(|at| at.ip().is_unspecified()),
+                "members_file is set, expected the addresses of this host in listen",
+            ),
             (
                 entry.is_some_and(|m| m.arbiter != cluster.arbiter),
                 "arbiter differs from this member's entry in members, expected arbiter = true in both or neither",
@@ -312,7 +342,7 @@ impl Validator<'_> {
                 "an arbiter has ca_key, expected none: that key would give it the rights of a member",
             ),
             (
-                !cluster.arbiter && cluster.join.is_empty() && gateways.is_empty(),
+                !cluster.arbiter && !has_file && cluster.join.is_empty() && gateways.is_empty(),
                 "there are no gateways, expected a [gateways.NAME] table with addresses that move",
             ),
         ];
