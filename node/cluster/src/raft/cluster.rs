@@ -397,6 +397,23 @@ impl Cluster {
         changed.map(drop).map_err(|e| failed(change_failure(&e)))
     }
 
+    /// Changes the address of a member, whose key stays. Returns once that is committed.
+    ///
+    /// # Errors
+    /// If this member is not the leader, or another change is in progress.
+    pub async fn set_address(
+        &self,
+        member: &MemberStatus,
+        address: String,
+    ) -> Result<(), ClusterError> {
+        let node = RaftNode {
+            address,
+            ..member.node()
+        };
+        self.change(ChangeMembers::SetNodes([(member.id, node)].into()))
+            .await
+    }
+
     /// Changes the membership. Returns once committed.
     pub(super) async fn change(
         &self,

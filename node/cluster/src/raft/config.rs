@@ -109,9 +109,9 @@ pub enum JoinError {
     /// The founder of a cluster has an empty log in this storage: see [`RaftConfig::may_found`].
     #[error(
         "there is no state in {0}, and this member founds no second cluster. If other members \
-         have their state, replace `members` in the configuration with `join` and their \
-         addresses. If none has, see `evergate restore`, or run `evergate reset` and \
-         `evergate init`. Only if this cluster has never run, create the file `may-found` there"
+         have their state, remove this member there, and run `evergate reset` and `evergate join` \
+         here. If none has, see `evergate restore`, or run `evergate reset` and `evergate init`. \
+         Only if this cluster has never run, create the file `may-found` there"
     )]
     FoundedBefore(String),
     /// This member's data belongs to a superseded generation of the cluster.

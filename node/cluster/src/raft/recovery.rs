@@ -83,10 +83,10 @@ impl OfflineStore {
         self.opened.store.meta()
     }
 
-    /// Whether no member has ever used this disk.
+    /// Whether no member has ever used this disk. A restore that was interrupted does not count.
     pub fn is_empty(&self) -> bool {
         let meta = self.meta();
-        self.last.is_none() && meta.vote.is_none() && meta.node == 0
+        (self.last.is_none() || meta.superseded.is_some()) && meta.vote.is_none() && meta.node == 0
     }
 
     /// The generation of the stored data.

@@ -176,3 +176,22 @@ async fn a_recovery_that_broke_off_is_begun_again() {
     assert_eq!(m0.cluster().generation().number, 2);
     assert_eq!(epoch(&m0, 1), 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_that_broke_off_is_begun_again() {
+    let mut lab = Lab::new(1);
+    let config = lab.config(0);
+    let storage = config.storage.clone();
+    let open = async || OfflineStore::open(&storage, &ring()).await.unwrap();
+    let restored = NewGeneration {
+        generation: Generation::FIRST.next(UnixMillis(1)),
+        state: State::new(),
+        member: lab.members[0].clone(),
+    };
+    prepare(open().await, &restored).unwrap();
+    assert!(is_superseded(Replica::join(config).await));
+    assert!(open().await.is_empty());
+    open().await.start_generation(&restored).unwrap();
+    assert!(!open().await.is_empty());
+    assert_eq!(lab.start(0).await.unwrap().cluster().generation().number, 2);
+}

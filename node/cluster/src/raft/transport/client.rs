@@ -201,6 +201,11 @@ impl MemberClients {
         &self.lease_heartbeats
     }
 
+    /// A node as Raft's membership has it now.
+    pub(super) fn current(&self, id: NodeId) -> Option<RaftNode> {
+        self.known.membership()?.get_node(&id).cloned()
+    }
+
     /// Returns a member's name, and its address on the path to use now.
     pub(super) fn choose<'a>(&self, node: &'a RaftNode) -> Target<'a> {
         (

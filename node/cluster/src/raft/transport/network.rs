@@ -120,19 +120,26 @@ impl RaftLink {
         Ok(peers)
     }
 
+    /// The target with its present addresses. Raft keeps a link when they change.
+    fn target(&self) -> RaftNode {
+        let current = self.peers.as_ref().and_then(|peers| peers.current(self.id));
+        current.unwrap_or_else(|| self.node.clone())
+    }
+
     /// A client on the path to use now.
     fn client(&self) -> Result<RaftRpcClient, Status> {
         let peers = self.peers()?;
-        Ok(peers.client(peers.choose(&self.node), self.purpose))
+        Ok(peers.client(peers.choose(&self.target()), self.purpose))
     }
 
     /// Runs a call on the path with this address, until another path is to be used.
     async fn on_path<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, Status> {
         let measurements = self.peers()?.lease_heartbeats().measurements();
+        let target = self.target();
         tokio::select! {
             biased;
             result = call => Ok(result),
-            () = measurements.displaced(&self.node.address, address) => {
+            () = measurements.displaced(&target.address, address) => {
                 Err(Status::unavailable("another path is used"))
             }
         }
@@ -263,7 +270,7 @@ impl RaftLink {
 
     /// Opens a stream of appends, answered in order. Returns the stream with the count of requests
     /// and the address of its path.
-    async fn open<S>(&self, input: S) -> Result<(Answers, Arc<AtomicU64>, &str), Status>
+    async fn open<S>(&self, input: S) -> Result<(Answers, Arc<AtomicU64>, String), Status>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -276,11 +283,12 @@ impl RaftLink {
                 value: encode(&request).unwrap_or_default(),
             }
         });
-        let to = self.peers()?.choose(&self.node);
+        let target = self.target();
+        let to = self.peers()?.choose(&target);
         let mut client = self.peers()?.client(to, self.purpose);
         let opening = within(APPEND, client.append_stream(self.addressed(requests)));
         let reply = self.on_path(to.1, opening).await??;
-        Ok((reply.into_inner(), sent, to.1))
+        Ok((reply.into_inner(), sent, to.1.to_owned()))
     }
 }
 
@@ -354,21 +362,27 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
                     return Err(unreachable(&status));
                 }
             };
-            let results = stream::unfold(Some((answers, sent, 0u64)), move |state| async move {
-                let (mut answers, sent, received) = state?;
-                let next = next_answer(&mut answers, &sent, received);
-                let result = match link.on_path(address, next).await {
-                    Ok(result) => result?.and_then(|answer| link.checked(answer)),
-                    Err(status) => Err(unreachable(&status)),
-                };
-                let goes_on = matches!(result, Ok(Ok(_)));
-                if result.is_err() {
-                    link.back_off().await;
-                } else {
-                    link.failures.store(0, Ordering::Relaxed);
-                }
-                Some((result, goes_on.then_some((answers, sent, received + 1))))
-            });
+            let results = stream::unfold(
+                Some((answers, sent, address, 0u64)),
+                move |state| async move {
+                    let (mut answers, sent, address, received) = state?;
+                    let next = next_answer(&mut answers, &sent, received);
+                    let result = match link.on_path(&address, next).await {
+                        Ok(result) => result?.and_then(|answer| link.checked(answer)),
+                        Err(status) => Err(unreachable(&status)),
+                    };
+                    let goes_on = matches!(result, Ok(Ok(_)));
+                    if result.is_err() {
+                        link.back_off().await;
+                    } else {
+                        link.failures.store(0, Ordering::Relaxed);
+                    }
+                    Some((
+                        result,
+                        goes_on.then_some((answers, sent, address, received + 1)),
+                    ))
+                },
+            );
             let results: BoxStream<'s, _> = Box::pin(results);
             Ok(results)
         })
