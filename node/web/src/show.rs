@@ -102,13 +102,13 @@ pub fn micros(number: impl Number) -> String {
     scaled(number.get(), 1000.0, &["µs", "ms", "s"])
 }
 
-/// A duration in its largest unit.
+/// A duration in its largest unit, rounded.
 pub fn span(millis: impl Number) -> String {
     match millis.get() / 1000 {
         seconds @ ..120 => format!("{seconds}\u{a0}s"),
-        seconds @ ..7200 => format!("{}\u{a0}min", seconds / 60),
-        seconds @ ..172_800 => format!("{}\u{a0}h", seconds / 3600),
-        seconds => format!("{}\u{a0}days", count(seconds / 86_400)),
+        seconds @ ..7200 => format!("{}\u{a0}min", (seconds + 30) / 60),
+        seconds @ ..172_800 => format!("{}\u{a0}h", (seconds + 1800) / 3600),
+        seconds => format!("{}\u{a0}days", count((seconds + 43_200) / 86_400)),
     }
 }
 

@@ -2,7 +2,7 @@
 //! between members below.
 
 use crate::pages::show::{self, Badge};
-use evergate_proto::admin::{ClusterGateway, GetTopologyResponse, Member, MemberPath};
+use evergate_proto::admin::{ClusterGateway, GetTopologyResponse, Member, MemberPath, MemberStage};
 
 /// Gateways that are drawn for one member. The rest are counted.
 const DRAWN_GATEWAYS: usize = 2;
@@ -42,7 +42,7 @@ pub(super) struct Link {
 
 impl Drawing {
     pub(super) fn new(
-        members: Vec<Member>,
+        mut members: Vec<Member>,
         gateways: Vec<ClusterGateway>,
         topology: &GetTopologyResponse,
     ) -> Self {
@@ -52,6 +52,7 @@ impl Drawing {
         for path in &mut paths {
             path.down |= topology.silent.contains(&path.to);
         }
+        members.retain(|member| member.stage() != MemberStage::Invited);
         let links = links(&members, &paths);
         let column = |member: Member| {
             let own = || {
