@@ -18,6 +18,9 @@ pub struct DiagnoseResponse {
     /// What could not be examined, and why.
     #[prost(string, repeated, tag = "5")]
     pub unexamined: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The age of the last backup in milliseconds; unset if none is on record.
+    #[prost(uint64, optional, tag = "6")]
+    pub backup_age_ms: ::core::option::Option<u64>,
 }
 /// What was observed of a tunnel.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -606,6 +609,17 @@ pub struct AddMemberResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMemberAddressRequest {
+    /// The member's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// A host and a port for each path, with commas between them.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetMemberAddressResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PromoteMemberRequest {
     /// The member.
     #[prost(string, tag = "1")]
@@ -1013,6 +1027,10 @@ pub struct RelayedPackets {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmBackupRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConfirmBackupResponse {}
 /// A part of a backup, in order.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupChunk {
@@ -1810,6 +1828,10 @@ pub struct ConsoleCertificate {
     /// The member's `shared_addresses`, to which the server's limits for one source do not apply.
     #[prost(string, repeated, tag = "3")]
     pub shared_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the cluster has made the certificate itself. The server then uses it only in place of
+    /// its own self-signed one.
+    #[prost(bool, tag = "4")]
+    pub self_signed: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuditEntriesRequest {
@@ -2212,6 +2234,125 @@ pub struct RenewCertificateRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewCertificateResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetUsersCaRequest {}
+/// The users' CA that the cluster keeps.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UsersCa {
+    /// The CA, and during a replacement its successor; empty if the cluster keeps none.
+    #[prost(message, repeated, tag = "1")]
+    pub issuers: ::prost::alloc::vec::Vec<Issuer>,
+}
+/// A CA whose key the cluster has.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Issuer {
+    /// The common name of the CA.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The domains to which the CA's host names are limited; empty if it can certify any.
+    #[prost(string, repeated, tag = "2")]
+    pub permitted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The end of the CA's validity: milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub not_after_ms: u64,
+    /// The certificates of users, and all that were imported with the CA.
+    #[prost(message, repeated, tag = "4")]
+    pub issued: ::prost::alloc::vec::Vec<CertificateRecord>,
+}
+/// A certificate that the users' CA has issued.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateRecord {
+    /// The holder's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The serial number in hexadecimal.
+    #[prost(string, tag = "2")]
+    pub serial: ::prost::alloc::string::String,
+    /// The end of its validity: milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub not_after_ms: u64,
+    /// Whether the CA's revocation list has it. An import takes that from the list.
+    #[prost(bool, tag = "4")]
+    pub revoked: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeUsersCaRequest {
+    #[prost(oneof = "change_users_ca_request::Change", tags = "1, 2, 3, 4, 5")]
+    pub change: ::core::option::Option<change_users_ca_request::Change>,
+}
+/// Nested message and enum types in `ChangeUsersCaRequest`.
+pub mod change_users_ca_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        /// Creates a CA that is limited to this domain or address, unless the cluster has such a CA.
+        #[prost(string, tag = "1")]
+        Create(::prost::alloc::string::String),
+        /// Takes over a CA that is among the authorities of the policy.
+        #[prost(message, tag = "2")]
+        Import(super::ImportedCa),
+        /// Creates a successor that is limited to this domain; empty for that of the present CA.
+        #[prost(string, tag = "3")]
+        Replace(::prost::alloc::string::String),
+        /// Deletes the CA that has a successor, or the only CA if the policy does not trust it.
+        #[prost(bool, tag = "4")]
+        Retire(bool),
+        /// Revokes all certificates of this name, or the one with this serial number.
+        #[prost(string, tag = "5")]
+        Revoke(::prost::alloc::string::String),
+    }
+}
+/// The contents of a directory of `evergate pki user init`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportedCa {
+    /// The CA's certificate in DER.
+    #[prost(bytes = "vec", tag = "1")]
+    pub certificate: ::prost::alloc::vec::Vec<u8>,
+    /// Its RSA key, as PKCS #8 in DER.
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: ::prost::alloc::vec::Vec<u8>,
+    /// Its revocation list in PEM or DER.
+    #[prost(bytes = "vec", tag = "3")]
+    pub crl: ::prost::alloc::vec::Vec<u8>,
+    /// The certificates that it has issued.
+    #[prost(message, repeated, tag = "4")]
+    pub issued: ::prost::alloc::vec::Vec<CertificateRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeUsersCaResponse {
+    /// Further effects of the change.
+    #[prost(string, repeated, tag = "1")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IssueCertificateRequest {
+    /// A user's e-mail address, or a gateway's host name or address.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the certificate is for a gateway. The cluster renews it once a connection uses it.
+    #[prost(bool, tag = "2")]
+    pub gateway: bool,
+    /// The key to certify: a SubjectPublicKeyInfo in DER.
+    #[prost(bytes = "vec", tag = "3")]
+    pub public_key: ::prost::alloc::vec::Vec<u8>,
+    /// The lifetime of a user's certificate, from 1 to 3660 days.
+    #[prost(uint32, tag = "4")]
+    pub days: u32,
+    /// Whether to issue a certificate although the user has a valid one.
+    #[prost(bool, tag = "5")]
+    pub renew: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IssueCertificateResponse {
+    /// The certificate in DER.
+    #[prost(bytes = "vec", tag = "1")]
+    pub certificate: ::prost::alloc::vec::Vec<u8>,
+    /// The certificate of its CA in DER.
+    #[prost(bytes = "vec", tag = "2")]
+    pub authority: ::prost::alloc::vec::Vec<u8>,
+    /// That CA's revocation list in DER.
+    #[prost(bytes = "vec", tag = "3")]
+    pub crl: ::prost::alloc::vec::Vec<u8>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuthoritiesRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3915,6 +4056,31 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "Backup"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Notes that the caller has stored a backup. Diagnose reports the age of the last one.
+        pub async fn confirm_backup(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ConfirmBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmBackupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ConfirmBackup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ConfirmBackup"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Reports the release of each member, and the cluster's format. Queries all members, with a
         /// timeout of one second.
         pub async fn get_upgrade_status(
@@ -4035,6 +4201,32 @@ pub mod admin_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "PromoteMember"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the address at which the others reach a member. FAILED_PRECONDITION while the member
+        /// answers at its present address.
+        pub async fn set_member_address(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetMemberAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMemberAddressResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/SetMemberAddress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "SetMemberAddress"));
             self.inner.unary(req, path, codec).await
         }
         /// Removes a member after handing over its virtual gateways, or withdraws its token. Returns once
@@ -4896,6 +5088,79 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("evergate.admin.v1.Admin", "RenewCertificate"));
             self.inner.unary(req, path, codec).await
         }
+        /// Describes the users' CA that the cluster keeps, and the certificates that it has issued.
+        pub async fn get_users_ca(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetUsersCaRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsersCa>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/GetUsersCa",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "GetUsersCa"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates, imports, replaces or retires the users' CA, or revokes its certificates. Returns when
+        /// the policy has the result. Needs a finalised upgrade.
+        pub async fn change_users_ca(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeUsersCaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeUsersCaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/ChangeUsersCa",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "ChangeUsersCa"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Has the users' CA certify a public key.
+        pub async fn issue_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::IssueCertificateResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/IssueCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "IssueCertificate"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the certification authorities of the policy.
         pub async fn list_authorities(
             &mut self,
@@ -5687,6 +5952,14 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
+        /// Notes that the caller has stored a backup. Diagnose reports the age of the last one.
+        async fn confirm_backup(
+            &self,
+            request: tonic::Request<super::ConfirmBackupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConfirmBackupResponse>,
+            tonic::Status,
+        >;
         /// Reports the release of each member, and the cluster's format. Queries all members, with a
         /// timeout of one second.
         async fn get_upgrade_status(
@@ -5722,6 +5995,15 @@ pub mod admin_server {
             request: tonic::Request<super::PromoteMemberRequest>,
         ) -> std::result::Result<
             tonic::Response<super::PromoteMemberResponse>,
+            tonic::Status,
+        >;
+        /// Changes the address at which the others reach a member. FAILED_PRECONDITION while the member
+        /// answers at its present address.
+        async fn set_member_address(
+            &self,
+            request: tonic::Request<super::SetMemberAddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetMemberAddressResponse>,
             tonic::Status,
         >;
         /// Removes a member after handing over its virtual gateways, or withdraws its token. Returns once
@@ -6034,6 +6316,28 @@ pub mod admin_server {
             request: tonic::Request<super::RenewCertificateRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RenewCertificateResponse>,
+            tonic::Status,
+        >;
+        /// Describes the users' CA that the cluster keeps, and the certificates that it has issued.
+        async fn get_users_ca(
+            &self,
+            request: tonic::Request<super::GetUsersCaRequest>,
+        ) -> std::result::Result<tonic::Response<super::UsersCa>, tonic::Status>;
+        /// Creates, imports, replaces or retires the users' CA, or revokes its certificates. Returns when
+        /// the policy has the result. Needs a finalised upgrade.
+        async fn change_users_ca(
+            &self,
+            request: tonic::Request<super::ChangeUsersCaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeUsersCaResponse>,
+            tonic::Status,
+        >;
+        /// Has the users' CA certify a public key.
+        async fn issue_certificate(
+            &self,
+            request: tonic::Request<super::IssueCertificateRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::IssueCertificateResponse>,
             tonic::Status,
         >;
         /// Lists the certification authorities of the policy.
@@ -7144,6 +7448,51 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/evergate.admin.v1.Admin/ConfirmBackup" => {
+                    #[allow(non_camel_case_types)]
+                    struct ConfirmBackupSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ConfirmBackupRequest>
+                    for ConfirmBackupSvc<T> {
+                        type Response = super::ConfirmBackupResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ConfirmBackupRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::confirm_backup(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ConfirmBackupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/evergate.admin.v1.Admin/GetUpgradeStatus" => {
                     #[allow(non_camel_case_types)]
                     struct GetUpgradeStatusSvc<T: Admin>(pub Arc<T>);
@@ -7350,6 +7699,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PromoteMemberSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/SetMemberAddress" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetMemberAddressSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::SetMemberAddressRequest>
+                    for SetMemberAddressSvc<T> {
+                        type Response = super::SetMemberAddressResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetMemberAddressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::set_member_address(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetMemberAddressSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8868,6 +9262,139 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RenewCertificateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/GetUsersCa" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetUsersCaSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::GetUsersCaRequest>
+                    for GetUsersCaSvc<T> {
+                        type Response = super::UsersCa;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetUsersCaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::get_users_ca(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetUsersCaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/ChangeUsersCa" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeUsersCaSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ChangeUsersCaRequest>
+                    for ChangeUsersCaSvc<T> {
+                        type Response = super::ChangeUsersCaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeUsersCaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::change_users_ca(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeUsersCaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/IssueCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct IssueCertificateSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::IssueCertificateRequest>
+                    for IssueCertificateSvc<T> {
+                        type Response = super::IssueCertificateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::IssueCertificateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::issue_certificate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = IssueCertificateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

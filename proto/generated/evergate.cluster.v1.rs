@@ -118,9 +118,15 @@ pub struct EnrolReply {
     pub cluster_keys: ::prost::bytes::Bytes,
     #[prost(string, repeated, tag = "9")]
     pub gateway_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// For other members: `inner_probes` of \[member\], so that all members check the same hosts.
-    #[prost(string, repeated, tag = "10")]
-    pub inner_probes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The settings of the member's file that all members should have, as a TOML document.
+    #[prost(string, tag = "11")]
+    pub settings: ::prost::alloc::string::String,
+    /// The keys of the member's file that are left out, and that the new host may need too.
+    #[prost(string, repeated, tag = "12")]
+    pub own_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For other members: whether the policy has a portal.
+    #[prost(bool, tag = "13")]
+    pub has_portal: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {

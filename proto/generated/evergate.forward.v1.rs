@@ -3,7 +3,7 @@
 pub struct CallRequest {
     #[prost(
         oneof = "call_request::Call",
-        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53"
+        tags = "1, 3, 4, 5, 6, 7, 8, 9, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54"
     )]
     pub call: ::core::option::Option<call_request::Call>,
 }
@@ -60,6 +60,8 @@ pub mod call_request {
         /// Follows a packet through this member's host.
         #[prost(message, tag = "53")]
         TracePacket(crate::admin::TracePacketRequest),
+        #[prost(message, tag = "54")]
+        SetMemberAddress(crate::admin::SetMemberAddressRequest),
     }
 }
 /// The reply to a forwarded call, including any refusal. A gRPC error status means that the call
@@ -68,7 +70,7 @@ pub mod call_request {
 pub struct CallReply {
     #[prost(
         oneof = "call_reply::Result",
-        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53"
+        tags = "1, 2, 4, 5, 6, 7, 8, 9, 10, 20, 21, 40, 41, 42, 43, 50, 51, 52, 53, 54"
     )]
     pub result: ::core::option::Option<call_reply::Result>,
 }
@@ -114,6 +116,8 @@ pub mod call_reply {
         Observe(super::Observed),
         #[prost(message, tag = "53")]
         TracePacket(crate::admin::TracePacketResponse),
+        #[prost(message, tag = "54")]
+        SetMemberAddress(crate::admin::SetMemberAddressResponse),
     }
 }
 /// The error that this member's administration API would have returned.
@@ -344,6 +348,9 @@ pub struct Readiness {
     /// The number of log entries that the member has applied; unset in version 0.1.0.
     #[prost(uint64, optional, tag = "3")]
     pub applied: ::core::option::Option<u64>,
+    /// The member's system clock, in milliseconds of Unix time; unset in version 0.1.0.
+    #[prost(uint64, optional, tag = "4")]
+    pub unix_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExamineRequest {}

@@ -11,8 +11,9 @@ use evergate_proto::admin::{
     UpdateUserRequest, capture_request, rekey_request, terminate_request,
 };
 use evergate_proto::admin::{
-    CreateSignInCodeRequest, EndSignInRequest, InviteUserRequest, RemoveDeviceRequest,
-    ResetAccountsRequest, RevokeSessionsRequest,
+    ChangeUsersCaRequest, CreateSignInCodeRequest, EndSignInRequest, InviteUserRequest,
+    IssueCertificateRequest, RemoveDeviceRequest, ResetAccountsRequest, RevokeSessionsRequest,
+    SetMemberAddressRequest, change_users_ca_request::Change,
 };
 
 /// A request that is audited.
@@ -96,6 +97,7 @@ arguments! {
     AddUserRequest: name, groups, addresses, expires_at_ms;
     BackupRequest: ;
     CaptureRequest: target, keys, packets, seconds;
+    ChangeUsersCaRequest: change;
     ChangeOptions: expected_version, force, confirm_within_seconds;
     ConfirmConfigRequest: version;
     CreateResourceRequest: kind, name, before, options;
@@ -106,6 +108,7 @@ arguments! {
     FinalizeUpgradeRequest: ;
     InitiateRequest: connection, child;
     InviteUserRequest: name, groups, valid_for_seconds;
+    IssueCertificateRequest: name, gateway, days, renew;
     MoveGatewayRequest: gateway, member;
     PromoteMemberRequest: name;
     ResetAccountsRequest: ;
@@ -121,6 +124,7 @@ arguments! {
     RevokeTokenRequest: name;
     RollBackConfigRequest: version, expected_version, force, confirm_within_seconds;
     SetLogFilterRequest: filter;
+    SetMemberAddressRequest: name, address;
     TerminateRequest: target;
     UnblockRequest: address, user;
     UpdateResourceRequest: kind, name, keys, before, options;
@@ -152,6 +156,18 @@ impl Arguments for CreateSignInCodeRequest {
 impl Value for ChangeOptions {
     fn shown(&self) -> Option<String> {
         self.arguments().shown().map(|all| format!("({all})"))
+    }
+}
+
+impl Value for Change {
+    fn shown(&self) -> Option<String> {
+        Some(match self {
+            Self::Create(domain) => format!("create:{domain}"),
+            Self::Import(_) => "import".to_owned(),
+            Self::Replace(domain) => format!("replace:{domain}"),
+            Self::Retire(_) => "retire".to_owned(),
+            Self::Revoke(which) => format!("revoke:{which}"),
+        })
     }
 }
 

@@ -5,7 +5,7 @@ use evergate_catalog::log;
 use evergate_gateway::clock;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::BackupChunk;
-use evergate_state::{Command, State};
+use evergate_state::{Command, FormatVersion, State};
 use evergate_store::Backup;
 use futures::{StreamExt, stream::BoxStream};
 use std::{sync::Arc, time::Duration};
@@ -13,6 +13,8 @@ use std::{sync::Arc, time::Duration};
 evergate_catalog::limits! {
     /// Time that a backup waits for earlier commits. With a quorum this takes milliseconds.
     const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
+    /// Age of the last backup at which the doctor warns. The packages make one each day.
+    pub(crate) const MAX_BACKUP_AGE: Duration = Duration::from_secs(7 * 86_400);
 }
 
 /// Size of one backup chunk, in bytes.
@@ -36,8 +38,11 @@ pub(super) async fn take(
         .map_err(|_| AdminError::Unavailable("no quorum: this member's state may be stale".into()))?
         .map_err(|e| AdminError::Unavailable(e.to_string()))?;
     let cluster = node.replica.cluster();
-    let mut members: Vec<String> = cluster.members().into_iter().map(|m| m.name).collect();
-    members.sort();
+    let members = cluster
+        .members()
+        .into_iter()
+        .map(|m| (m.name, m.address))
+        .collect();
     let backup = Backup {
         generation: cluster.generation(),
         taken: clock::calendar(),
@@ -64,4 +69,19 @@ pub(super) async fn take(
         })
         .collect();
     Ok(futures::stream::iter(parts).boxed())
+}
+
+/// Notes that a backup was stored. The first format version has no place for that.
+pub(super) async fn confirm(node: &RunningMember) -> Result<(), AdminError> {
+    match node.replica.read(State::format_version) >= FormatVersion::SECOND {
+        true => crate::access::tokens::commit(node, Command::NoteBackup(clock::calendar())).await,
+        false => Ok(()),
+    }
+}
+
+/// The age of the last backup.
+pub(crate) fn age(node: &RunningMember) -> Option<Duration> {
+    let now = node.gateways.parts.local.clock.now();
+    node.replica
+        .read(|state| state.backup_age(now, clock::calendar()))
 }

@@ -127,18 +127,19 @@ fn activities(state: &State, policy: &policy::Policy, positions: &[usize]) -> Ve
     all.collect()
 }
 
-/// The latest failure among the kept events, with its number, by connection.
+/// The latest failure among the kept events, with its number, by connection. A failure after which
+/// an IKE SA has come up explains nothing any more.
 fn last_failures(node: &RunningMember) -> HashMap<String, (u64, Event)> {
     let failures: Vec<(u64, PackedEvent)> = node.replica.read_piece(|state| {
-        let failed = |kind| {
+        let is_outcome = |kind| {
             matches!(
                 kind,
-                EventKind::IkeFailed | EventKind::AuthenticationRefused
+                EventKind::IkeFailed | EventKind::AuthenticationRefused | EventKind::IkeUp
             )
         };
         let failures = state
             .events_after(0)
-            .filter(|(_, event)| failed(event.kind()));
+            .filter(|(_, event)| is_outcome(event.kind()));
         failures
             .map(|(number, event)| (number, event.clone()))
             .collect()
@@ -148,7 +149,9 @@ fn last_failures(node: &RunningMember) -> HashMap<String, (u64, Event)> {
         let connection = event.sa.as_ref()?.connection.clone();
         Some((connection, (number, event)))
     });
-    keyed.collect()
+    let mut latest = HashMap::from_iter(keyed);
+    latest.retain(|_, (_, event)| event.kind != EventKind::IkeUp);
+    latest
 }
 
 fn describe(

@@ -1,10 +1,10 @@
-//! Hands the ACME certificates of the console and of the portal to them.
+//! Hands the certificates of the console and of the portal to them.
 
-use crate::{acme, blocking};
-use evergate_ike::policy::Policy;
+use crate::blocking;
+use evergate_ike::policy::{PORTAL_CERTIFICATE, Policy};
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::ConsoleCertificate;
-use evergate_state::Acme;
+use evergate_state::{Acme, Pki};
 use futures::{Stream, StreamExt, future::ready, stream};
 use std::sync::Arc;
 
@@ -15,15 +15,25 @@ pub(crate) fn watch(
 ) -> impl Stream<Item = ConsoleCertificate> + use<> {
     let start = (Arc::clone(node), node.replica.applied(), None);
     let after_changes = stream::unfold(start, move |(node, mut applied, seen)| async move {
-        let (policy, acme) = loop {
-            let now = acme::current(&node);
+        let versions = loop {
+            let now = node.replica.read(|s| {
+                (
+                    Arc::clone(s.policy()),
+                    Arc::clone(s.acme()),
+                    Arc::clone(s.pki()),
+                )
+            });
             if !is_same(seen.as_ref(), &now) {
                 break now;
             }
             applied.changed().await.ok()?;
         };
-        let seen = Some((Arc::clone(&policy), Arc::clone(&acme)));
-        let certificate = blocking(move || select(&policy, &acme, name)).await.ok()?;
+        let seen = Some(versions.clone());
+        let (policy, acme, pki) = versions;
+        let certificate =
+            blocking(move || select(&policy, &acme, name).or_else(|| self_signed(&pki, name)))
+                .await
+                .ok()?;
         let shared = node.gateways.parts.admission.shared_addresses();
         let certificate = ConsoleCertificate {
             shared_addresses: shared.iter().map(ToString::to_string).collect(),
@@ -37,10 +47,12 @@ pub(crate) fn watch(
     })
 }
 
-type Versions = (Arc<Policy>, Arc<Acme>);
+type Versions = (Arc<Policy>, Arc<Acme>, Arc<Pki>);
 
 fn is_same(seen: Option<&Versions>, now: &Versions) -> bool {
-    seen.is_some_and(|seen| Arc::ptr_eq(&seen.0, &now.0) && Arc::ptr_eq(&seen.1, &now.1))
+    seen.is_some_and(|seen| {
+        Arc::ptr_eq(&seen.0, &now.0) && Arc::ptr_eq(&seen.1, &now.1) && Arc::ptr_eq(&seen.2, &now.2)
+    })
 }
 
 /// The issued certificate, unless its holder could pose as another server with it.
@@ -55,6 +67,17 @@ fn select(policy: &Policy, acme: &Acme, name: &str) -> Option<ConsoleCertificate
         .then(|| ConsoleCertificate {
             chain: issued.chain.clone(),
             key: issued.key.expose().to_vec(),
-            shared_addresses: Vec::new(),
+            ..ConsoleCertificate::default()
         })
+}
+
+/// The certificate that the cluster has made for the portal.
+fn self_signed(pki: &Pki, name: &str) -> Option<ConsoleCertificate> {
+    let own = pki.portal.as_ref().filter(|_| name == PORTAL_CERTIFICATE)?;
+    Some(ConsoleCertificate {
+        chain: vec![own.certificate.clone()],
+        key: own.key.expose().to_vec(),
+        self_signed: true,
+        ..ConsoleCertificate::default()
+    })
 }

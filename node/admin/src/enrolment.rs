@@ -5,7 +5,7 @@ use crate::{
     members::{addresses_for_joining, check_new_member},
 };
 use evergate_catalog::log;
-use evergate_config::Config;
+use evergate_config::{Config, inherited::InheritedSettings};
 use evergate_interconnect::{JoinToken, enrolment::Application};
 use evergate_member::running::RunningMember;
 use evergate_model::MemberKey;
@@ -29,8 +29,7 @@ struct SharedFiles {
     ca_key: PathBuf,
     crl: Option<PathBuf>,
     key_file: PathBuf,
-    /// The one setting of the configuration file that the new member gets.
-    inner_probes: Vec<std::net::IpAddr>,
+    configuration: Option<PathBuf>,
 }
 
 impl SharedFiles {
@@ -41,7 +40,7 @@ impl SharedFiles {
             ca_key: cluster.ca_key.clone()?,
             crl: cluster.crl.clone(),
             key_file: config.member.as_ref()?.key_file.clone(),
-            inner_probes: config.member.as_ref()?.inner_probes.clone(),
+            configuration: config.file.clone(),
         })
     }
 }
@@ -165,13 +164,22 @@ fn credentials(
             .unwrap_or_default(),
         ..EnrolReply::default()
     };
+    if let Some(path) = &files.configuration {
+        // The parser's error may quote a secret.
+        let file = toml::from_slice(&read(path)?).map_err(|_| {
+            AdminError::Unavailable(format!("{} has errors on {}", path.display(), node.name))
+        })?;
+        let settings = InheritedSettings::of(file, request.arbiter);
+        reply.settings = settings.tables.to_string();
+        reply.own_settings = settings.left_out;
+    }
     if !request.arbiter {
         reply.authority_key = read(&files.ca_key)?;
         reply.cluster_keys = read(&files.key_file)?;
         let policy = node.gateways.parts.policy.load();
         let on_link = policy.gateways.iter().filter(|g| g.forwarded.is_none());
         let addresses = on_link.flat_map(|g| g.outer.iter().chain(&g.inner));
-        reply.inner_probes = files.inner_probes.iter().map(ToString::to_string).collect();
+        reply.has_portal = policy.access.portal.is_some();
         reply.gateway_addresses = addresses.map(ToString::to_string).collect();
     } else {
         let authority = PemPair::read(&files.ca, &files.ca_key).map_err(unreadable)?;

@@ -119,7 +119,12 @@ async fn answer(
         Some(Call::Readiness(_)) => Ok(Answer::Readiness(health::cluster::readiness(node))),
         Some(Call::Blocked(_)) => Ok(Answer::Blocked(blocked::list_here(node))),
         Some(Call::Unblock(request)) => blocked::unblock_here(node, &request).map(Answer::Unblock),
-        Some(call @ (Call::AddMember(_) | Call::PromoteMember(_) | Call::RemoveMember(_))) => {
+        Some(
+            call @ (Call::AddMember(_)
+            | Call::PromoteMember(_)
+            | Call::RemoveMember(_)
+            | Call::SetMemberAddress(_)),
+        ) => {
             said("change the membership");
             members::run_as_leader(node, call).await
         }

@@ -40,6 +40,7 @@ mod observed;
 mod operations;
 pub mod peer_settings;
 mod people;
+mod pki;
 mod pools;
 mod portal;
 mod redirect;
@@ -59,6 +60,7 @@ mod walk;
 pub use access::role_to_proto;
 pub use environment::{HostEnvironment, LogFilter};
 pub use error::AdminError;
+pub use portal::marker::PORTAL_MARKER;
 pub use reload::ReloadSignals;
 pub use server::{Listeners, serve};
 

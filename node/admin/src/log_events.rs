@@ -74,6 +74,9 @@ evergate_catalog::events! {
     /// Remedy: Check the path of `--console` or `--portal` and its directory, and restart the
     /// member.
     WARN ConsoleSocketFailed = "console-socket-failed",
+    /// The leader cannot renew a certificate of the users' CA or the portal's, and keeps trying.
+    /// Remedy: Remove the cause that the message names, before `certificate-expiring` is raised.
+    WARN RenewalFailed = "renewal-failed",
     /// The socket of the administration API could not be removed at shutdown.
     /// Remedy: Check the permissions of its directory.
     WARN ApiSocketKept = "api-socket-kept",

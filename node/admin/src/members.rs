@@ -17,7 +17,8 @@ use evergate_ownership::{
 use evergate_proto::{
     admin::{
         AddMemberRequest, AddMemberResponse, PromoteMemberRequest, PromoteMemberResponse,
-        RemoveMemberRequest, RemoveMemberResponse,
+        RemoveMemberRequest, RemoveMemberResponse, SetMemberAddressRequest,
+        SetMemberAddressResponse,
     },
     forward::{CallRequest, call_reply::Result as Answer, call_request::Call},
 };
@@ -73,6 +74,33 @@ pub(super) async fn promote(
     }
 }
 
+/// Changes a member's address.
+pub(super) async fn set_address(
+    node: &Arc<RunningMember>,
+    request: SetMemberAddressRequest,
+) -> Result<SetMemberAddressResponse, AdminError> {
+    match at_leader(node, Call::SetMemberAddress(request)).await? {
+        Answer::SetMemberAddress(done) => Ok(done),
+        _ => Err(unexpected_reply("the leader")),
+    }
+}
+
+/// Refuses the address of a gateway as the address of a member.
+fn check_no_gateway_has(node: &RunningMember, address: &str) -> Result<(), AdminError> {
+    let policy = crate::config::current(node);
+    for given in split(address).flat_map(str::parse::<std::net::SocketAddr>) {
+        let gateways = policy.gateways.iter();
+        let mut moving = gateways.flat_map(|gateway| gateway.outer.iter().chain(&gateway.inner));
+        if moving.any(|net| net.addr() == given.ip()) {
+            return Err(AdminError::Invalid(format!(
+                "{} is the address of a gateway, and moves between members",
+                given.ip()
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Removes a member.
 pub(super) async fn remove(
     node: &Arc<RunningMember>,
@@ -80,13 +108,18 @@ pub(super) async fn remove(
 ) -> Result<RemoveMemberResponse, AdminError> {
     let is_own = request.name == node.name;
     let gateways = node.replica.read(|state| state.gateways_of(&request.name));
+    let moved = gateways.try_into().unwrap_or(u32::MAX);
     match at_leader(node, Call::RemoveMember(request)).await {
-        Ok(Answer::RemoveMember(done)) => Ok(done),
+        // A leader that is removed has moved its gateways before its successor counts them.
+        Ok(Answer::RemoveMember(done)) => Ok(RemoveMemberResponse {
+            moved: done.moved.max(moved),
+            ..done
+        }),
         Ok(_) => Err(unexpected_reply("the leader")),
         // The removal ends this member's connections, so the leader's answer does not arrive.
         Err(AdminError::Unavailable(_)) if is_own && is_dismissed(node) => {
             Ok(RemoveMemberResponse {
-                moved: gateways.try_into().unwrap_or(u32::MAX),
+                moved,
                 known_secrets: known_secrets(node),
                 ..RemoveMemberResponse::default()
             })
@@ -107,8 +140,11 @@ fn known_secrets(node: &RunningMember) -> Vec<String> {
         "the cluster key, which opens backups and the disks of members",
         "all secrets of the policy, of users and of devices, and the keys of the present SAs",
         "any token that was made or used there: see `ctl token list`, and `invited` in `ctl members`",
-        "the key of the users' CA, if that CA is there (/etc/evergate/users-ca). The key can certify any user, and `evergate reset` keeps it: move the directory to another host",
     ];
+    known.push(match node.replica.read(|state| state.pki().issuers.is_empty()) {
+        true => "the key of the users' CA, if its directory is there, such as /etc/evergate/users-ca. `evergate reset` keeps it, and `ctl ca import` moves it into the cluster",
+        false => "the key of the users' CA, which can certify any user and the gateway. `ctl ca replace` and `ctl ca retire` end that",
+    });
     if node.coordinator.cluster.enrols() {
         known.push(match node.replica.read(State::lists_member_keys) {
             true => "the key of the cluster CA. From the removal on, its certificates admit no caller of the API: use `ctl token create` on a member, or another CA. Then make a new backup, since an earlier one trusts that CA",
@@ -187,6 +223,10 @@ pub(super) async fn run_as_leader(
         Call::AddMember(request) => editor.add(request).await.map(Answer::AddMember),
         Call::PromoteMember(request) => editor.promote(&request).await.map(Answer::PromoteMember),
         Call::RemoveMember(request) => editor.remove(&request).await.map(Answer::RemoveMember),
+        Call::SetMemberAddress(request) => editor
+            .set_address(request)
+            .await
+            .map(Answer::SetMemberAddress),
         _ => Err(AdminError::Unsupported("not a membership request".into())),
     }
 }
@@ -406,6 +446,40 @@ impl MembershipEditor<'_> {
         Err(AdminError::TimedOut(format!(
             "{name:?} does not vote yet; still trying"
         )))
+    }
+
+    /// Only a silent member gets another address, so a mistake costs no vote.
+    async fn set_address(
+        &self,
+        request: SetMemberAddressRequest,
+    ) -> Result<SetMemberAddressResponse, AdminError> {
+        let SetMemberAddressRequest { name, address } = request;
+        self.check_quiet(&name)?;
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.members().into_iter().partition(|m| m.name == name);
+        if own.is_empty() {
+            return Err(no_member(&name));
+        }
+        check_new_member(&others, &name, &address, None)?;
+        check_no_gateway_has(self.node, &address)?;
+        let is_silent = || !self.members().iter().any(|m| m.name == name && is_live(m));
+        if !self.wait(DEAD * 2, is_silent).await {
+            return Err(AdminError::Refused(format!(
+                "{name:?} answers at its present address: stop it first"
+            )));
+        }
+        for member in own {
+            let changed = self
+                .node
+                .coordinator
+                .cluster
+                .set_address(&member, address.clone());
+            let changed = timeout(COMMIT_TIMEOUT, changed).await.map_err(|_| {
+                AdminError::Unavailable("no quorum; the request may still take effect".into())
+            })?;
+            changed.map_err(|e| AdminError::Unavailable(e.to_string()))?;
+        }
+        Ok(SetMemberAddressResponse {})
     }
 
     async fn remove(

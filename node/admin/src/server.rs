@@ -7,7 +7,7 @@ use crate::{
     doctor::{self, Doctor},
     events, forwarded,
     health::HealthChecks,
-    portal::PortalSocket,
+    portal::{PortalSocket, marker},
     reload::{ReloadSignals, Reloader},
     service::AdminService,
 };
@@ -71,16 +71,7 @@ pub async fn serve(
     let tls = tls
         .context("the TLS files of [admin] are unusable")?
         .map(Arc::new);
-    let environment = host_environment.into();
-    let doctor = Arc::new(Doctor {
-        monitor: environment
-            .as_ref()
-            .map(|host| Arc::clone(&host.monitor))
-            .unwrap_or_default(),
-        tls: tls.clone(),
-        environment,
-        ..Doctor::default()
-    });
+    let doctor = new_doctor(host_environment.into(), tls.clone());
     forwarded::answer_others(&node, &doctor);
     let access = Access::new(Arc::clone(&node), tls.clone());
     start_tasks(&node, &doctor, &access);
@@ -136,6 +127,11 @@ pub async fn serve(
         .on(&background)
         .spawn_tracked(&tasks, then_remove(served, socket.to_owned()));
     if let Some((listener, path)) = listen_for_pages(listeners.portal).await {
+        Task::essential("portal-marker").spawn_until(
+            &tasks,
+            &stop,
+            marker::keep(Arc::clone(&node), path.clone()),
+        );
         let served = PortalSocket::serve(
             Arc::clone(&node),
             Arc::clone(&access),
@@ -154,6 +150,16 @@ pub async fn serve(
             .spawn_tracked(&tasks, then_remove(served, path));
     }
     Ok(())
+}
+
+fn new_doctor(environment: Option<HostEnvironment>, tls: Option<Arc<ApiTls>>) -> Arc<Doctor> {
+    let monitor = environment.as_ref().map(|host| Arc::clone(&host.monitor));
+    Arc::new(Doctor {
+        monitor: monitor.unwrap_or_default(),
+        tls,
+        environment,
+        ..Doctor::default()
+    })
 }
 
 /// Listens for callers over TLS, and returns their connections.
@@ -198,6 +204,14 @@ fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access)
         ),
     ] {
         task.spawn_until(&node.tasks, &node.stopping, work);
+    }
+    // Certificates are dated by the host's clock, which a simulated member does not go by.
+    if doctor.environment.is_some() {
+        Task::essential("renewals").spawn_until(
+            &node.tasks,
+            &node.stopping,
+            crate::pki::upkeep::keep(member()),
+        );
     }
     // These tasks have work to do when the member stops.
     Task::essential("monitor")

@@ -15,7 +15,7 @@ use crate::{
     doctor::{self, Doctor},
     events, forward, health, listing, log_filter, members,
     peer_settings::{self, VENDORS},
-    pools, redirect,
+    pki, pools, redirect,
     reload::{self, Reloader},
     sas, served, unheard,
     upgrade::{self, Upgrade},
@@ -201,7 +201,7 @@ impl Admin for AdminService {
 
     async fn diagnose(&self, _: Request<DiagnoseRequest>) -> Reply<DiagnoseResponse> {
         Ok(Response::new(
-            doctor::diagnose(&self.node, &self.doctor).await,
+            doctor::diagnose(&self.node, &self.doctor, &self.access.providers).await,
         ))
     }
 
@@ -287,6 +287,13 @@ impl Admin for AdminService {
         self.audited(request, members::add).await
     }
 
+    async fn set_member_address(
+        &self,
+        request: Request<SetMemberAddressRequest>,
+    ) -> Reply<SetMemberAddressResponse> {
+        self.audited(request, members::set_address).await
+    }
+
     async fn promote_member(
         &self,
         request: Request<PromoteMemberRequest>,
@@ -299,6 +306,14 @@ impl Admin for AdminService {
         request: Request<RemoveMemberRequest>,
     ) -> Reply<RemoveMemberResponse> {
         self.audited(request, members::remove).await
+    }
+
+    async fn confirm_backup(
+        &self,
+        _: Request<ConfirmBackupRequest>,
+    ) -> Reply<ConfirmBackupResponse> {
+        backup::confirm(self.active()?).await?;
+        Ok(Response::new(ConfirmBackupResponse {}))
     }
 
     type BackupStream = Items<BackupChunk>;
@@ -705,6 +720,28 @@ impl Admin for AdminService {
         request: Request<RenewCertificateRequest>,
     ) -> Reply<RenewCertificateResponse> {
         self.audited(request, |node, r| acme::renew(node, r)).await
+    }
+
+    async fn get_users_ca(&self, _: Request<GetUsersCaRequest>) -> Reply<UsersCa> {
+        Ok(Response::new(pki::get(&self.node).await?))
+    }
+
+    async fn change_users_ca(
+        &self,
+        request: Request<ChangeUsersCaRequest>,
+    ) -> Reply<ChangeUsersCaResponse> {
+        use change_users_ca_request::Change::{Retire, Revoke};
+        match request.get_ref().change {
+            Some(Retire(_) | Revoke(_)) => self.withdrawal(request, pki::change).await,
+            _ => self.audited(request, |node, r| pki::change(node, r)).await,
+        }
+    }
+
+    async fn issue_certificate(
+        &self,
+        request: Request<IssueCertificateRequest>,
+    ) -> Reply<IssueCertificateResponse> {
+        self.audited(request, |node, r| pki::issue(node, r)).await
     }
 
     type WatchConsoleCertificateStream = Items<ConsoleCertificate>;

@@ -44,7 +44,7 @@ subjects! {
     /// No symptom yet. An [alert](health.md#alerts) is raised that is no outage.
     Alert = "alert", "The finding has its own remedy.";
     /// Nobody could sign in after a takeover. The policy has a portal, and a standby runs none.
-    Portal = "portal", "Run `systemctl enable --now evergate-portal` on every member.";
+    Portal = "portal", "See `systemctl status evergate-portal` on that member.";
     /// Changes fail, or would fail after one more member failure. Members do not answer or have not
     /// started, or they disagree on the leader.
     Quorum = "quorum",
@@ -177,6 +177,8 @@ subjects! {
     /// expired or will soon. Or an [ACME certificate](certificates.md#acme) cannot be ordered.
     Certificate = "certificate",
         "Renew the certificate, or remove the cause of the failed order.";
+    /// No symptom yet. The last [backup](recovery.md#backing-up) is more than a week old.
+    Backup = "backup", "Run `evergate ctl backup`, and see `systemctl status evergate-backup`.";
     /// No symptom. The data planes of the members support different features.
     Abilities = "abilities",
         "Use the same data plane on all members.";

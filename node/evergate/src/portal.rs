@@ -4,7 +4,15 @@ use crate::{
     logging::LogFormat,
     web_server::{self, Settings},
 };
-use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
+
+/// The interval at which the portal looks whether it is still wanted.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Arguments of `evergate portal`.
 #[derive(Debug, clap::Args)]
@@ -57,7 +65,7 @@ pub(crate) struct PortalArgs {
     log: String,
 }
 
-/// Runs a portal until SIGTERM or SIGINT.
+/// Runs a portal until SIGTERM or SIGINT, or until the policy has none any more.
 pub(crate) fn run(arguments: &PortalArgs) -> ExitCode {
     let settings = Settings {
         listen: arguments.listen,
@@ -67,12 +75,27 @@ pub(crate) fn run(arguments: &PortalArgs) -> ExitCode {
         log_format: arguments.log_format,
         log: &arguments.log,
     };
-    web_server::run(&settings, |listener, tls| {
-        evergate_portal::serve(
+    web_server::run(&settings, |listener, tls| async {
+        let serving = evergate_portal::serve(
             listener,
             arguments.socket.clone(),
             tls,
             arguments.proxy_from.clone(),
-        )
+        );
+        tokio::select! {
+            biased;
+            ended = serving => ended,
+            () = until_unwanted(&arguments.socket) => Ok(()),
+        }
     })
+}
+
+/// Waits until the member's marker has been there, and is gone.
+async fn until_unwanted(socket: &Path) {
+    let marker = socket.with_file_name(evergate_admin::PORTAL_MARKER);
+    for awaited in [true, false] {
+        while marker.exists() != awaited {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! `evergate recover` and `evergate restore`: start a new generation of a cluster.
 
-use crate::secrecy::keep_secrets;
+use crate::{secrecy::keep_secrets, setup::probe_address};
+use evergate_admin::check::check_start_files;
 use evergate_config::Config;
 use evergate_member::recovery;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,10 @@ pub(crate) struct Restore {
     /// Without this flag, only show what would be done
     #[arg(long)]
     the_others_are_gone: bool,
+    /// Prove that the backup can be restored, in memory. This uses no network and writes nothing,
+    /// so it is safe beside a running cluster
+    #[arg(long, conflicts_with = "the_others_are_gone")]
+    rehearse: bool,
     /// A file written by `evergate ctl backup`
     backup: PathBuf,
 }
@@ -36,7 +41,11 @@ pub(crate) struct Restore {
 /// # Errors
 /// If there is no state to recover, another member answers, or the directory cannot be used.
 pub(crate) fn recover(arguments: &Recover) -> anyhow::Result<()> {
-    recovery::recover(begin(&arguments.config)?, arguments.the_others_are_gone)
+    recovery::recover(
+        begin(&arguments.config)?,
+        probe_address,
+        arguments.the_others_are_gone,
+    )
 }
 
 /// Starts a new generation from a backup, in an empty directory.
@@ -45,7 +54,16 @@ pub(crate) fn recover(arguments: &Recover) -> anyhow::Result<()> {
 /// If the backup is invalid, a former member answers, or the directory is not empty.
 pub(crate) fn restore(arguments: &Restore) -> anyhow::Result<()> {
     let config = begin(&arguments.config)?;
-    recovery::restore(config, &arguments.backup, arguments.the_others_are_gone)
+    if arguments.rehearse {
+        check_start_files(&config)?;
+        return recovery::rehearse(config, &arguments.backup);
+    }
+    recovery::restore(
+        config,
+        &arguments.backup,
+        probe_address,
+        arguments.the_others_are_gone,
+    )
 }
 
 /// Prepares this process, and reads the configuration.

@@ -103,6 +103,10 @@ fn configuration(arguments: &RunArgs) -> anyhow::Result<Config> {
         let cluster = cluster.context("--join-token-file is given, but there is no [cluster]")?;
         cluster.join_token_file = Some(file.clone());
     }
+    config
+        .cluster
+        .iter_mut()
+        .try_for_each(evergate_member::members_file::read_into)?;
     check_start_files(&config)?;
     Ok(config)
 }

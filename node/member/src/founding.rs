@@ -1,8 +1,8 @@
 //! A cluster that `evergate init` or `evergate grow` has set up is founded only once.
 //!
-//! The founder's configuration lists only the founder, also after others have joined. If it loses
-//! its state while they are down, nothing in that file tells it from a new member. So those
-//! commands leave a permit in the state directory, and the first start removes it.
+//! If a member loses its state and its `members_file` while the others are down, nothing in its
+//! configuration tells it from a new founder. So those commands leave a permit in the state
+//! directory, and the first start removes it.
 
 use anyhow::Context;
 use evergate_config::{ClusterConfig, MemberTable};

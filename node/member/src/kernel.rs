@@ -19,7 +19,7 @@ use evergate_cluster::{Replica, raft::InterconnectSource};
 use evergate_config::{ClusterConfig, Config, MAX_PLANE_WORKERS, MemberTable, PlaneKind};
 use evergate_dataplane::{MAX_WORKERS, PlaneConfig, PlaneError, Userspace, Xfrm};
 use evergate_fencer::{FenceOrder, FencerError};
-use evergate_gateway::{clock::calendar, log::ReplicatedLog, service::ServiceParts};
+use evergate_gateway::{log::ReplicatedLog, service::ServiceParts};
 use evergate_host::{
     Addresses, AddressesConfig, DeadMan, ProtectionConfig, Switch, host_addresses,
 };
@@ -236,7 +236,7 @@ pub(crate) fn interconnect(
     config: &ClusterConfig,
     name: &str,
 ) -> anyhow::Result<(InterconnectSource, TlsCredentials)> {
-    own_certificate::renew_if_due(config, name, calendar());
+    own_certificate::issue_if_needed(config, name);
     let credentials = reload::credentials_for_start(config, name)?;
     let listen = |address: &std::net::SocketAddr| {
         let listener = std::net::TcpListener::bind(address)

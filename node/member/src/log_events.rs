@@ -52,6 +52,14 @@ evergate_catalog::events! {
     ERROR MajorityLost = "majority-lost",
     /// A majority is reachable again, after `lost_ms`.
     INFO MajorityRestored = "majority-restored",
+    /// The member cannot note the addresses of the others in `members_file`. It would need them
+    /// after the loss of its state.
+    /// Remedy: Make the file's directory writable for the member's user, and restart the member.
+    WARN MembersFileStale = "members-file-stale",
+    /// The leader's system clock differs by more than an hour from the date in the state, and no
+    /// majority of the members confirms it. Users, rules and records expire by the former date.
+    /// Remedy: Synchronise the clocks of all members by NTP, and start the members that are down.
+    WARN DateUnconfirmed = "date-unconfirmed",
     /// Logged by `evergate recover` and `evergate restore`: a new generation of the cluster starts
     /// with this member.
     INFO GenerationFounded = "generation-founded",

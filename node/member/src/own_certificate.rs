@@ -1,4 +1,7 @@
-//! A member that has the key of the cluster CA issues and renews its own certificate.
+//! A member that has the key of the cluster CA issues its own certificate.
+//!
+//! The certificate is valid whenever the CA is. An earlier end would protect nothing, since the
+//! CA's key is beside the member's, and this way no clock has a part in it.
 
 use anyhow::Context;
 use evergate_catalog::log;
@@ -9,11 +12,8 @@ use evergate_provision::{
     files::read_certificate,
     pki::{self, PemPair},
 };
-use std::{fs, time::Duration};
+use std::fs;
 use zeroize::Zeroizing;
-
-/// Interval between two checks of the certificate while the member runs.
-pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Describes the member's or the CA's certificate if it is not valid now.
 pub(crate) fn fault(config: &ClusterConfig, now: UnixMillis) -> Option<String> {
@@ -25,19 +25,20 @@ pub(crate) fn fault(config: &ClusterConfig, now: UnixMillis) -> Option<String> {
     })
 }
 
-/// Writes a new certificate for the member's key, unless `cert` is for that key, is valid, and has
-/// a third of its lifetime left. Does nothing without `ca_key`. A failure is logged, since the
-/// present certificate may be usable.
-pub(crate) fn renew_if_due(config: &ClusterConfig, name: &str, now: UnixMillis) {
+/// Writes a new certificate for the member's key, unless `cert` is for that key and lasts as long
+/// as the CA. Does nothing without `ca_key`. A failure is logged, since the present certificate may
+/// be usable.
+pub(crate) fn issue_if_needed(config: &ClusterConfig, name: &str) {
     let Some(ca_key) = &config.ca_key else {
         return;
     };
-    let is_fresh = read_certificate(&config.cert).is_ok_and(|own| {
-        let lifetime = own.not_after.since(own.not_before);
-        own.not_before <= now && own.not_after.since(now) > lifetime / 3
-    });
+    let validity = |path| {
+        read_certificate(path)
+            .map(|found| (found.not_before, found.not_after))
+            .ok()
+    };
     let is_usable = crate::reload::credentials(config).is_ok_and(|own| own.tls(name).is_ok());
-    if is_fresh && is_usable {
+    if is_usable && validity(&config.cert) == validity(&config.ca) {
         return;
     }
     let renew = || {
@@ -62,10 +63,9 @@ pub(crate) fn renew_if_due(config: &ClusterConfig, name: &str, now: UnixMillis) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use evergate_gateway::clock::calendar;
 
     #[test]
-    fn a_certificate_is_issued_if_it_is_missing_and_again_in_its_last_third() {
+    fn a_certificate_lasts_as_long_as_the_ca_and_follows_the_key() {
         let directory = tempfile::tempdir().unwrap();
         pki::init(directory.path()).unwrap();
         let key = pki::generate_key().unwrap();
@@ -79,21 +79,24 @@ mod tests {
                     ca = 'ca.pem'\nca_key = 'ca.key'\ncert = 'm.pem'\nkey = 'm.key'";
         let config = evergate_config::parse(text, directory.path()).unwrap();
         let config = config.cluster.unwrap();
-        let in_years = |years: u64| {
-            renew_if_due(
-                &config,
-                "m",
-                UnixMillis(calendar().0 + years * 365 * 86_400_000),
-            );
-            let credentials = crate::reload::credentials(&config).unwrap();
-            credentials.check("m", false).unwrap();
-            credentials.certificate
+        let issued = || {
+            issue_if_needed(&config, "m");
+            crate::reload::credentials(&config)
+                .unwrap()
+                .check("m", false)
+                .unwrap();
+            read_certificate(&config.cert).unwrap()
         };
-        let first = in_years(0);
-        assert!(in_years(3) == first);
-        assert!(in_years(4) != first);
+        // As earlier releases have made it.
+        pki::issue_in(directory.path(), "m").unwrap();
+        let first = issued();
+        assert_eq!(
+            first.not_after,
+            read_certificate(&config.ca).unwrap().not_after
+        );
+        assert!(issued() == first);
         let key = pki::generate_key().unwrap();
         write_anew(&config.key, key.as_bytes(), Readers::Owner).unwrap();
-        in_years(0);
+        assert!(issued().spki != first.spki);
     }
 }

@@ -85,7 +85,7 @@ impl Privileges {
                 .mode(0o700)
                 .create(directory);
         }
-        let (state, secrets) = (state_paths(member), secrets(config, member));
+        let (state, secrets) = (state_paths(config, member), secrets(config, member));
         let written = [&state[..], &needs.directories].concat();
         let has_fencer = needs.child_fencer && config.cluster.is_some();
         let mut wanted = for_scheduling(config, has_fencer);
@@ -139,7 +139,7 @@ impl Privileges {
             .mode(0o700)
             .create(&member.state_dir);
         let (state, read) = (
-            state_paths(member),
+            state_paths(config, member),
             read_again(config, &secrets(config, member)),
         );
         let changed = with_contents(&state);
@@ -240,12 +240,23 @@ pub fn reduce_for_parent() -> io::Result<()> {
     Ok(())
 }
 
-/// The state directory, and those of its entries that are links to other places.
-fn state_paths(member: &MemberTable) -> Vec<PathBuf> {
+/// The state directory, those of its entries that are links to other places, and the directory of
+/// `members_file`.
+fn state_paths(config: &Config, member: &MemberTable) -> Vec<PathBuf> {
     let entries = fs::read_dir(&member.state_dir).into_iter().flatten();
     let entries = entries.flatten().map(|entry| entry.path());
     let links = entries.filter(|path| path.is_symlink());
-    links.chain([member.state_dir.clone()]).collect()
+    let members_file = config
+        .cluster
+        .as_ref()
+        .and_then(|cluster| cluster.members_file.as_ref());
+    let cache = members_file
+        .and_then(|file| file.parent())
+        .filter(|directory| directory.exists());
+    links
+        .chain([member.state_dir.clone()])
+        .chain(cache.map(PathBuf::from))
+        .collect()
 }
 
 /// The given directories and their contents, down to the depth of the state directory.

@@ -1,20 +1,21 @@
 //! `evergate recover` and `evergate restore`: start a new generation of a cluster on a stopped
 //! member.
 
-use crate::{marked, policy_file};
+use crate::{marked, members_file, own_certificate, policy_file, waiting::has_store};
 use anyhow::{Context, bail, ensure};
 use evergate_catalog::log;
 use evergate_cluster::raft::{NewGeneration, OfflineStore};
-use evergate_config::{ClusterConfig, Config, MemberTable};
+use evergate_config::{ClusterConfig, Config, MemberTable, review};
 use evergate_gateway::clock;
 use evergate_ownership::{election::RaftNode, paths::split};
 use evergate_state::State;
-use evergate_store::{Backup, Generation, KeyRing, Storage};
+use evergate_store::{Backup, Disk, Generation, KeyRing, Storage};
+use ipnet::IpNet;
 use nix::unistd::{geteuid, setfsgid, setfsuid};
 use std::{
     fs,
     io::Write,
-    net::ToSocketAddrs,
+    net::{ToSocketAddrs, UdpSocket},
     os::unix::fs::MetadataExt,
     path::Path,
     thread,
@@ -26,6 +27,9 @@ evergate_catalog::limits! {
     const LISTENS: Duration = Duration::from_secs(1);
 }
 
+/// Asks the link whether another host has an address. `None` if this host is not on that link.
+pub type AddressProbe = fn(IpNet) -> anyhow::Result<Option<bool>>;
+
 /// Local inputs shared by both commands.
 struct RecoveryContext {
     config: Config,
@@ -35,11 +39,15 @@ struct RecoveryContext {
 }
 
 impl RecoveryContext {
-    fn open(config: Config) -> anyhow::Result<Self> {
+    fn open(mut config: Config) -> anyhow::Result<Self> {
         ensure!(
             !config.is_arbiter(),
             "an arbiter cannot read the state: run this on a member that has the cluster key"
         );
+        config
+            .cluster
+            .iter_mut()
+            .try_for_each(members_file::read_into)?;
         let member = config.member.clone();
         let member = member.context("the configuration has no [member] table")?;
         // A killed member leaves protected routes behind. Without the mark, other members would
@@ -68,6 +76,103 @@ impl RecoveryContext {
             let longest = state.longest_lease_terms().max(cluster.lease.terms());
             thread::sleep(cluster.lease.with_drift(longest.grant));
         }
+    }
+
+    /// Checks that the new generation would harm nobody: that none of the `known` or configured
+    /// members answers, and that no host has an address that the generation claims.
+    fn check_gone(
+        &self,
+        mut known: Vec<RaftNode>,
+        state: &State,
+        probe: AddressProbe,
+    ) -> anyhow::Result<()> {
+        known.retain(|node| !node.address.is_empty());
+        for node in configured(self) {
+            if known.iter().all(|other| other.address != node.address) {
+                known.push(node);
+            }
+        }
+        let answers = look_for(known.iter())?;
+        ensure!(
+            answers.is_empty(),
+            "{} is still running, and nothing was changed. {ALTERNATIVES}. Otherwise stop what listens at its address",
+            answers.join(", ")
+        );
+        for gateway in &state.policy().gateways {
+            for &network in gateway.outer.iter().chain(&gateway.inner) {
+                let address = network.addr();
+                let is_on_link =
+                    gateway.forwarded.is_none() && network.prefix_len() < network.max_prefix_len();
+                let mut is_in_use = probe(network)?.filter(|_| gateway.forwarded.is_none());
+                // The kernel of a member that has just died answers until the lease has run out.
+                if is_in_use == Some(true) {
+                    self.outwait_leases(state);
+                    is_in_use = probe(network)?;
+                }
+                let found = match is_in_use {
+                    Some(true) => bail!(
+                        "another host has {address}, the address of gateway {:?}, and nothing was changed. {ALTERNATIVES}",
+                        gateway.name
+                    ),
+                    Some(false) => "no other host has it",
+                    None if is_on_link => {
+                        "NOT CHECKED: this host has no address in its network, and could not serve it"
+                    }
+                    None => {
+                        "NOT CHECKED: it is routed, so make sure that no other host announces it"
+                    }
+                };
+                say(&format!("{address}: {found}\n"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the member could start on this host.
+    fn check_host(&self) -> anyhow::Result<()> {
+        let Some(cluster) = &self.config.cluster else {
+            return Ok(());
+        };
+        if let Some(fault) = own_certificate::fault(cluster, clock::calendar()) {
+            bail!("{fault}: correct the clock or the file. Nothing was changed");
+        }
+        for listen in &cluster.listen {
+            let bound = UdpSocket::bind((listen.ip(), 0));
+            bound.with_context(|| format!("`listen` of [cluster] has {listen}, expected an address of this host. Nothing was changed"))?;
+        }
+        Ok(())
+    }
+
+    /// Reads and describes a backup. Returns the generation that it would start, and its members.
+    fn read_backup(&self, path: &Path) -> anyhow::Result<(NewGeneration, Vec<RaftNode>)> {
+        let file = path.display();
+        let bytes = fs::read(path).with_context(|| format!("cannot read {file}"))?;
+        let backup = Backup::open(&bytes, &self.keys).with_context(|| file.to_string())?;
+        say(&format!(
+            "{file} is from generation {}, taken {}; its members were {}\n",
+            backup.generation.number,
+            ago(backup.taken.0),
+            Vec::from_iter(backup.members.keys().cloned()).join(", ")
+        ))?;
+        let node = |(name, address)| RaftNode {
+            name,
+            address,
+            keys: Vec::new(),
+        };
+        let name = &self.member.name;
+        let seed = NewGeneration {
+            generation: following(backup.generation),
+            member: node((name.clone(), address(name, self.config.cluster.as_ref())?)),
+            state: backup.state,
+        };
+        say(&describe_new(&seed))?;
+        let in_file = &self.config.policy.gateways;
+        if !in_file.is_empty() && *in_file != seed.state.policy().gateways {
+            say(
+                "the configuration file has other [gateways], which are IGNORED: those of the backup count\n",
+            )?;
+        }
+        Ok((seed, backup.members.into_iter().map(node).collect()))
     }
 
     fn start_generation(&self, stored: OfflineStore, seed: &NewGeneration) -> anyhow::Result<()> {
@@ -100,11 +205,16 @@ fn act_as_owner_of(directory: &Path) {
 /// prints what would be done.
 ///
 /// # Errors
-/// If there is no state to recover, another member answers, or the directory cannot be used.
-pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> {
+/// If there is no state to recover, another member answers, another host has an address of a
+/// gateway, or the directory cannot be used.
+pub fn recover(
+    config: Config,
+    probe: AddressProbe,
+    the_others_are_gone: bool,
+) -> anyhow::Result<()> {
     let context = RecoveryContext::open(config)?;
     ensure!(
-        crate::waiting::has_store(&context.member),
+        has_store(&context.member),
         "there is nothing in {}: to begin from a backup, see `evergate restore`",
         context.member.state_dir.display()
     );
@@ -120,7 +230,7 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
         );
     };
     let others = members.iter().map(|(node, _)| node.clone());
-    let mut others: Vec<RaftNode> = others.filter(|node| node.name != *name).collect();
+    let others: Vec<RaftNode> = others.filter(|node| node.name != *name).collect();
     ensure!(
         !others.is_empty() || stored.superseded().is_some(),
         "{name} is the only member: it has a quorum by itself, so there is nothing to recover"
@@ -137,17 +247,8 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
     };
     say(&describe_old(&stored, name))?;
     say(&describe_new(&seed))?;
-    // After an interrupted recovery, only the configuration lists the other members.
-    let configured = configured(&context);
-    let unknown = |node: &RaftNode| others.iter().all(|known| known.address != node.address);
-    let more: Vec<RaftNode> = configured.into_iter().filter(unknown).collect();
-    others.extend(more);
-    let answers = look_for(others.iter())?;
-    ensure!(
-        answers.is_empty(),
-        "{} is still running, and its state cannot be merged with this member's: stop it first. If more than half of the voters are running, no recovery is needed",
-        answers.join(", ")
-    );
+    context.check_gone(others, &seed.state, probe)?;
+    context.check_host()?;
     if !the_others_are_gone {
         return say(NOT_DONE);
     }
@@ -158,47 +259,62 @@ pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> 
 /// confirmed gone, only prints what would be done.
 ///
 /// # Errors
-/// If the backup is invalid, a former member answers, or the directory is not empty.
-pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyhow::Result<()> {
+/// If the backup is invalid, a former member answers, another host has an address of a gateway, or
+/// the directory is not empty.
+pub fn restore(
+    config: Config,
+    backup: &Path,
+    probe: AddressProbe,
+    the_others_are_gone: bool,
+) -> anyhow::Result<()> {
     let context = RecoveryContext::open(config)?;
-    let file = backup.display();
-    let bytes = fs::read(backup).with_context(|| format!("cannot read {file}"))?;
-    let backup = Backup::open(&bytes, &context.keys).with_context(|| file.to_string())?;
-    let stored = context.open_state()?;
+    let (seed, members) = context.read_backup(backup)?;
+    // Opening a store creates it, and a refusal must leave none.
+    let stored = has_store(&context.member)
+        .then(|| context.open_state())
+        .transpose()?;
     ensure!(
-        stored.is_empty(),
+        stored.as_ref().is_none_or(OfflineStore::is_empty),
         "{} is not empty: restore needs an empty directory",
         context.member.state_dir.display()
     );
-    let seed = NewGeneration {
-        generation: following(backup.generation),
-        member: RaftNode {
-            name: context.member.name.clone(),
-            address: address(&context.member.name, context.config.cluster.as_ref())?,
-            keys: Vec::new(),
-        },
-        state: backup.state,
-    };
-    say(&format!(
-        "{file} is from generation {}, taken {}; its members were {}\n",
-        backup.generation.number,
-        ago(backup.taken.0),
-        backup.members.join(", ")
-    ))?;
-    say(&describe_new(&seed))?;
-    let answers = look_for(configured(&context).iter())?;
-    ensure!(
-        answers.is_empty(),
-        "{} is still running: stop it first. If more than half of the voters are running, no restore is needed: a member that lost its disk joins again by itself",
-        answers.join(", ")
-    );
+    context.check_gone(members, &seed.state, probe)?;
+    context.check_host()?;
     if !the_others_are_gone {
         return say(NOT_DONE);
     }
+    let stored = stored.map_or_else(|| context.open_state(), Ok)?;
     // The restored policy takes precedence over the file, which may be out of date.
     policy_file::note(&context.config, &context.member)?;
     context.start_generation(stored, &seed)
 }
+
+/// Restores a backup into memory, and reads the result as a start would. Opens no socket, and
+/// writes no file.
+///
+/// # Errors
+/// If the backup is invalid, or the configured keys do not open it.
+pub fn rehearse(config: Config, backup: &Path) -> anyhow::Result<()> {
+    let mut context = RecoveryContext::open(config)?;
+    context.storage = Storage::Memory(Disk::default());
+    let (seed, _) = context.read_backup(backup)?;
+    context.open_state()?.start_generation(&seed)?;
+    let policy = context.open_state()?.read(|state| state.policy().clone());
+    ensure!(
+        policy == *seed.state.policy(),
+        "the restored policy differs from that of the backup"
+    );
+    for concern in review::policy(&policy, clock::calendar()) {
+        say(&format!("warning: {}\n", concern.text))?;
+    }
+    say(&format!(
+        "The backup can be restored with {}. This was a rehearsal: nothing was sent, and nothing was changed\n",
+        context.member.key_file.display()
+    ))
+}
+
+const ALTERNATIVES: &str = "While more than half of the voters run, replace a lost host with \
+    `evergate join`, and try a backup with `evergate restore --rehearse`";
 
 const NOT_DONE: &str = "Nothing was changed. Virtual gateway addresses would be used twice if a \
      member of the former generation were still running, unreachable from here. If you are \
@@ -260,9 +376,20 @@ fn describe_old(stored: &OfflineStore, name: &str) -> String {
 /// Describes the new generation.
 fn describe_new(seed: &NewGeneration) -> String {
     let policy = seed.state.policy();
-    let gateways: Vec<&str> = policy.gateways.iter().map(|g| g.name.as_str()).collect();
+    let claims = policy.gateways.iter().map(|gateway| {
+        let addresses = gateway
+            .outer
+            .iter()
+            .chain(&gateway.inner)
+            .map(IpNet::to_string);
+        format!(
+            "it claims {} for gateway {:?}\n",
+            Vec::from_iter(addresses).join(", "),
+            gateway.name
+        )
+    });
     format!(
-        "generation {} will have {} alone ({}), policy version {} with {} connections, {} secrets and {} pools, the virtual gateways {}, and no SA\n",
+        "generation {} will have {} alone ({}), policy version {} with {} connections, {} secrets and {} pools, {} users' CA, and no SA\n{}",
         seed.generation.number,
         seed.member.name,
         if seed.member.address.is_empty() {
@@ -274,11 +401,12 @@ fn describe_new(seed: &NewGeneration) -> String {
         policy.connections.len(),
         policy.secrets.len(),
         policy.pools.len(),
-        if gateways.is_empty() {
-            "none".to_owned()
+        if seed.state.pki().issuers.is_empty() {
+            "no"
         } else {
-            gateways.join(", ")
+            "the"
         },
+        String::from_iter(claims),
     )
 }
 
@@ -328,6 +456,9 @@ fn listens(address: &str) -> bool {
 /// Formats the time elapsed since a timestamp.
 fn ago(then_ms: u64) -> String {
     let now = clock::millis(SystemTime::now()).0;
+    if then_ms > now + 60_000 {
+        return "in the future, so this clock or that member's is WRONG".to_owned();
+    }
     let minutes = now.saturating_sub(then_ms) / 60_000;
     match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
         (0, 0, minutes) => format!("{minutes} min ago"),

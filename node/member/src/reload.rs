@@ -1,11 +1,13 @@
 //! Reloads files that may change at run time: the cluster keys and the member's TLS credentials.
 
-use crate::{certificate_periods::CertificatePeriods, cluster::Coordinator, keys, own_certificate};
+use crate::{
+    certificate_periods::CertificatePeriods, cluster::Coordinator, keys, members_file::MembersFile,
+    own_certificate,
+};
 use anyhow::Context;
 use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_config::{ClusterConfig, MemberTable};
-use evergate_gateway::clock::calendar;
 use evergate_host::until_tick;
 use evergate_ike::certificate::Certificate;
 use evergate_interconnect::{TlsCredentials, TlsError};
@@ -104,7 +106,8 @@ impl Watched {
     }
 }
 
-/// Reloads the files when they change, or on request. An arbiter has no coordinator and no keys.
+/// Reloads the files when they change, or on request, and keeps `members_file` up to date. An
+/// arbiter has no coordinator and no keys.
 pub(crate) async fn watch(
     (replica, coordinator): (Replica, Option<Arc<Coordinator>>),
     files: ReloadPaths,
@@ -120,8 +123,11 @@ pub(crate) async fn watch(
     if let (Some(coordinator), Some(config)) = (&coordinator, &files.credentials) {
         note_expiry(coordinator, config);
     }
-    let mut certificate_checked = time::Instant::now();
+    let mut members_file = files.credentials.as_ref().and_then(MembersFile::of);
     loop {
+        if let Some(file) = &mut members_file {
+            file.update(replica.cluster()).await;
+        }
         let asked = tokio::select! {
             () = time::sleep(until_tick(POLL_INTERVAL)) => false,
             () = now.notified() => true,
@@ -131,10 +137,9 @@ pub(crate) async fn watch(
             keys::reload(&replica, &files.keys);
         }
         if let Some(config) = &files.credentials
-            && (asked || certificate_checked.elapsed() >= own_certificate::CHECK_INTERVAL)
+            && asked
         {
-            certificate_checked = time::Instant::now();
-            own_certificate::renew_if_due(config, &files.member, calendar());
+            own_certificate::issue_if_needed(config, &files.member);
         }
         if let Some(config) = &files.credentials
             && (credentials.has_changed() || asked)

@@ -1,8 +1,12 @@
 //! The time that all members of a cluster have in common.
 
+use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_gateway::{clock::ClusterClock, log::ReplicatedLog};
 use evergate_model::UnixMillis;
+use evergate_proto::forward::{
+    CallRequest, ReadinessRequest, call_reply::Result as Answer, call_request::Call,
+};
 use evergate_state::{Command, RecordOrder, State};
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -19,6 +23,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The difference in milliseconds from which the leader corrects the state's calendar.
 const CALENDAR_TOLERANCE_MS: u64 = 2000;
+
+evergate_catalog::limits! {
+    /// Difference up to which two clocks confirm each other's date. Nothing is issued or expires by
+    /// a system clock that is further off.
+    const DATE_TOLERANCE: Duration = Duration::from_secs(3600);
+}
+
+/// Time that a member gets to tell its date, and the pause before it is asked again.
+const DATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum time between two looks at the next expiry of a user.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(200);
@@ -61,6 +74,33 @@ async fn expire_users(
     }
 }
 
+/// This host's calendar time, if something else confirms it: the date in the state, or a majority
+/// of the members that are no arbiters. Ask this before any step that a corrected clock would not
+/// undo.
+pub async fn confirmed_date(replica: &Replica, clock: &ClusterClock) -> Option<UnixMillis> {
+    let own = clock.calendar();
+    let agrees = |other: UnixMillis| own.since(other).max(other.since(own)) <= DATE_TOLERANCE;
+    if agrees(replica.read(|state| state.calendar_time(clock.now()))) {
+        return Some(own);
+    }
+    let cluster = replica.cluster();
+    let members = cluster.serving_members();
+    let others = members.iter().filter(|member| member.id != cluster.id());
+    let dates = others.map(|member| async {
+        let call = Some(Call::Readiness(ReadinessRequest {}));
+        let reply = cluster
+            .forward(&member.name, CallRequest { call }, DATE_TIMEOUT)
+            .await;
+        match reply.ok()?.result? {
+            Answer::Readiness(readiness) => readiness.unix_ms.map(UnixMillis),
+            _ => None,
+        }
+    });
+    let dates = futures::future::join_all(dates).await.into_iter().flatten();
+    let agreeing = 1 + dates.filter(|date| agrees(*date)).count();
+    (agreeing > members.len() / 2).then_some(own)
+}
+
 /// The offset that the state needs, if its calendar differs from this host's.
 fn calendar_correction(state: &State, clock: &ClusterClock) -> Option<i64> {
     let (now, calendar) = (clock.now(), clock.calendar());
@@ -85,6 +125,7 @@ async fn follow(
 async fn record(log: &ReplicatedLog, replica: &Replica, clock: &ClusterClock) {
     let mut period = tokio::time::interval(POLL_INTERVAL);
     let mut leader = replica.cluster().leader();
+    let mut is_reported = false;
     loop {
         // After an outage, sign-ins count as younger than they are until the calendar is corrected.
         tokio::select! {
@@ -95,8 +136,19 @@ async fn record(log: &ReplicatedLog, replica: &Replica, clock: &ClusterClock) {
         if replica.cluster().is_leader()
             && let Some(offset) = log.read(|state| calendar_correction(state, clock))
         {
-            let order = RecordOrder::SetCalendarOffset(offset);
-            let _ = log.propose(Command::OrderRecords(Box::new(order))).await;
+            if confirmed_date(replica, clock).await.is_some() {
+                is_reported = false;
+                let order = RecordOrder::SetCalendarOffset(offset);
+                let _ = log.propose(Command::OrderRecords(Box::new(order))).await;
+            } else {
+                period.reset_after(DATE_TIMEOUT);
+                if !std::mem::replace(&mut is_reported, true) {
+                    log!(
+                        DateUnconfirmed,
+                        "no majority confirms the date of this host's clock"
+                    );
+                }
+            }
         }
         if clock.now().since(log.read(State::clock)) >= TIMESTAMP_INTERVAL {
             // A failure of the log is reported where it is observed.

@@ -30,7 +30,7 @@ const CONNECT: Duration = Duration::from_secs(1);
 const PAIR: &str = "of two members, the one that was stopped last has the newer state and starts alone, and a recovery on the other loses that state";
 
 /// The way to tell a fault of this member from a lost majority.
-const ASK_OTHERS: &str = "run `evergate ctl doctor` on another member. If that one has a majority, it refuses this member's certificate or key (member-key-unlisted in this log), or knows it by another address";
+const ASK_OTHERS: &str = "run `evergate ctl doctor` on another member. If that one has a majority, it refuses this member's certificate or key (member-key-unlisted in this log), or knows it by another address (`evergate ctl member set-address`)";
 
 /// Keeps the doctor from removing the file with which the start probes the disk.
 static PROBING: Mutex<()> = Mutex::new(());
@@ -136,7 +136,7 @@ pub fn diagnosis(member: &MemberTable, cluster: &ClusterConfig, absent: &[String
     }
     if has_joined && absent.is_empty() {
         return format!(
-            "waiting for a majority, although the members in `join` accept connections: {ASK_OTHERS}"
+            "waiting for a majority, although the members that it knows accept connections: {ASK_OTHERS}"
         );
     }
     // These files do not list the present members, which the member has in its state.
@@ -161,7 +161,7 @@ fn awaited_admission(absent: &[String]) -> String {
     }
     let absent = absent.join(", ");
     format!(
-        "waiting to be admitted to its cluster, with no response from {absent}; start those members, or if they have left, put the addresses from `evergate ctl members` into `join`, and restart this member"
+        "waiting to be admitted to its cluster, with no response from {absent}; start those members, or if they have left, put the addresses from `evergate ctl members` into `join` or `members_file`, and restart this member"
     )
 }
 

@@ -67,7 +67,7 @@ alert_kinds! {
         "Repair the place that the alert names; `ctl trace` shows the result.";
     /// The policy has a portal, and none runs beside a member that serves a gateway.
     PortalDown = "portal-down", outage: true, after: 14,
-        "Run `systemctl enable --now evergate-portal` on every member.";
+        "See `systemctl status evergate-portal` on that member.";
     /// A member reaches no majority, so no tunnel can be set up, rekeyed or taken over there.
     NoMajority = "no-majority", outage: false, after: 0,
         "Start the members that are down, or repair the network between members.";

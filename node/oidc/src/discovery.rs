@@ -2,7 +2,7 @@
 
 use crate::{OidcError, claims::Claims, quoted, requests, token::Keys};
 use anyhow::{Context, ensure};
-use evergate_ike::policy::OidcProvider;
+use evergate_ike::policy::{AccessPolicy, OidcProvider};
 use evergate_member::https::{HttpsClient, host_and_port};
 use evergate_sync::Mutex;
 use evergate_tasks::Task;
@@ -121,6 +121,25 @@ impl Providers {
             Some(known) => Ok(entry.fetch(provider).await.unwrap_or(known)),
             None => entry.fetch(provider).await,
         }
+    }
+
+    /// Describes the providers whose metadata and keys this member has never been able to fetch.
+    pub async fn unusable(&self, access: &AccessPolicy) -> Vec<String> {
+        let tried = access
+            .providers
+            .iter()
+            .filter(|provider| self.entry(provider).known().is_none())
+            .map(|provider| async {
+                match timeout(REFETCH_PAUSE * 2, self.discover(provider)).await {
+                    Ok(found) => found.err().map(|error| error.to_string()),
+                    Err(_) => Some(format!("the provider {} does not answer", provider.name)),
+                }
+            });
+        futures::future::join_all(Vec::from_iter(tried))
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// The claims of a token that the provider has signed. The claims are not checked.

@@ -14,6 +14,7 @@ use crate::{
 use evergate_model::UnixMillis;
 use evergate_state::{KeyId, SnapshotError, State};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use zeroize::{Zeroize, Zeroizing};
 
 /// The file's prefix, before the version.
@@ -33,8 +34,9 @@ pub struct Backup {
     pub generation: Generation,
     /// The time when the backup was taken.
     pub taken: UnixMillis,
-    /// The members at that time.
-    pub members: Vec<String>,
+    /// The address of each member at that time, by its name. It is empty for a standalone member,
+    /// and in a backup of release 0.1.0.
+    pub members: BTreeMap<String, String>,
     /// The initial state of the next generation: [`State::next_generation`].
     pub state: State,
 }
@@ -62,7 +64,9 @@ pub enum BackupError {
     #[error("the backup is damaged: its checksum is wrong")]
     Damaged,
     /// The backup's key is not in the key ring.
-    #[error("the backup is sealed with cluster key {0}, which is not in the key file")]
+    #[error(
+        "the backup is sealed with cluster key {0}, which is not in the key file: it is of another cluster, or from before a rotation"
+    )]
     OtherKey(KeyId),
     /// Sealing failed, or the named key does not open the backup.
     #[error(transparent)]
@@ -78,6 +82,7 @@ struct BackupHeader {
     number: u64,
     founded: u64,
     taken: UnixMillis,
+    /// Each name, a space, and the address. Release 0.1.0 writes names, and only prints them.
     members: Vec<String>,
 }
 
@@ -94,7 +99,11 @@ impl Backup {
             number: self.generation.number,
             founded: self.generation.founded,
             taken: self.taken,
-            members: self.members.clone(),
+            members: self
+                .members
+                .iter()
+                .map(|(name, address)| format!("{name} {address}"))
+                .collect(),
         };
         let head = postcard::to_stdvec(&head).expect("plain values into memory");
         let state = Zeroizing::new(self.state.to_snapshot());
@@ -160,13 +169,17 @@ fn unwrap(file: &[u8]) -> Result<(KeyId, Vec<u8>), BackupError> {
 fn read(plain: &[u8]) -> Result<Backup, BackupError> {
     let damaged = |_| SnapshotError::Damaged("the backup's header cannot be decoded");
     let (head, state): (BackupHeader, &[u8]) = postcard::take_from_bytes(plain).map_err(damaged)?;
+    let members = head.members.iter().map(|member| {
+        let (name, address) = member.rsplit_once(' ').unwrap_or((member, ""));
+        (name.to_owned(), address.to_owned())
+    });
     Ok(Backup {
         generation: Generation {
             founded: head.founded,
             number: head.number,
         },
         taken: head.taken,
-        members: head.members,
+        members: members.collect(),
         state: State::from_snapshot(state)?,
     })
 }
@@ -184,7 +197,11 @@ mod tests {
         Backup {
             generation: Generation::FIRST,
             taken: UnixMillis(1_000),
-            members: vec!["m1".into(), "m2".into()],
+            members: [
+                ("m1".into(), "a:1,b:1".into()),
+                ("m2".into(), String::new()),
+            ]
+            .into(),
             state: State::new(),
         }
     }
@@ -195,7 +212,7 @@ mod tests {
         let read = Backup::open(&file, &ring(1)).unwrap();
         assert_eq!(read.generation, Generation::FIRST);
         assert_eq!(read.taken, UnixMillis(1_000));
-        assert_eq!(read.members, ["m1", "m2"]);
+        assert_eq!(read.members, backup().members);
         assert!(read.state == State::new());
     }
 

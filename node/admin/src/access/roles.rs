@@ -21,6 +21,7 @@ const READING: &[&str] = &[
     "GetStatus",
     "GetTopology",
     "GetUpgradeStatus",
+    "GetUsersCa",
     "ListAlerts",
     "ListAlgorithms",
     "ListAuthorities",

@@ -179,7 +179,7 @@ impl PolicyCall<'_> {
         Ok(warnings)
     }
 
-    /// Applies an earlier version again, with the revocations that were made since.
+    /// Applies an earlier version again, with the revocations and renewals that were made since.
     pub(crate) async fn roll_back(
         &self,
         request: RollBackConfigRequest,
@@ -194,6 +194,7 @@ impl PolicyCall<'_> {
         )?;
         let earlier = kept(self.node, request.version.unwrap_or(now.saturating_sub(1)));
         let earlier = earlier.inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
+        let earlier = crate::pki::brought_up_to_date(self.node, earlier).await?;
         // An earlier version was valid once, so only the warnings count.
         let of_users = |state: &State| crate::users::review_policy(state, &earlier);
         let warnings = self.node.replica.read(of_users).unwrap_or_default();
@@ -284,7 +285,7 @@ fn refuse_new_paths(given: &Policy, present: &Policy) -> Result<(), AdminError> 
     }
 }
 
-fn refusal(error: ApplyError) -> AdminError {
+pub(crate) fn refusal(error: ApplyError) -> AdminError {
     match error {
         ApplyError::Refused(Refusal::StalePolicy { .. }) => {
             AdminError::Superseded(error.to_string())
@@ -349,7 +350,7 @@ fn invalid_fields(errors: &[FieldError]) -> Status {
 }
 
 /// The policy that is in force, with its version.
-fn versioned(node: &RunningMember) -> (u64, Arc<Policy>) {
+pub(crate) fn versioned(node: &RunningMember) -> (u64, Arc<Policy>) {
     (node.replica).read(|state| (state.policy_version(), Arc::clone(state.policy())))
 }
 

@@ -27,6 +27,7 @@ use evergate_member::{
     waiting::{PortState, port_state},
 };
 use evergate_monitor::Monitor;
+use evergate_oidc::Providers;
 use evergate_proto::{
     admin::{DiagnoseResponse, Finding, Severity},
     forward::{CallRequest, Examination, call_reply::Result as Answer, call_request::Call},
@@ -107,7 +108,11 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
 }
 
 /// Queries all members and returns the findings.
-pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> DiagnoseResponse {
+pub(crate) async fn diagnose(
+    node: &Arc<RunningMember>,
+    doctor: &Arc<Doctor>,
+    providers: &Providers,
+) -> DiagnoseResponse {
     let members = node.replica.cluster().members();
     let is_detached = is_detached(node);
     let reachable = members
@@ -133,8 +138,14 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     });
     let (commit, upgrade) = (progress::test_commit(node), Upgrade::survey(node));
     let view = ClusterView::gather(node, &doctor.monitor);
-    let (seen, shared, commit, upgrade, view) =
-        join5(join_all(asked), shared(node), commit, upgrade, view).await;
+    let (seen, shared, commit, upgrade, view) = join5(
+        join_all(asked),
+        shared(node, providers),
+        commit,
+        upgrade,
+        view,
+    )
+    .await;
     let seen = seen.into_iter().chain(silent_arbiters(node)).collect();
     let mut facts = cluster_facts(node, &members, seen);
     facts.shared = [
@@ -151,6 +162,7 @@ pub(crate) async fn diagnose(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
         findings,
         traffic: Some(view.summary()),
         unexamined: view.unexamined(),
+        backup_age_ms: crate::backup::age(node).map(millis),
         lease: lease::advice(&facts.examined().collect::<Vec<_>>()),
         members,
     }
@@ -222,9 +234,12 @@ fn silent_arbiters(node: &RunningMember) -> impl Iterator<Item = (String, Member
 }
 
 /// Returns the findings from the policy and the replicated state, with their subjects.
-async fn shared(node: &Arc<RunningMember>) -> Vec<(Subject, Severity, String)> {
+async fn shared(
+    node: &Arc<RunningMember>,
+    providers: &Providers,
+) -> Vec<(Subject, Severity, String)> {
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
-    let found = replicated::failures(node).await.into_iter();
+    let found = replicated::failures(node, providers).await.into_iter();
     let found = found.map(|(subject, text)| (subject, Severity::Warning, text));
     let concerns = Task::contained("policy-review")
         .spawn_blocking(move || review::policy(&policy, calendar()))

@@ -1,22 +1,36 @@
 //! Checks of the replicated state: exhausted pools, addresses that both a peer and a member have,
-//! a policy that awaits its confirmation, and providers that cannot be asked about sign-ins.
+//! a policy that awaits its confirmation, providers that cannot be used, and an old backup.
 
-use crate::{pools, subject::Subject};
+use crate::{
+    backup::{self, MAX_BACKUP_AGE},
+    config, pki, pools,
+    subject::Subject,
+};
 use evergate_member::running::RunningMember;
+use evergate_oidc::Providers;
 use evergate_proto::admin::Pool;
 use evergate_state::State;
 
 /// Returns the subject and text of each finding.
-pub(super) async fn failures(node: &RunningMember) -> Vec<(Subject, String)> {
+pub(super) async fn failures(
+    node: &RunningMember,
+    providers: &Providers,
+) -> Vec<(Subject, String)> {
     let mut of_pools = Vec::from_iter(pools::list(node).await.iter().filter_map(scarce));
     of_pools.extend(node.replica.read(contested));
     let of_pools = of_pools.into_iter();
     let mut of_policy = Vec::from_iter(node.replica.read(unconfirmed));
     of_policy.extend(node.replica.read(unchecked));
+    of_policy.extend(providers.unusable(&config::current(node).access).await);
+    of_policy.extend(pki::warnings(node).await);
+    let overdue = backup::age(node).filter(|age| *age > MAX_BACKUP_AGE);
+    let overdue =
+        overdue.map(|age| format!("the last backup is {} days old", age.as_secs() / 86_400));
     let of_policy = of_policy.into_iter().map(|text| (Subject::Policy, text));
     of_pools
         .map(|text| (Subject::Pool, text))
         .chain(of_policy)
+        .chain(overdue.map(|text| (Subject::Backup, text)))
         .collect()
 }
 

@@ -30,6 +30,7 @@ pub(crate) async fn diagnose_start(config: Arc<Config>) -> DiagnoseResponse {
         findings,
         members: vec![own],
         lease: None,
+        backup_age_ms: None,
         traffic: Some(TrafficSummary {
             passing: None,
             text: "this member carries no traffic; ask another member about the cluster".into(),

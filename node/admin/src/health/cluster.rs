@@ -30,6 +30,7 @@ pub(crate) fn readiness(node: &RunningMember) -> Readiness {
         not_ready: node.why_not_ready().map(str::to_owned),
         gateways: served.map(|service| service.gateway.0).collect(),
         applied: Some(*node.replica.applied().borrow()),
+        unix_ms: Some(node.gateways.parts.local.clock.calendar().0),
     }
 }
 

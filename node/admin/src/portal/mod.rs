@@ -5,6 +5,7 @@ pub(crate) mod codes;
 mod devices;
 mod limits;
 mod local;
+pub(crate) mod marker;
 mod passwords;
 mod provider;
 mod service;

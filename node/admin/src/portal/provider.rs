@@ -41,7 +41,13 @@ impl PortalApi {
         let provider = provider.ok_or_else(unknown)?;
         let _slot = self.at_provider.take()?;
         let (providers, now) = (&self.access.providers, self.clock().now());
-        let begun = providers.begin(provider, &uri, now).await.map_err(denied)?;
+        let begun = providers.begin(provider, &uri, now).await;
+        // Anybody can get here. The doctor tells the operator the cause.
+        let begun = begun.map_err(|_| {
+            AdminError::Unavailable(format!(
+                "the provider {name} cannot be used at the moment: ask your administrator"
+            ))
+        })?;
         Ok(BeginProviderSignInResponse {
             url: begun.url,
             transaction: begun.transaction,

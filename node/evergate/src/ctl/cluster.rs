@@ -6,9 +6,10 @@ use super::{
 };
 use evergate_files::Readers;
 use evergate_proto::admin::{
-    AddMemberRequest, AddMemberResponse, DiagnoseRequest, DrainMemberRequest, ListGatewaysRequest,
-    ListKeysRequest, ListMembersRequest, Member, MemberStage, MoveGatewayRequest,
-    PromoteMemberRequest, RemoveMemberRequest, RemoveMemberResponse, Severity,
+    AddMemberRequest, AddMemberResponse, DiagnoseRequest, DiagnoseResponse, DrainMemberRequest,
+    ListGatewaysRequest, ListKeysRequest, ListMembersRequest, Member, MemberStage,
+    MoveGatewayRequest, PromoteMemberRequest, RemoveMemberRequest, RemoveMemberResponse,
+    SetMemberAddressRequest, Severity,
 };
 use serde_json::{Value, json};
 use std::{
@@ -55,6 +56,13 @@ pub(super) enum MemberCommand {
     Promote {
         /// The member
         name: String,
+    },
+    /// Change the address of a member that is stopped
+    SetAddress {
+        /// The member
+        name: String,
+        /// Host and port for each path, with commas between them, as in the member's `listen`
+        address: String,
     },
     /// Drain and remove a member, or withdraw its token, and wait for completion
     Remove {
@@ -151,38 +159,58 @@ async fn member(
             let text = with_remarks(arguments, format!("{name} votes\n"), &warned(&warnings));
             Ok(either(arguments.json, &value, text))
         }
-        MemberCommand::Remove { name, force } => {
-            let request = RemoveMemberRequest {
+        MemberCommand::SetAddress { name, address } => {
+            let request = SetMemberAddressRequest {
                 name: name.clone(),
-                force: *force,
+                address: address.clone(),
             };
-            let done = client.remove_member(timed(arguments, request)).await?;
-            let RemoveMemberResponse {
-                moved,
-                withdrawn,
-                warnings,
-                known_secrets,
-            } = done.into_inner();
-            let mut text = match withdrawn {
-                true => format!("the token for {name} was revoked\n"),
-                false => format!("{name} is removed, {moved} gateways moved\n"),
-            };
-            if !known_secrets.is_empty() {
-                let list = known_secrets.join("\n- ");
-                text += &format!(
-                    "The host still knows:\n- {list}\nRun `evergate reset` there. If you cannot trust it, see \"After a theft\" in the manual.\n"
-                );
-            } else if !withdrawn {
-                text += "The host knows none of the cluster's secrets.\n";
-            }
-            let value = json!({
-                "member": name, "moved": moved, "withdrawn": withdrawn, "warnings": warnings,
-                "known_secrets": known_secrets,
-            });
-            let text = with_remarks(arguments, text, &warned(&warnings));
-            Ok(either(arguments.json, &value, text))
+            client.set_member_address(timed(arguments, request)).await?;
+            let value = json!({ "member": name, "address": address });
+            Ok(either(
+                arguments.json,
+                &value,
+                format!("{name} is expected at {address}\n"),
+            ))
         }
+        MemberCommand::Remove { name, force } => remove(client, arguments, name, *force).await,
     }
+}
+
+async fn remove(
+    client: &mut Client,
+    arguments: &CtlArgs,
+    name: &str,
+    force: bool,
+) -> Result<String, Status> {
+    let request = RemoveMemberRequest {
+        name: name.to_owned(),
+        force,
+    };
+    let done = client.remove_member(timed(arguments, request)).await?;
+    let RemoveMemberResponse {
+        moved,
+        withdrawn,
+        warnings,
+        known_secrets,
+    } = done.into_inner();
+    let mut text = match withdrawn {
+        true => format!("the token for {name} was revoked\n"),
+        false => format!("{name} is removed, {moved} gateways moved\n"),
+    };
+    if !known_secrets.is_empty() {
+        let list = known_secrets.join("\n- ");
+        text += &format!(
+            "The host still knows:\n- {list}\nRun `evergate reset` there. If you cannot trust it, see \"After a theft\" in the manual.\n"
+        );
+    } else if !withdrawn {
+        text += "The host knows none of the cluster's secrets.\n";
+    }
+    let value = json!({
+        "member": name, "moved": moved, "withdrawn": withdrawn, "warnings": warnings,
+        "known_secrets": known_secrets,
+    });
+    let text = with_remarks(arguments, text, &warned(&warnings));
+    Ok(either(arguments.json, &value, text))
 }
 
 /// Requests a join token. Standard output holds only the token, so that it can go to a file.
@@ -302,24 +330,15 @@ async fn load(client: &mut Client, arguments: &CtlArgs) -> Result<String, Status
     Ok(either(arguments.json, &json, table(head, rows.collect())))
 }
 
-/// Returns the doctor's report, as [`CtlError::Unhealthy`] if it has an error.
-pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, CtlError> {
-    let told = client.diagnose(timed(arguments, DiagnoseRequest {})).await;
-    let told = told.map_err(|s| error_message(arguments, &s))?.into_inner();
-    let is_outage = told
-        .traffic
-        .as_ref()
-        .is_some_and(|t| t.passing == Some(false));
-    let has_error = is_outage
-        || told
-            .findings
-            .iter()
-            .any(|f| f.severity() == Severity::Error);
-    let severity = |s: Severity| match s {
+fn severity(severity: Severity) -> &'static str {
+    match severity {
         Severity::Error => "error",
         Severity::Warning => "warning",
         Severity::Info | Severity::Unspecified => "info",
-    };
+    }
+}
+
+fn diagnosis_object(told: &DiagnoseResponse) -> Value {
     let findings: Value = told
         .findings
         .iter()
@@ -340,10 +359,26 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
         .traffic
         .as_ref()
         .map(|t| json!({ "passing": t.passing, "text": t.text }));
-    let json = json!({
+    json!({
         "traffic": traffic, "members": told.members, "unexamined": told.unexamined,
-        "findings": findings, "lease": lease,
-    });
+        "findings": findings, "lease": lease, "backup_age_ms": told.backup_age_ms,
+    })
+}
+
+/// Returns the doctor's report, as [`CtlError::Unhealthy`] if it has an error.
+pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<String, CtlError> {
+    let told = client.diagnose(timed(arguments, DiagnoseRequest {})).await;
+    let told = told.map_err(|s| error_message(arguments, &s))?.into_inner();
+    let is_outage = told
+        .traffic
+        .as_ref()
+        .is_some_and(|t| t.passing == Some(false));
+    let has_error = is_outage
+        || told
+            .findings
+            .iter()
+            .any(|f| f.severity() == Severity::Error);
+    let json = diagnosis_object(&told);
     let line = |f: &evergate_proto::admin::Finding| {
         let who = if f.member.is_empty() {
             "cluster"
@@ -375,6 +410,10 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
             .iter()
             .map(|what| format!("not examined: {what}\n")),
     );
+    text += &match told.backup_age_ms {
+        Some(age) => format!("the last backup is {} old\n", super::tables::duration(age)),
+        None => "no backup is known to this member\n".to_owned(),
+    };
     text.extend(told.lease.map(|l| {
         let advice = match l.recommended_ms == l.lease_ms {
             true => format!("the lease of {} ms is as recommended", l.lease_ms),

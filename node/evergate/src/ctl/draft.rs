@@ -8,12 +8,21 @@ use super::{
 };
 use evergate_config::PolicyTable;
 use evergate_proto::admin::{ApplyConfigResponse, ResourceView};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use std::{
+    fs::{File, Permissions},
+    io::{self, Write},
+    os::{fd::AsRawFd, unix::fs::PermissionsExt},
+    path::PathBuf,
+};
 use toml::{Table, Value};
 
 /// The policy as a document, and the version that it was read at.
 pub(super) struct Draft {
     document: Table,
     version: Option<u64>,
+    /// The files of [`Self::attach`], which exist while they are open.
+    attached: Vec<File>,
 }
 
 impl Draft {
@@ -21,7 +30,11 @@ impl Draft {
         let view = ResourceView::default();
         let all = super::listed::Selection::default();
         let (document, version) = resources::tables(client, arguments, None, &all, view).await?;
-        Ok(Self { document, version })
+        Ok(Self {
+            document,
+            version,
+            attached: Vec::new(),
+        })
     }
 
     #[cfg(test)]
@@ -29,6 +42,7 @@ impl Draft {
         Self {
             document: text.parse().unwrap(),
             version: None,
+            attached: Vec::new(),
         }
     }
 
@@ -69,6 +83,20 @@ impl Draft {
         }
         table.add_to(&mut self.document, name, Some(settings));
         Ok(())
+    }
+
+    /// Returns a path by which an entry can name these contents. They are written to no disk.
+    pub(super) fn attach(&mut self, contents: &[u8]) -> Result<PathBuf, CtlError> {
+        let create = || -> io::Result<File> {
+            let mut file = File::from(memfd_create("draft", MFdFlags::MFD_CLOEXEC)?);
+            file.set_permissions(Permissions::from_mode(0o600))?;
+            file.write_all(contents)?;
+            Ok(file)
+        };
+        let file = create().map_err(|e| CtlError::file("create", "a file in memory", e))?;
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        self.attached.push(file);
+        Ok(path.into())
     }
 
     /// Applies the draft unless an SA would end, and returns the warnings about the new policy.

@@ -4,6 +4,7 @@ mod access;
 mod access_rules;
 mod address_history;
 mod backup;
+mod ca;
 mod capture;
 mod cluster;
 mod commits;
@@ -123,6 +124,9 @@ enum CtlCommand {
     /// Set up the portal, at which people sign in and add their devices
     #[command(subcommand)]
     Portal(portal::PortalCommand),
+    /// Manage the users' CA that the cluster keeps
+    #[command(subcommand)]
+    Ca(ca::CaCommand),
     /// Manage the users who log in by EAP
     #[command(subcommand)]
     User(users::UserCommand),
@@ -347,6 +351,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
         CtlCommand::RemoteAccess(command) => {
             return remote_access::run(&mut client, arguments, command).await;
         }
+        CtlCommand::Ca(command) => return ca::run(&mut client, arguments, command).await,
         CtlCommand::User(command) => return users::run(&mut client, arguments, command).await,
         CtlCommand::Profile(wanted) => return profile::run(&mut client, arguments, wanted).await,
         CtlCommand::Terminate(target) => terminate(&mut client, arguments, target).await,
@@ -381,12 +386,16 @@ async fn status(client: &mut Client, arguments: &CtlArgs) -> Result<String, Stat
         .get_status(timed(arguments, GetStatusRequest {}))
         .await?;
     let text = tables::status(&status.into_inner(), arguments.json);
-    if !arguments.json
-        && let Some(traffic) = observed::summary(client.clone(), arguments).await
-    {
-        return Ok(format!("{}\n{text}", traffic.text));
+    if arguments.json {
+        return Ok(text);
     }
-    Ok(text)
+    let traffic = observed::summary(client.clone(), arguments)
+        .await
+        .map(|traffic| traffic.text);
+    let traffic = traffic
+        .as_deref()
+        .unwrap_or("whether traffic is passing is unknown");
+    Ok(format!("{traffic}\n{text}"))
 }
 
 async fn sas(client: &mut Client, arguments: &CtlArgs, wanted: &Sas) -> Result<String, Status> {

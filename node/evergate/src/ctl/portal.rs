@@ -114,7 +114,7 @@ async fn enable(
     if wanted.acme {
         remarks += "The certificate is being ordered; `evergate ctl certificates` shows when it is there.\n";
     }
-    remarks += "Run `systemctl enable --now evergate-portal` on each member. `evergate ctl user invite NAME` invites a local user.\n";
+    remarks += "Each member with the package starts its portal now; firewalls must admit TCP 443. `evergate ctl user invite NAME` invites a local user.\n";
     let value = json!({
         "url": url, "connection": wanted.connection, "allowed": allowed,
         "redirect_uri": redirect, "backchannel_logout_uri": logout, "warnings": warnings,

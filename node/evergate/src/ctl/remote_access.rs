@@ -2,7 +2,7 @@
 //! laptops, with its pool and its certificate.
 
 use super::{
-    Client, CtlArgs,
+    Client, CtlArgs, ca,
     draft::Draft,
     error::CtlError,
     gateway_addresses::{GatewayAddresses, networks},
@@ -10,6 +10,7 @@ use super::{
     warned, with_remarks,
 };
 use evergate_config::PolicyTable;
+use evergate_proto::admin::{IssueCertificateRequest, change_users_ca_request::Change};
 use evergate_provision::{
     AuthorityError,
     authority::{Authority, KeyType, MAX_GATEWAY_DAYS, Terms},
@@ -51,14 +52,10 @@ pub(super) struct EnableArgs {
     /// Give the devices' packets the member's address, so that no route to the pool is needed
     #[arg(long)]
     masquerade: bool,
-    /// The CA that certifies the gateway unless --acme or --gateway-cert is given; created if
-    /// missing
-    #[arg(
-        long,
-        value_name = "DIRECTORY",
-        default_value = "/etc/evergate/users-ca"
-    )]
-    ca_directory: PathBuf,
+    /// Keep the users' CA in this directory, and not in the cluster; it is created if missing. You
+    /// then renew the gateway's certificate yourself
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["acme", "gateway_cert"])]
+    ca_directory: Option<PathBuf>,
     /// The domain to which the new CA is limited, since devices trust it as a root; by default the
     /// gateway's name
     #[arg(long, value_name = "DOMAIN")]
@@ -113,7 +110,9 @@ pub(super) async fn run(
         gateway.protected(&wanted.local_net)?,
         networks(&[wanted.pool]),
     );
-    let (mut connection, mut entries) = wanted.authentication(&name)?;
+    let (mut connection, mut entries) = wanted
+        .authentication(client, arguments, &mut draft, &name)
+        .await?;
     connection.extend(toml! {
         pools = [NAME]
         children = { net = { local_ts = (local.clone()) } }
@@ -137,6 +136,12 @@ pub(super) async fn run(
     if wanted.acme {
         remarks += "The certificate is being ordered; `evergate ctl certificates` shows when it is there.\n";
     }
+    if let Some(directory) = &wanted.ca_directory {
+        remarks += &format!(
+            "Only this host has the CA in {}: keep a copy, and renew the gateway's certificate within {MAX_GATEWAY_DAYS} days.\n",
+            directory.display()
+        );
+    }
     remarks += "`evergate ctl user add NAME` adds a user, and `evergate ctl profile` writes the profile for a device.\n";
     let value = json!({
         "connection": NAME, "name": name, "local_networks": local, "pool": addrs,
@@ -155,7 +160,13 @@ pub(super) async fn run(
 
 impl EnableArgs {
     /// The connection's `local` and `remote`, and the entries that they need.
-    fn authentication(&self, name: &str) -> Result<(Table, Entries), CtlError> {
+    async fn authentication(
+        &self,
+        client: &mut Client,
+        arguments: &CtlArgs,
+        draft: &mut Draft,
+        name: &str,
+    ) -> Result<(Table, Entries), CtlError> {
         let text = |path: &Path| path.display().to_string();
         let mut connection = toml! { remote = { auth = "eap-mschapv2" } };
         if self.acme {
@@ -173,18 +184,35 @@ impl EnableArgs {
             return Ok((connection, vec![(PolicyTable::Acme, NAME, acme)]));
         }
         let mut entries = Entries::new();
-        let [certificate, key] = match self.gateway_cert.clone().zip(self.gateway_key.clone()) {
-            Some(given) => given.into(),
-            None => {
-                let [cacert, crl] = ["ca.pem", "crl.pem"].map(|f| text(&self.ca_directory.join(f)));
-                let cacerts = vec![cacert.clone()];
-                connection = toml! { remote = { auth = "eap-dynamic", cacerts = cacerts } };
-                entries.push((
-                    PolicyTable::Authorities,
-                    AUTHORITY,
-                    toml! { cacert = cacert crl = crl },
-                ));
-                self.issue(name)?
+        let mut trust = |authority: Table| {
+            let cacerts = vec![authority["cacert"].clone()];
+            connection = toml! { remote = { auth = "eap-dynamic", cacerts = cacerts } };
+            entries.push((PolicyTable::Authorities, AUTHORITY, authority));
+        };
+        let given = self.gateway_cert.clone().zip(self.gateway_key.clone());
+        let [certificate, key] = match (given, &self.ca_directory) {
+            (Some(given), _) => given.into(),
+            (None, Some(directory)) => {
+                let [cacert, crl] = ["ca.pem", "crl.pem"].map(|file| text(&directory.join(file)));
+                trust(toml! { cacert = cacert crl = crl });
+                self.issue(directory, name)?
+            }
+            (None, None) => {
+                let domain = self.permit.as_deref().unwrap_or(name).to_owned();
+                ca::change(client, arguments, Change::Create(domain)).await?;
+                let terms = IssueCertificateRequest {
+                    name: name.to_owned(),
+                    gateway: true,
+                    ..IssueCertificateRequest::default()
+                };
+                let (key, issued) = ca::certified_key(client, arguments, terms).await?;
+                let cacert = text(&draft.attach(&issued.authority)?);
+                let crl = text(&draft.attach(&issued.crl)?);
+                trust(toml! { cacert = cacert crl = crl });
+                [
+                    draft.attach(&issued.certificate)?,
+                    draft.attach(key.pkcs8())?,
+                ]
             }
         };
         let (certificate, key) = (text(&certificate), text(&key));
@@ -193,19 +221,18 @@ impl EnableArgs {
         Ok((connection, entries))
     }
 
-    /// Issues the gateway's certificate from the users' CA, and returns its file and its key's.
-    fn issue(&self, name: &str) -> Result<[PathBuf; 2], AuthorityError> {
-        let authority = match Authority::open(&self.ca_directory) {
+    /// Issues the gateway's certificate from the CA of a directory, and returns its file and its
+    /// key's.
+    fn issue(&self, directory: &Path, name: &str) -> Result<[PathBuf; 2], AuthorityError> {
+        let authority = match Authority::open(directory) {
             Err(AuthorityError::Missing(_)) => Authority::create(
-                &self.ca_directory,
+                directory,
                 "Evergate users",
                 KeyType::Rsa,
                 Some(self.permit.as_deref().unwrap_or(name)),
             ),
             // The constraints of a CA cannot change.
-            Ok(_) if self.permit.is_some() => {
-                Err(AuthorityError::Exists(self.ca_directory.clone()))
-            }
+            Ok(_) if self.permit.is_some() => Err(AuthorityError::Exists(directory.to_owned())),
             opened => opened,
         };
         let terms = Terms {

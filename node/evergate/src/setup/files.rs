@@ -1,5 +1,6 @@
 //! The files of a member that was set up by a command.
 
+use super::templates::{FIRST_START, JOIN_TOKEN};
 use crate::run::DEFAULT_CONFIG;
 use anyhow::{Context, bail, ensure};
 use evergate_member::founding::PERMIT;
@@ -21,6 +22,9 @@ pub(super) const CLUSTER_KEY: &str = "/etc/evergate/cluster.key";
 pub(super) const CLUSTER: &str = "/etc/evergate/cluster";
 /// The member's state.
 pub(super) const STATE: &str = "/var/lib/evergate";
+/// The addresses of the other members.
+pub(super) const MEMBERS: &str = "/var/cache/evergate/members";
+
 /// The kernel's settings.
 pub(super) const SYSCTL: &str = "/etc/sysctl.d/60-evergate.conf";
 /// The environment of the console's service.
@@ -31,6 +35,9 @@ pub(super) const CONSOLE_STATE: &str = "/var/lib/evergate-console";
 pub(super) const PORTAL_SETTINGS: &str = "/etc/evergate/portal.env";
 /// The portal's own certificate and key.
 pub(super) const PORTAL_STATE: &str = "/var/lib/evergate-portal";
+/// Exists while the policy has a portal.
+pub(super) const PORTAL_MARKER: &str = "/run/evergate-portal/wanted";
+
 /// The request of a command that has not finished.
 pub(super) const PENDING: &str = "/etc/evergate/setup-pending";
 
@@ -40,7 +47,7 @@ pub(super) const JOINING_KEY: &str = "/etc/evergate/joining.key";
 const SERVICE_ACCOUNT: &str = "evergate";
 
 /// What `init` and `join` write, the configuration first.
-pub(super) const WRITTEN: [&str; 4] = [DEFAULT_CONFIG, CLUSTER_KEY, CLUSTER, SYSCTL];
+pub(super) const WRITTEN: [&str; 5] = [DEFAULT_CONFIG, CLUSTER_KEY, CLUSTER, MEMBERS, SYSCTL];
 
 /// The right to change this host's files, and the request that is being carried out.
 pub(super) struct Pending {
@@ -85,7 +92,8 @@ impl Pending {
         let mut stored = fs::read_dir(STATE).into_iter().flatten().flatten();
         let has_state = stored.any(|entry| entry.file_name() != PERMIT);
         let written = WRITTEN.into_iter().filter(|_| self.earlier.is_none());
-        let mut found = written.filter(|path| *path != SYSCTL && Path::new(path).exists());
+        let mut found =
+            written.filter(|path| ![SYSCTL, MEMBERS].contains(path) && Path::new(path).exists());
         if let Some(path) = found.next().or(has_state.then_some(STATE)) {
             bail!(
                 "this host has been set up before: there is {path}. Nothing was changed. `systemctl enable --now evergate` starts that member, `evergate grow` makes a cluster of a standalone one, and `evergate reset` deletes it"
@@ -129,6 +137,28 @@ pub(super) fn permit_founding() -> anyhow::Result<()> {
     write_private(&path, b"")?;
     let directory = fs::metadata(STATE).context(STATE)?;
     chown(&path, Some(directory.uid()), Some(directory.gid())).context(STATE)
+}
+
+/// Writes the addresses at which the member first looks for its cluster.
+pub(super) fn write_members(addresses: &[String]) -> anyhow::Result<()> {
+    evergate_files::write(
+        Path::new(MEMBERS),
+        addresses.join("\n").as_bytes(),
+        evergate_files::Readers::Everybody,
+    )
+    .context(MEMBERS)
+}
+
+/// Removes what only the first start needs, and what would go out of date: the join token, and the
+/// founder's gateway.
+pub(super) fn forget_first_start() -> anyhow::Result<()> {
+    let text = Zeroizing::new(fs::read_to_string(DEFAULT_CONFIG).context(DEFAULT_CONFIG)?);
+    if let Some((before, rest)) = text.split_once(FIRST_START[0])
+        && let Some((_, after)) = rest.split_once(FIRST_START[1])
+    {
+        write_config(&Zeroizing::new([before, after].concat()))?;
+    }
+    remove(Path::new(CLUSTER).join(JOIN_TOKEN))
 }
 
 /// Writes the configuration, unless it has errors. The service can then read it and the keys.

@@ -150,14 +150,19 @@ impl Founding {
     }
 
     /// Makes the CA, the member's key and the permit, and returns the tables for the configuration.
-    fn write(&self, name: &str) -> anyhow::Result<String> {
+    fn write(&self) -> anyhow::Result<String> {
         pki::init(Path::new(CLUSTER))?;
         files::write_credential(templates::OWN_KEY, pki::generate_key()?.as_bytes())?;
         files::permit_founding()?;
         files::enable_forwarding(self.addresses().any(|net| net.addr().is_ipv6()))?;
         self.paths.describe();
-        let tables = templates::founder(name, self.paths, &self.outer, &self.inner);
-        Ok(tables + if self.shared { "shared = true\n" } else { "" })
+        files::write_members(&[])?;
+        Ok(templates::founder(
+            self.paths,
+            &self.outer,
+            &self.inner,
+            self.shared,
+        ))
     }
 }
 
@@ -190,12 +195,12 @@ pub(crate) fn init(mut arguments: InitArgs) -> anyhow::Result<()> {
         pending.begin(&WRITTEN)?;
         ClusterKey::create_file(Path::new(CLUSTER_KEY))?;
         let tables = match &founding {
-            Some(founding) => founding.inner_probes()? + &founding.write(&name)?,
+            Some(founding) => founding.inner_probes()? + &founding.write()?,
             None => files::enable_forwarding(false).map(|()| String::new())?,
         };
         files::write_config(&(templates::member(&name) + &tables))?;
     }
-    super::firewall::set_up(host, !arguments.standalone)?;
+    super::firewall::set_up(host, !arguments.standalone, false)?;
     start(pending, &name, gateway, host, true)
 }
 
@@ -228,14 +233,14 @@ pub(crate) fn grow(GrowArgs { gateway, host }: &GrowArgs) -> anyhow::Result<()> 
     }
     let networks = Networks::of_host()?;
     let founding = Founding::plan(&networks, gateway, host)?;
-    super::firewall::set_up(host, true)?;
+    super::firewall::set_up(host, true, false)?;
     pending.begin(&[CLUSTER])?;
     let mut text = fs::read_to_string(DEFAULT_CONFIG).context(DEFAULT_CONFIG)?;
     let header = "\n[member]\n";
     if let Some(at) = text.find(header).filter(|_| !text.contains("inner_probes")) {
         text.insert_str(at + header.len(), &founding.inner_probes()?);
     }
-    let text = zeroize::Zeroizing::new(text + &founding.write(&name)?);
+    let text = zeroize::Zeroizing::new(text + &founding.write()?);
     files::write_config(&text)?;
     start(pending, &name, gateway, host, has_console)
 }
@@ -281,6 +286,7 @@ fn start(
     release_addresses(gateway)?;
     let started = service::start(service::member_serves);
     started.context("the member has not started; correct the cause, and run this command again")?;
+    files::forget_first_start()?;
     let address = gateway.address.first();
     let served = address.map_or_else(|| "this host's addresses".to_owned(), IpAddr::to_string);
     say(&format!(

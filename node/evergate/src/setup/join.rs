@@ -89,13 +89,14 @@ pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     if host.starts() {
         service::check_installed()?;
     }
+    let mut has_portal = false;
     if !pending.is_written() {
         pending.check_unused()?;
         network::check_ike_ports()?;
-        applicant.write_files(&pending)?;
+        has_portal = applicant.write_files(&pending)?;
     }
     if !is_arbiter {
-        super::firewall::set_up(host, true)?;
+        super::firewall::set_up(host, true, has_portal)?;
     }
     if !host.starts() {
         service::say_not_started();
@@ -114,6 +115,7 @@ pub(crate) fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     if !is_arbiter {
         console::set_up(host, name, &[]);
     }
+    files::forget_first_start()?;
     pending.finish()?;
     match is_arbiter {
         true => say(&format!("{name} has joined as an arbiter.")),
@@ -173,7 +175,8 @@ fn missing_sibling(name: &str, gateways: &[serde_json::Value], members: usize) -
 }
 
 impl Applicant<'_> {
-    fn write_files(&self, pending: &Pending) -> anyhow::Result<()> {
+    /// Returns whether the cluster has a portal.
+    fn write_files(&self, pending: &Pending) -> anyhow::Result<bool> {
         let (key, is_new) = files::joining_key()?;
         self.may_be_bound.set(!is_new);
         let asked = block_on(self.ask_members(key.as_bytes()))?;
@@ -214,10 +217,17 @@ impl Applicant<'_> {
             write_private(Path::new(CLUSTER_KEY), &reply.cluster_keys)?;
             files::enable_forwarding(has_ipv6)?;
         }
-        let table = templates::joiner(paths, &reply.addresses, self.is_arbiter, has_crl);
+        files::write_members(&reply.addresses)?;
+        let tables = templates::joiner(paths, reply.settings.parse()?, self.is_arbiter, has_crl);
+        files::write_config(&(templates::member(&self.name) + &tables))?;
         paths.describe();
-        let probes = templates::inner_probes(&reply.inner_probes);
-        files::write_config(&(templates::member(&self.name) + &probes + &table))
+        if !reply.own_settings.is_empty() {
+            say(&format!(
+                "The member that has answered also sets {}. That is not copied, since it may differ between hosts: add what this host needs to its configuration.",
+                reply.own_settings.join(", ")
+            ));
+        }
+        Ok(reply.has_portal)
     }
 
     /// Asks the members in turn. Returns the addresses that this host has given, and the first

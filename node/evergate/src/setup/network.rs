@@ -132,10 +132,8 @@ impl Networks {
     /// Checks that no other host has this address.
     pub(super) fn check_free(&self, address: IpNet) -> anyhow::Result<()> {
         let interface = &self.beside(address.addr())?.0;
-        let device = if_nametoindex(interface.as_str())?;
-        let is_in_use = block_on(conflicts::is_in_use(AssignedAddress { address, device }))?;
         ensure!(
-            !is_in_use.with_context(|| format!("cannot probe for {address} on {interface}"))?,
+            probe_address(address)? != Some(true),
             "another host on {interface} has {}: choose an address that is free. If a cluster has it, run `evergate ctl member invite` there, and `evergate join` here",
             address.addr()
         );
@@ -154,6 +152,19 @@ impl fmt::Display for Networks {
             all => f.write_str(&all),
         }
     }
+}
+
+/// Whether another host on the link has an address; `None` if this host is not on that link.
+pub(crate) fn probe_address(address: IpNet) -> anyhow::Result<Option<bool>> {
+    let networks = Networks::of_host()?;
+    let Ok((interface, _)) = networks.beside(address.addr()) else {
+        return Ok(None);
+    };
+    let device = if_nametoindex(interface.as_str())?;
+    let is_in_use = block_on(conflicts::is_in_use(AssignedAddress { address, device }))?;
+    is_in_use
+        .map(Some)
+        .with_context(|| format!("cannot probe for {address} on {interface}"))
 }
 
 /// Checks that no other IKE daemon runs. Starting the service would stop that daemon.

@@ -40,8 +40,10 @@ pub(crate) fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
         );
     }
     service::stop_console()?;
-    service::stop_portal()?;
     service::stop()?;
+    // Otherwise systemd would start the portal again.
+    files::remove(files::PORTAL_MARKER)?;
+    service::stop_portal()?;
     ensure!(
         ctl::output_of(&["status"]).is_err(),
         "the member still runs: stop it first"
@@ -52,7 +54,7 @@ pub(crate) fn reset(arguments: &ResetArgs) -> anyhow::Result<()> {
     files::empty(Path::new(STATE))?;
     written.into_iter().try_for_each(files::remove)?;
     say(&format!(
-        "Deleted {all}. Anything else in {}, such as the users' CA, is kept.",
+        "Deleted {all}. Backups, and anything else in {}, are kept.",
         files::DIRECTORY
     ));
     Ok(())

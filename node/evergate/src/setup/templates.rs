@@ -1,13 +1,20 @@
 //! The configurations that the commands write. They have no connections: those are replicated.
 
-use super::paths::Paths;
+use super::{files::MEMBERS, paths::Paths};
 use evergate_ike::policy::DEFAULT_GATEWAY;
 use ipnet::IpNet;
+use toml::Table;
 
 /// The files in [`CLUSTER`](super::files::CLUSTER), beside those of `evergate pki init`.
 pub(super) const OWN_KEY: &str = "member.key";
 pub(super) const ARBITER_CERTIFICATE: &str = "arbiter.pem";
 pub(super) const JOIN_TOKEN: &str = "join-token";
+
+/// The lines around the settings that are removed once the member has started.
+pub(super) const FIRST_START: [&str; 2] = [
+    "\n# Only the first start reads these settings. They can be deleted afterwards.\n",
+    "# End of the settings for the first start.\n",
+];
 
 fn list(items: &[impl ToString]) -> toml::Value {
     Vec::from_iter(items.iter().map(ToString::to_string)).into()
@@ -51,30 +58,34 @@ fn cluster(paths: Paths, is_arbiter: bool, has_crl: bool) -> String {
     let second = second.unwrap_or_default();
     format!(
         "\n[cluster]\nlisten = {listen}\n{second}ca = \"cluster/ca.pem\"\n{crl}{role}\n\
-         key = \"cluster/{OWN_KEY}\"\n"
+         key = \"cluster/{OWN_KEY}\"\nmembers_file = \"{MEMBERS}\"\n"
     )
 }
 
 /// The tables with which a member founds a cluster.
-pub(super) fn founder(name: &str, paths: Paths, outer: &[IpNet], inner: &[IpNet]) -> String {
-    format!(
-        "{}members = [{{ name = \"{name}\", address = {} }}]\n\n\
-         # Read at the first start only; `evergate ctl set gateway` changes it later.\n\
-         [gateways.{DEFAULT_GATEWAY}]\nouter = {}\ninner = {}\n",
-        cluster(paths, false, true),
-        list(&paths.all()),
+pub(super) fn founder(paths: Paths, outer: &[IpNet], inner: &[IpNet], is_shared: bool) -> String {
+    let gateway = format!(
+        "[gateways.{DEFAULT_GATEWAY}]\nouter = {}\ninner = {}\nshared = {is_shared}\n",
         list(outer),
         list(inner)
-    )
+    );
+    cluster(paths, false, true) + &FIRST_START.join(&gateway)
 }
 
-/// The table with which a member joins the members at these addresses.
-pub(super) fn joiner(paths: Paths, members: &[String], is_arbiter: bool, has_crl: bool) -> String {
-    format!(
-        "{}join = {}\njoin_token_file = \"cluster/{JOIN_TOKEN}\"\n",
-        cluster(paths, is_arbiter, has_crl),
-        list(members)
-    )
+/// What follows [`member`] for a member that joins, with the settings that it has inherited.
+pub(super) fn joiner(
+    paths: Paths,
+    mut inherited: Table,
+    is_arbiter: bool,
+    has_crl: bool,
+) -> String {
+    let [of_member, of_cluster] = ["member", "cluster"].map(|name| match inherited.remove(name) {
+        Some(toml::Value::Table(keys)) => keys,
+        _ => Table::new(),
+    });
+    let own = cluster(paths, is_arbiter, has_crl);
+    let token = FIRST_START.join(&format!("join_token_file = \"cluster/{JOIN_TOKEN}\"\n"));
+    format!("{of_member}{own}{of_cluster}{token}\n{inherited}")
 }
 
 #[cfg(test)]
@@ -87,15 +98,13 @@ mod tests {
             first: "[2001:db8::11]:4510".parse().unwrap(),
             second: "192.0.2.11:4510".parse().ok(),
         };
-        let (outer, members) = (
-            ["192.0.2.2/24".parse().unwrap()],
-            ["192.0.2.11:4510".into()],
-        );
+        let outer = ["192.0.2.2/24".parse().unwrap()];
+        let inherited = "member.listen_tcp = true\ncluster.lease = '2s'\ndataplane.mtu = 1300";
         for rest in [
             String::new(),
-            inner_probes(&["10.0.0.1"]) + &founder("m1", paths, &outer, &[]),
-            joiner(paths, &members, false, true),
-            joiner(paths, &members, true, false),
+            inner_probes(&["10.0.0.1"]) + &founder(paths, &outer, &[], false),
+            joiner(paths, inherited.parse().unwrap(), false, true),
+            joiner(paths, Table::new(), true, false),
         ] {
             let config = evergate_config::parse(&(member("m1") + &rest), "/nowhere".as_ref());
             assert!(config.unwrap().warnings.is_empty(), "{rest}");

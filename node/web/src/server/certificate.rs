@@ -1,5 +1,6 @@
 //! Chooses the certificate for a TLS handshake: the one from ACME if the client asks for one of its
-//! names, else the one in the server's files.
+//! names, else the one in the server's files. The cluster's self-signed certificate takes the place
+//! of the server's own.
 
 use super::{CertificateCall, CertificateSource, ServerError, self_signed, sources::Sources};
 use crate::member::Member;
@@ -48,6 +49,7 @@ pub(super) struct Certificates {
     files: Files,
     loaded: Mutex<Loaded>,
     acme: Mutex<Option<Arc<CertifiedKey>>>,
+    of_cluster: Mutex<Option<Arc<CertifiedKey>>>,
 }
 
 struct Files {
@@ -121,10 +123,18 @@ impl Loaded {
     }
 }
 
+/// The time from which a certificate is of no use.
 fn expiry(der: &[u8]) -> Option<SystemTime> {
     let certificate = x509_cert::Certificate::from_der(der).ok()?;
-    let end = certificate.tbs_certificate().validity().not_after;
-    Some(SystemTime::UNIX_EPOCH + end.to_unix_duration())
+    let validity = certificate.tbs_certificate().validity();
+    let [begin, end] = [validity.not_before, validity.not_after]
+        .map(|time| SystemTime::UNIX_EPOCH + time.to_unix_duration());
+    // A clock that was ahead has made a certificate that is not valid yet.
+    Some(if SystemTime::now() < begin {
+        SystemTime::UNIX_EPOCH
+    } else {
+        end
+    })
 }
 
 fn announce(certified: &CertifiedKey, origin: &dyn Display) {
@@ -165,6 +175,7 @@ impl Certificates {
             loaded: Mutex::new(files.load()?),
             files,
             acme: Mutex::new(None),
+            of_cluster: Mutex::new(None),
         })
     }
 
@@ -184,6 +195,11 @@ impl Certificates {
         let acme = self.acme.lock().clone();
         if let Some(acme) = acme.filter(|acme| name.is_some_and(|name| has_name(acme, name))) {
             return acme;
+        }
+        if self.files.self_signed.is_some()
+            && let Some(shared) = self.of_cluster.lock().clone()
+        {
+            return shared;
         }
         let (mut loaded, stamp) = (self.loaded.lock(), self.files.stamp());
         if loaded.stamp != stamp || loaded.is_due() {
@@ -239,19 +255,26 @@ impl Certificates {
                     .filter_map(|net| net.parse().ok())
                     .collect(),
             );
-            self.set_acme(issued);
+            self.adopt(issued);
         }
         Ok(())
     }
 
-    fn set_acme(&self, issued: ConsoleCertificate) {
-        if issued.chain.is_empty() {
+    fn adopt(&self, issued: ConsoleCertificate) {
+        if issued.chain.is_empty() || issued.self_signed {
             *self.acme.lock() = None;
+        }
+        if issued.chain.is_empty() {
             return;
         }
         let chain = issued.chain.into_iter().map(CertificateDer::from).collect();
         let key = PrivateKeyDer::Pkcs8(issued.key.into());
         match CertifiedKey::from_der(chain, key, &default_provider()) {
+            Ok(_) if issued.self_signed && self.files.self_signed.is_none() => {}
+            Ok(certified) if issued.self_signed => {
+                announce(&certified, &"the cluster");
+                *self.of_cluster.lock() = Some(Arc::new(certified));
+            }
             Ok(certified) => {
                 announce(&certified, &"ACME");
                 *self.acme.lock() = Some(Arc::new(certified));
@@ -292,6 +315,7 @@ mod tests {
         fs::write(directory.join("key.pem"), key.serialize_pem()).unwrap();
         ConsoleCertificate {
             shared_addresses: Vec::new(),
+            self_signed: false,
             chain: vec![signed.der().to_vec()],
             key: key.serialize_der(),
         }
@@ -333,10 +357,10 @@ mod tests {
         let [state, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let certificates = open(CertificateSource::SelfSigned(state.path().into())).unwrap();
         let is_acme = |name| has_name(&certificates.choose(name), "console.test");
-        certificates.set_acme(write(other.path(), "console.test", 2090));
+        certificates.adopt(write(other.path(), "console.test", 2090));
         assert!(is_acme(Some("console.test")));
         assert!(!is_acme(Some("other.test")) && !is_acme(None));
-        certificates.set_acme(ConsoleCertificate::default());
+        certificates.adopt(ConsoleCertificate::default());
         assert!(!is_acme(Some("console.test")));
     }
 }
