@@ -44,9 +44,8 @@ fi
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-    systemctl --no-reload disable evergate.service evergate-console.service \
-        evergate-portal.service || :
-    systemctl stop evergate-console.service evergate-portal.service \
+    systemctl --no-reload disable evergate.service evergate-console.service || :
+    systemctl stop evergate-portal.path evergate-console.service evergate-portal.service \
         evergate.service evergate-fencer.service || :
     evergate cleanup || echo "Routes, rules or addresses of Evergate may remain until a reboot." >&2
 fi
@@ -62,7 +61,7 @@ fi
 %files
 /usr/bin/evergate
 /usr/lib/firewalld/services/evergate*.xml
-/usr/lib/systemd/system/evergate*.service
+/usr/lib/systemd/system/evergate*
 /usr/lib/sysusers.d/evergate.conf
 /usr/lib/tmpfiles.d/evergate.conf
 /usr/share/bash-completion/completions/evergate
