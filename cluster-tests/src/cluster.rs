@@ -350,10 +350,15 @@ impl<P: Endpoint> Trio<P> {
             token.display()
         );
         let lines = fs::read_to_string(&path)?;
-        let lines = lines.lines().map(|line| match line {
-            listed if listed.starts_with("members = ") => join.as_str(),
-            other => other,
-        });
+        let lines = lines
+            .lines()
+            .filter(|line| !line.starts_with("join_token_file"))
+            .map(|line| match line {
+                listed if listed.starts_with("members = ") || listed.starts_with("join = ") => {
+                    join.as_str()
+                }
+                other => other,
+            });
         fs::write(&path, lines.collect::<Vec<_>>().join("\n") + "\n")?;
         Ok(())
     }

@@ -14,6 +14,7 @@
 
 pub mod bgp;
 pub mod browser;
+pub mod calendar;
 pub mod capture;
 pub mod class;
 pub mod cluster;

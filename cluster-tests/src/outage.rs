@@ -4,7 +4,7 @@
 use crate::lab::{Lab, inside};
 use crate::member::Member;
 use crate::{Result, secs, until};
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -150,6 +150,20 @@ impl Service {
         })
     }
 
+    /// Opens a connection that is to last.
+    pub fn connect(&self, lab: &Lab) -> Result<Session> {
+        while self.listener.accept().is_ok() {}
+        let client = lab.on(&self.client, || {
+            Ok(TcpStream::connect_timeout(&self.address, LIMIT)?)
+        })?;
+        let mut session = None;
+        until(LIMIT, "the connection is accepted", || {
+            session = Some(self.listener.accept()?.0);
+            Ok(true)
+        })?;
+        Ok(Session([client, session.context("no connection")?]))
+    }
+
     /// Whether a new connection carries a byte to the server.
     pub fn works(&self, lab: &Lab) -> Result<bool> {
         let carries = || -> Result<()> {
@@ -163,5 +177,22 @@ impl Service {
             })
         };
         lab.on(&self.client, || Ok(carries().is_ok()))
+    }
+}
+
+/// The client's and the server's end of a TCP connection.
+pub struct Session([TcpStream; 2]);
+
+impl Session {
+    /// Sends several full segments each way. The server begins, so a NAT must know the connection.
+    pub fn goes_on(&self) -> Result<()> {
+        let [client, server] = &self.0;
+        let mut data = [0; 6000];
+        for (mut from, mut to) in [(server, client), (client, server)] {
+            from.write_all(&data)?;
+            to.set_read_timeout(Some(LIMIT * crate::patience()))?;
+            to.read_exact(&mut data)?;
+        }
+        Ok(())
     }
 }

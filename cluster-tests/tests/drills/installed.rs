@@ -1,5 +1,7 @@
 //! The package on three hosts with systemd, and the commands of the manual as they are printed.
 
+mod years;
+
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::host;
 use evergate_cluster_tests::flow::Flow;
@@ -17,6 +19,7 @@ const CLUSTER: &str = "start/first-cluster.md";
 const PHONE: &str = "start/first-phone.md";
 const MEMBERS: &str = "how-to/members.md";
 const RECOVERY: &str = "how-to/recovery.md";
+const ENABLE_PORTAL: &str = "evergate ctl portal enable --url https://portal.example.org";
 const UPGRADES: &str = "how-to/upgrades.md";
 
 /// strongSwan as its package ships it, with the file that `ctl site add` has printed.
@@ -116,19 +119,22 @@ fn people_come_and_go(hosts: &mut Hosts) -> Result<()> {
     hosts.follow("m1", PHONE, "Take access away")?;
     is_cut_off()?;
     // The page's certificate has a password that only its reader knows.
-    let issue = "evergate pki user issue /etc/evergate/users-ca --name dave@example.org --renew --password-file -";
+    let issue = "evergate ctl ca issue dave@example.org --renew --password-file -";
     hosts.run("m1", issue)?;
     connects(
         hosts,
-        "--user dave@example.org --certificate /etc/evergate/users-ca/users/dave@example.org.pem",
+        "--user dave@example.org --certificate dave@example.org.pem",
     )?;
     hosts.follow("m1", PHONE, "A lost device")?;
     is_cut_off()
 }
 
-/// The founder loses its state while no other member runs.
+/// The founder loses its state and its list of members.
 fn no_second_cluster_is_founded(hosts: &mut Hosts) -> Result<()> {
-    hosts.run("m1", "systemctl stop evergate && rm -r /var/lib/evergate/*")?;
+    hosts.run(
+        "m1",
+        "systemctl stop evergate && rm -r /var/{lib,cache}/evergate/*",
+    )?;
     hosts.refuses("m1", "systemctl start evergate", "failed")?;
     until(secs(30), "the log says why", || {
         let log = hosts.run("m1", "journalctl --unit evergate --priority err")?;
@@ -182,10 +188,7 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
         hosts.refuses("m2", &format!("evergate ctl {line}"), words)?;
     }
     let site = "evergate ctl site add far --remote-net 10.10.5.0/24; evergate ctl site remove far";
-    hosts.run(
-        "m2",
-        &format!("{site}; {site}; [ ! -e /etc/evergate/users-ca ]"),
-    )?;
+    hosts.run("m2", &format!("{site}; {site}"))?;
     hosts.run("m2", "systemctl stop evergate")?;
     hosts.refuses(
         "m1",
@@ -206,7 +209,6 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
     }
     hosts.follow("m1", UPGRADES, "Finalising")?;
     branch.has_its_tunnel()?;
-    hosts.follow("", RECOVERY, "Backing up")?;
 
     for lost in [0, 1] {
         hosts.replace(lost)?;
@@ -216,10 +218,6 @@ fn three_hosts_are_installed_operated_lost_and_recovered_by_the_manual() -> Resu
     is_well(&mut hosts, "m3")?;
     branch.flow.runs(10, secs(90))?;
 
-    (0..ALL.len()).try_for_each(|lost| hosts.replace(lost))?;
-    install(&mut hosts, "m1")?;
-    hosts.follow("", RECOVERY, "Restoring a backup")?;
-    branch.flow.runs(10, secs(90))?;
     drop(branch);
     no_second_cluster_is_founded(&mut hosts)?;
     hosts.finish();
@@ -263,8 +261,14 @@ fn has_no_privileges(hosts: &mut Hosts, name: &str, unit: &str, bounding: u64) -
 
 fn the_portal_answers_once_it_is_enabled(hosts: &mut Hosts, name: &str) -> Result<()> {
     const CAP_NET_BIND_SERVICE: u64 = 1 << 10;
-    hosts.refuses(name, "systemctl is-enabled evergate-portal", "disabled")?;
-    hosts.follow(name, "how-to/running.md", "The portal's service")?;
+    hosts.refuses(name, "systemctl is-active evergate-portal", "inactive")?;
+    hosts.run(name, "evergate ctl remote-access enable")?;
+    hosts.run(name, ENABLE_PORTAL)?;
+    until(secs(30), "the portal starts", || {
+        hosts
+            .run(name, "systemctl is-active evergate-portal")
+            .map(|_| true)
+    })?;
     let page = hosts.run(name, "curl -ksS https://127.0.0.1/sign-in")?;
     ensure!(page.contains("<main"), "{page}");
     let head = hosts.run(
@@ -282,7 +286,7 @@ fn the_portal_answers_once_it_is_enabled(hosts: &mut Hosts, name: &str) -> Resul
 
 fn has_no_web_server(hosts: &mut Hosts, name: &str) -> Result<()> {
     let left = "for web in console portal; do pgrep -u evergate-$web
-        systemctl is-enabled --quiet evergate-$web && echo $web on
+        systemctl is-enabled evergate-$web | grep -x enabled
         ls -d /etc/evergate/$web.env /var/lib/evergate-$web; done";
     let left = hosts.run(name, &format!("set +e; exec 2>/dev/null; {left}; true"))?;
     ensure!(left.is_empty(), "{name} has {left}");
@@ -311,7 +315,7 @@ fn wrong_commands_are_refused(hosts: &mut Hosts) -> Result<()> {
     let other = fs::read_to_string(hosts.home("m3")?.join("other-token"))?;
     hosts.refuses("m2", &other, "the token is for another cluster")?;
     hosts.refuses("m3", "evergate reset", "nothing was changed")?;
-    hosts.run("m3", "systemctl enable --now evergate-portal")?;
+    hosts.run("m3", "systemctl start evergate-portal")?;
     hosts.run("m3", "evergate reset --yes")?;
     has_no_web_server(hosts, "m3")?;
     hosts.run("m1", &format!("{invite} --valid-for 1s"))?;

@@ -58,6 +58,7 @@ mod cluster_unique;
 mod cluster_upgrade;
 mod cluster_volume;
 mod cluster_window;
+mod combinations;
 mod console;
 mod datagrams;
 mod decryption;
@@ -120,11 +121,13 @@ mod selfcheck;
 mod service;
 mod sizes;
 mod standing;
+mod static_routes;
 mod tcp;
 mod traces;
 mod transport;
 mod unique;
 mod users;
+mod users_ca;
 mod watching;
 mod wesp;
 mod withdrawal;
@@ -132,5 +135,7 @@ mod withdrawal;
 use evergate_cluster_tests::suite;
 
 fn main() -> std::process::ExitCode {
-    suite::main(suite::declared())
+    let mut drills = suite::declared();
+    drills.extend(combinations::drills());
+    suite::main(drills)
 }

@@ -33,11 +33,7 @@ fn ctl_json(member: &Member, line: &str) -> Result<Value> {
 fn enable_remote_access(lab: &mut Lab, member: &Member, options: &str) -> Result<()> {
     lab.add_peer(3)?;
     lab.ip("host", &format!("addr add {DNS}/24 dev eth0"))?;
-    let ca = lab.dir().join("users-ca");
-    let line = format!(
-        "remote-access enable --dns {DNS} --ca-directory {} {options}",
-        ca.display()
-    );
+    let line = format!("remote-access enable --dns {DNS} {options}");
     ctl(member, &line).map(drop)
 }
 
