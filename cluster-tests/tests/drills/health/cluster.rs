@@ -2,7 +2,7 @@
 
 use super::{Services, has, words};
 use anyhow::ensure;
-use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host};
+use evergate_cluster_tests::cluster::{Gateway, MEMBERS, Pace, Trio, host, place};
 use evergate_cluster_tests::duo::C1;
 use evergate_cluster_tests::ecmp::{Ecmp, Gateways};
 use evergate_cluster_tests::outage::{is_answered, is_cleared, is_not_reported, is_reported};
@@ -208,6 +208,8 @@ fn rare_renewals_are_no_loss_of_the_majority() -> Result<()> {
         member.reconfigure("[cluster]\n", "[cluster]\nlease = '20s'\nrenew = '3s'\n")?;
     }
     trio.start_members(&[])?;
+    // The leader's own lease is the shortest.
+    place(&mut trio.members, G, true)?;
     trio.up(G)?;
     let follower = (trio.leader()? + 1) % MEMBERS;
     let (asked, works) = (&trio.members[follower], || is_answered(&trio.lab));

@@ -205,6 +205,7 @@ impl LeaseKeeper {
         let mut answers: FuturesUnordered<PendingRenewal> = FuturesUnordered::new();
         let mut promises: FuturesUnordered<PendingPromise> = FuturesUnordered::new();
         loop {
+            let again = self.again.into_iter().chain(self.early_renewal()).min();
             tokio::select! {
                 () = stop.cancelled() => break,
                 Some((asked, answer)) = answers.next(), if !answers.is_empty() => {
@@ -238,7 +239,7 @@ impl LeaseKeeper {
                     promises.extend(self.ask_for_promises());
                 }
                 () = coordinator.leases.mailbox.arrival() => {}
-                () = at(self.again), if self.again.is_some() => {}
+                () = at(again), if again.is_some() => {}
                 // Holdover goes on after Raft has ended.
                 Ok(()) = leader.changed() => {
                     // Replies from the previous leader are irrelevant, and may never come if it is
@@ -259,6 +260,14 @@ impl LeaseKeeper {
         if let Some(switch) = self.switch.take() {
             switch.close();
         }
+    }
+
+    /// When a leader renews, if its own [shorter](Self::bound) lease might not last for `renew`.
+    fn early_renewal(&self) -> Option<Instant> {
+        let timing = self.coordinator.timing;
+        let is_rare = timing.renew > timing.election_timeout_max;
+        (is_rare && !self.coordinator.is_alone() && self.coordinator.leads())
+            .then(|| Instant::now() + timing.election_timeout_max / 2)
     }
 
     /// A leader's own leases end with its quorum lease.
