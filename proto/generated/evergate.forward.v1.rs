@@ -403,6 +403,9 @@ pub struct Examination {
     pub renewal_delay_ms: u64,
     #[prost(uint64, tag = "17")]
     pub observed_seconds: u64,
+    /// On the leader: the limit that the election timeout sets to its own leases.
+    #[prost(uint64, optional, tag = "19")]
+    pub own_lease_limit_ms: ::core::option::Option<u64>,
 }
 /// Generated client implementations.
 pub mod forward_client {

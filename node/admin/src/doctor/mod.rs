@@ -80,6 +80,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
         applied: *node.replica.applied().borrow(),
         lease_ms: millis(lease),
         remaining_ms: remaining.map(millis),
+        own_lease_limit_ms: node.coordinator.own_lease_limit().map(millis),
         renewal_delay_ms: millis(delay),
         observed_seconds: observed.as_secs(),
         addresses: gateway_addresses(node)

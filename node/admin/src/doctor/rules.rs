@@ -349,6 +349,9 @@ fn leases(facts: &ClusterFacts, found: &mut FindingList) {
         let Some(remaining) = report.remaining_ms else {
             continue;
         };
+        let lease = report
+            .lease_ms
+            .min(report.own_lease_limit_ms.unwrap_or(u64::MAX));
         if remaining == 0 {
             found.add(
                 Severity::Error,
@@ -359,15 +362,14 @@ fn leases(facts: &ClusterFacts, found: &mut FindingList) {
                  is over"
                     .into(),
             );
-        } else if remaining * 3 < report.lease_ms {
+        } else if remaining * 3 < lease {
             found.add(
                 Severity::Warning,
                 name,
                 Subject::Lease,
                 format!(
-                    "the member's lease of {} ms has only {remaining} ms left: renewals are \
-                     late, because a host or the network between members is slow",
-                    report.lease_ms
+                    "the member's lease of {lease} ms has only {remaining} ms left: renewals are \
+                     late, because a host or the network between members is slow"
                 ),
             );
         }

@@ -245,6 +245,12 @@ impl Coordinator {
         (self.timing.grant, left.min().filter(|_| !self.is_alone()))
     }
 
+    /// On the leader, returns the limit that its quorum lease sets to its own leases.
+    pub fn own_lease_limit(&self) -> Option<Duration> {
+        self.leads()
+            .then(|| self.timing.election_timeout_max + self.timing.overlap())
+    }
+
     /// Returns the longest recent delay of a renewal, and for how long renewals were observed.
     pub fn renewal_delay(&self) -> (Duration, Duration) {
         self.leases.renewal_delay()

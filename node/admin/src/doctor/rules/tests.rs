@@ -76,6 +76,16 @@ fn only(facts: &ClusterFacts, subject: &str, member: &str, text: &str) {
 }
 
 #[test]
+fn a_leaders_renewals_are_judged_by_its_own_shorter_lease() {
+    let mut facts = cluster();
+    change(&mut facts.members, "m1", |told| {
+        told.remaining_ms = Some(90);
+        told.own_lease_limit_ms = Some(150);
+    });
+    assert_eq!(found(&facts), []);
+}
+
+#[test]
 fn leases_that_differ_are_reported() {
     let mut facts = cluster();
     change(&mut facts.members, "m2", |told| told.lease_ms = 150);
