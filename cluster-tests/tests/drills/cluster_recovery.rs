@@ -108,7 +108,7 @@ fn one_of_three_goes_on_as_another_generation() -> Result<()> {
         &trio,
         survivor,
         &["recover", DO_IT],
-        &format!("{} is still running", name(cut)),
+        &format!("answers at the address of {}", name(cut)),
     )?;
     trio.cut(cut, true)?;
     let said = trio.members[survivor].offline(&["recover"])?;

@@ -95,7 +95,7 @@ impl RecoveryContext {
         let answers = look_for(known.iter())?;
         ensure!(
             answers.is_empty(),
-            "{} is still running, and nothing was changed. {ALTERNATIVES}. Otherwise stop what listens at its address",
+            "a member answers at the address of {}, and nothing was changed. {ALTERNATIVES}. Otherwise stop what listens there",
             answers.join(", ")
         );
         for gateway in &state.policy().gateways {
@@ -389,7 +389,7 @@ fn describe_new(seed: &NewGeneration) -> String {
         )
     });
     format!(
-        "generation {} will have {} alone ({}), policy version {} with {} connections, {} secrets and {} pools, {} users' CA, and no SA\n{}",
+        "generation {} will have {} alone ({}), policy version {} with {} connections, {} shared secrets, {} private keys and {} pools, {} users' CA, and no SA\n{}",
         seed.generation.number,
         seed.member.name,
         if seed.member.address.is_empty() {
@@ -400,6 +400,7 @@ fn describe_new(seed: &NewGeneration) -> String {
         seed.state.policy_version(),
         policy.connections.len(),
         policy.secrets.len(),
+        policy.private_keys.len(),
         policy.pools.len(),
         if seed.state.pki().issuers.is_empty() {
             "no"

@@ -207,7 +207,7 @@ impl Company {
         self.new_host(0)?;
         let restore = "tar -C /etc -xzf evergate-keys.tar.gz; evergate restore --the-others-are-gone evergate.backup";
         self.hosts
-            .refuses("m1", restore, "m2, m3 is still running")?;
+            .refuses("m1", restore, "answers at the address of m2, m3")?;
         self.hosts
             .run("m1", "iptables -A OUTPUT -p tcp --dport 4510 -j REJECT")?;
         self.hosts

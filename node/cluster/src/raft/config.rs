@@ -118,8 +118,8 @@ pub enum JoinError {
     #[error(
         "generation {later} of this cluster has begun, but this member belongs to generation \
          {own}: its state is out of date, so it serves nothing. To rejoin, it needs a token \
-         (`evergate ctl member add`) and an empty state_dir; if `evergate recover` was \
-         interrupted here, run it again"
+         and an empty state_dir: run `evergate reset` and `evergate join`; if `evergate recover` \
+         was interrupted here, run it again"
     )]
     Superseded {
         /// This member's generation number.
