@@ -13,6 +13,7 @@ mod cluster_api;
 mod cluster_arbiter;
 mod cluster_availability;
 mod cluster_balance;
+mod cluster_calendar;
 mod cluster_connections;
 mod cluster_copies;
 mod cluster_crash_detection;

@@ -196,7 +196,7 @@ fn page<T>(
 
 /// The entries that a request asks for.
 pub(crate) fn list(
-    node: &RunningMember,
+    node: &Arc<RunningMember>,
     request: &ListAuditEntriesRequest,
 ) -> impl Stream<Item = admin::AuditEntry> + use<> {
     let entries: Vec<_> = node.replica.read(|state| {
@@ -205,12 +205,12 @@ pub(crate) fn list(
             .map(|(number, entry)| (number, Arc::clone(entry)))
             .collect()
     });
-    let clock = Arc::clone(&node.gateways.parts.local.clock);
+    let node = Arc::clone(node);
     futures::stream::iter(entries.into_iter().map(move |(number, entry)| {
         let entry = Arc::unwrap_or_clone(entry);
         admin::AuditEntry {
             number,
-            time_ms: clock.shown(entry.at),
+            time_ms: node.date_of(entry.at),
             member: entry.member,
             caller: entry.caller,
             role: entry.role,

@@ -30,6 +30,8 @@ pub struct ClusterClock {
     offset: AtomicU64,
     /// Whether, at startup, the last write to the state appeared to be long ago.
     away: AtomicBool,
+    /// See [`Self::calendar_agreed`].
+    calendar_agreed: AtomicU64,
     /// Reads the system's clock.
     calendar: fn() -> UnixMillis,
 }
@@ -49,6 +51,7 @@ impl ClusterClock {
             started: boot_time(),
             offset: AtomicU64::new(0),
             away: AtomicBool::new(false),
+            calendar_agreed: AtomicU64::new(0),
             calendar,
         }
     }
@@ -71,10 +74,22 @@ impl ClusterClock {
         if written == UnixMillis::default() {
             return self.follow(calendar);
         }
+        self.calendar_agreed.store(written.0, Ordering::Relaxed);
         let away = calendar.since(written);
         let counts = if alone { MAX_DOWNTIME } else { Duration::ZERO };
         self.follow(written + away.min(counts));
         self.away.store(away > MAX_DOWNTIME, Ordering::Relaxed);
+    }
+
+    /// The latest time at which the state's calendar is known to have been right. At first, this is
+    /// the time of the last write before this process.
+    pub fn calendar_agreed(&self) -> UnixMillis {
+        UnixMillis(self.calendar_agreed.load(Ordering::Relaxed))
+    }
+
+    /// Notes that the state's calendar agrees with this host's now.
+    pub fn note_calendar_agrees(&self) {
+        self.calendar_agreed.store(self.now().0, Ordering::Relaxed);
     }
 
     /// Whether this process has just started after a long downtime, during which peers may have

@@ -13,6 +13,7 @@ use crate::{
 use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_host::{drift::DriftTracker, remove_lasting_tables};
+use evergate_model::UnixMillis;
 use evergate_tasks::Task;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -101,6 +102,15 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
 };
 
 impl RunningMember {
+    /// The date of a past time of the cluster's clock, in Unix milliseconds. Later outages do not
+    /// shift it. This reads the state.
+    pub fn date_of(&self, at: UnixMillis) -> u64 {
+        match self.replica.read(|state| state.former_calendar_time(at)) {
+            Some(date) => date.0,
+            None => self.gateways.parts.local.clock.shown(at),
+        }
+    }
+
     /// Returns the components needed to serve gateways.
     pub(crate) fn context(&self) -> MemberContext {
         MemberContext {

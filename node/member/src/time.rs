@@ -105,7 +105,31 @@ pub async fn confirmed_date(replica: &Replica, clock: &ClusterClock) -> Option<U
 fn calendar_correction(state: &State, clock: &ClusterClock) -> Option<i64> {
     let (now, calendar) = (clock.now(), clock.calendar());
     let is_off = state.calendar_time(now).0.abs_diff(calendar.0) > CALENDAR_TOLERANCE_MS;
-    (is_off && state.needs_calendar()).then(|| calendar.0.wrapping_sub(now.0).cast_signed())
+    (is_off && state.keeps_records()).then(|| calendar.0.wrapping_sub(now.0).cast_signed())
+}
+
+/// On the leader, sets the state's calendar to this host's. Returns false if that is needed, but
+/// the date is not [confirmed](confirmed_date).
+pub async fn correct_calendar(
+    log: &ReplicatedLog,
+    replica: &Replica,
+    clock: &ClusterClock,
+) -> bool {
+    let Some(offset) = log.read(|state| calendar_correction(state, clock)) else {
+        clock.note_calendar_agrees();
+        return true;
+    };
+    if !replica.cluster().is_leader() {
+        return true;
+    }
+    if confirmed_date(replica, clock).await.is_none() {
+        return false;
+    }
+    let since = clock.calendar_agreed();
+    let order = RecordOrder::SetCalendarOffset { offset, since };
+    // A failure of the log is reported where it is observed.
+    let _ = log.propose(Command::OrderRecords(Box::new(order))).await;
+    true
 }
 
 /// Advances the clock to the time of each entry that is applied.
@@ -127,27 +151,21 @@ async fn record(log: &ReplicatedLog, replica: &Replica, clock: &ClusterClock) {
     let mut leader = replica.cluster().leader();
     let mut is_reported = false;
     loop {
-        // After an outage, sign-ins count as younger than they are until the calendar is corrected.
+        // After an outage, tokens count as younger than they are until the calendar is corrected.
         tokio::select! {
             biased;
             _ = period.tick() => {}
             Ok(()) = leader.changed() => {}
         }
-        if replica.cluster().is_leader()
-            && let Some(offset) = log.read(|state| calendar_correction(state, clock))
-        {
-            if confirmed_date(replica, clock).await.is_some() {
-                is_reported = false;
-                let order = RecordOrder::SetCalendarOffset(offset);
-                let _ = log.propose(Command::OrderRecords(Box::new(order))).await;
-            } else {
-                period.reset_after(DATE_TIMEOUT);
-                if !std::mem::replace(&mut is_reported, true) {
-                    log!(
-                        DateUnconfirmed,
-                        "no majority confirms the date of this host's clock"
-                    );
-                }
+        if correct_calendar(log, replica, clock).await {
+            is_reported = false;
+        } else {
+            period.reset_after(DATE_TIMEOUT);
+            if !std::mem::replace(&mut is_reported, true) {
+                log!(
+                    DateUnconfirmed,
+                    "no majority confirms the date of this host's clock"
+                );
             }
         }
         if clock.now().since(log.read(State::clock)) >= TIMESTAMP_INTERVAL {

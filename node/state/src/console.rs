@@ -84,6 +84,14 @@ impl ConsoleSessions {
         self.0.values().filter(move |known| known.token.until > now)
     }
 
+    /// The expiry times of the sessions and codes, and of their credentials.
+    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
+        let all = self.0.values_mut();
+        all.flat_map(|known| {
+            std::iter::once(&mut known.token.until).chain(&mut known.credential_until)
+        })
+    }
+
     /// Carries out an order.
     ///
     /// # Errors

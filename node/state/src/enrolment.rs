@@ -98,6 +98,18 @@ pub(crate) struct Enrolments {
     placements: BTreeMap<String, MemberPlacement>,
 }
 
+impl Enrolments {
+    /// The expiry times of the join tokens.
+    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
+        self.pending
+            .values_mut()
+            .filter_map(|enrolment| match &mut enrolment.stage {
+                EnrolmentStage::Invited { until, .. } => Some(until),
+                _ => None,
+            })
+    }
+}
+
 impl State {
     /// Pending enrolments, ordered by name.
     pub fn enrolments(&self) -> impl Iterator<Item = (&str, &Enrolment)> {

@@ -119,7 +119,7 @@ pub struct Event {
 /// The SA of an event, as it was then.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventSa {
-    /// The IKE SA.
+    /// The IKE SA, or [`Self::NONE`].
     pub ike: SaId,
     /// The SA's connection.
     pub connection: String,
@@ -131,6 +131,12 @@ pub struct EventSa {
     pub peer_vips: Vec<IpAddr>,
     /// The name and our SPI of the Child SA, if the event concerns one.
     pub child: Option<(String, u32)>,
+}
+
+impl EventSa {
+    /// Stands for the SA that a refused IKE_SA_INIT request did not get. No SA has the SPI zero
+    /// (RFC 7296 §3.1).
+    pub const NONE: SaId = SaId(0);
 }
 
 impl Event {

@@ -29,6 +29,7 @@ mod api_tokens;
 mod apply;
 mod assertions;
 mod audit;
+mod calendar;
 mod capabilities;
 mod census;
 mod changes;

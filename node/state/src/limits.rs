@@ -159,4 +159,8 @@ evergate_catalog::limits! {
     /// Pairs of a RADIUS group and a NAS address for which Accounting-On is sent. Each pair is
     /// remembered.
     pub const MAX_ANNOUNCED: usize = 1024;
+
+    /// Outages of all members and steps of their clocks that are remembered. They date the audit
+    /// log; the smallest is forgotten first.
+    pub const MAX_CALENDAR_CORRECTIONS: usize = 64;
 }

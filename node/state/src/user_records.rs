@@ -1,11 +1,12 @@
 //! What is recorded about users beside their entries: expiry, last login and monthly volume.
 //!
 //! Dates and months belong to the calendar, from which the cluster's clock differs after a
-//! downtime. The leader therefore commits the difference, and these records hold calendar times.
+//! downtime. These records therefore hold calendar times.
 
 use crate::{
     FormatVersion,
     address_history::AddressHistory,
+    calendar::Calendar,
     command::{Outcome, Refusal},
     limits::MAX_VOLUMES,
     state::State,
@@ -42,14 +43,19 @@ pub enum RecordOrder {
         /// Bytes of inner packets since the last report.
         volumes: Vec<(Bucket, u64)>,
     },
-    /// Sets the milliseconds by which the calendar is ahead of the cluster's clock.
-    SetCalendarOffset(i64),
+    /// Corrects the calendar.
+    SetCalendarOffset {
+        /// The milliseconds by which the calendar is ahead of the cluster's clock.
+        offset: i64,
+        /// The time on the cluster's clock from which this offset holds.
+        since: UnixMillis,
+    },
 }
 
 /// The records. All times are calendar times.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UserRecords {
-    calendar_offset: i64,
+    pub(crate) calendar: Calendar,
     /// For users who have an entry.
     expiries: BTreeMap<String, UnixMillis>,
     /// No user expires or is shut out between the latest entry and this time.
@@ -73,27 +79,12 @@ impl UserRecords {
     }
 
     pub(crate) fn on_cluster_clock(&self, calendar: UnixMillis) -> UnixMillis {
-        let offset = self.calendar_offset.saturating_neg();
+        let offset = self.calendar.offset.saturating_neg();
         UnixMillis(calendar.0.saturating_add_signed(offset))
     }
 }
 
 impl State {
-    /// The calendar time at which the cluster's clock reads `at`.
-    pub fn calendar_time(&self, at: UnixMillis) -> UnixMillis {
-        UnixMillis(at.0.saturating_add_signed(self.records().calendar_offset))
-    }
-
-    /// Whether anything is recorded in calendar time, or is about to be.
-    pub fn needs_calendar(&self) -> bool {
-        let (records, policy) = (self.records(), self.policy());
-        let is_unused = policy.pools.is_empty()
-            && records.expiries.is_empty()
-            && records.last_logins.is_empty()
-            && records.volumes.is_empty();
-        self.keeps_records() && !is_unused
-    }
-
     /// The calendar time at which a user expires.
     pub fn expiry_date(&self, user: &str) -> Option<UnixMillis> {
         self.records().expiries.get(user).copied()
@@ -152,8 +143,8 @@ impl State {
         &self.body.people.records
     }
 
-    /// Whether snapshots have a place for the records.
-    pub(crate) fn keeps_records(&self) -> bool {
+    /// Whether snapshots have a place for the records, and so for the calendar.
+    pub fn keeps_records(&self) -> bool {
         self.format_version() >= FormatVersion::SECOND
     }
 
@@ -182,10 +173,8 @@ impl State {
                     self.add_volumes(volumes);
                 }
             }
-            RecordOrder::SetCalendarOffset(offset) => {
-                let people = &mut self.body.people;
-                let before = std::mem::replace(&mut people.records.calendar_offset, *offset);
-                people.age_tokens(u64::try_from(offset.saturating_sub(before)).unwrap_or(0));
+            RecordOrder::SetCalendarOffset { offset, since } => {
+                self.correct_calendar(*offset, *since);
                 self.review_expiries();
             }
         }

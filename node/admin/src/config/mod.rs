@@ -389,7 +389,7 @@ pub(crate) fn revisions(node: &RunningMember) -> ListRevisionsResponse {
             .map(|before| changes::between(&before.policy, &revision.policy));
         admin::Revision {
             version: revision.version,
-            applied_ms: node.gateways.parts.local.clock.shown(revision.at),
+            applied_ms: node.date_of(revision.at),
             author: revision.author.clone(),
             summary: changes
                 .map(|all| changes::describe(&all))

@@ -98,7 +98,7 @@ fn response(node: &RunningMember, alerts: Vec<Alert>, view: &ClusterView) -> Lis
         name: alert.name,
         subject: alert.subject,
         text: alert.text,
-        since_ms: node.gateways.parts.local.clock.shown(alert.since),
+        since_ms: node.date_of(alert.since),
     });
     ListAlertsResponse {
         alerts: alerts.collect(),

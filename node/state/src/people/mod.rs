@@ -182,16 +182,14 @@ impl People {
         people
     }
 
-    /// Shortens the tokens' lives by a time that the cluster's clock has missed.
-    pub(crate) fn age_tokens(&mut self, millis: u64) {
-        for account in self.accounts.values_mut() {
+    /// The expiry times of sessions, invitations and links.
+    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
+        self.accounts.values_mut().flat_map(|account| {
             let sessions = account.sessions.iter_mut().map(|s| &mut s.until);
             let invitation = account.invitation.as_mut().map(|i| &mut i.until);
             let link = account.link.as_mut().map(|link| &mut link.until);
-            for until in sessions.chain(invitation).chain(link) {
-                until.0 = until.0.saturating_sub(millis);
-            }
-        }
+            sessions.chain(invitation).chain(link)
+        })
     }
 
     /// Ends the sign-ins whose portal or provider is not in this policy, so that no rollback brings

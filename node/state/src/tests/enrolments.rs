@@ -20,7 +20,7 @@ fn at(state: &mut State, at: u64, command: Command) -> Result<Outcome, Refusal> 
     }
 }
 
-fn invite(member: &str, until: u64) -> Command {
+pub(super) fn invite(member: &str, until: u64) -> Command {
     Command::Invite {
         member: member.into(),
         enrolment: Enrolment {

@@ -4,6 +4,7 @@ mod abilities;
 mod acme;
 mod administration;
 mod assignments;
+mod calendar;
 mod census;
 mod console;
 mod devices;

@@ -238,8 +238,7 @@ fn a_sign_in_lapses_and_its_sessions_do_not_return() {
 #[test]
 fn an_outage_prolongs_no_sign_in_and_no_invitation() {
     let missed = |state: &mut State, millis: i64| {
-        let order = crate::RecordOrder::SetCalendarOffset(millis);
-        apply_at(state, 0, Command::OrderRecords(Box::new(order)));
+        apply_at(state, 0, super::calendar::set_offset(millis, 0));
     };
     let state = &mut invited();
     missed(state, LINKS_END.cast_signed());

@@ -78,7 +78,7 @@ fn a_user_is_barred_by_the_first_entry_after_the_date() {
     assert_eq!(apply(&mut state, expire("bob", Some(1))), unknown);
     apply(&mut state, expire("alice", Some(5000)));
     // The cluster was down for three seconds.
-    apply(&mut state, order(RecordOrder::SetCalendarOffset(3000)));
+    apply(&mut state, calendar::set_offset(3000, 0));
     let mut state = State::from_snapshot(&state.to_snapshot()).unwrap();
     assert_eq!(state.next_expiry(), Some(UnixMillis(2000)));
     let version = state.users_version();

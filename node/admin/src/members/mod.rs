@@ -1,14 +1,16 @@
 //! Membership changes requested by operators. Only the leader makes them; other members forward the
 //! request.
 
+mod removal;
+
 use super::{cluster::no_member, forward::unexpected_reply};
 use crate::AdminError;
 use base16ct::HexDisplay;
 use evergate_catalog::log;
-use evergate_cluster::raft::{MemberStatus, is_arbiter};
+use evergate_cluster::raft::MemberStatus;
 use evergate_config::is_member_address;
 use evergate_interconnect::{JoinToken, enrolment::Invitation, tls::is_certifiable_name};
-use evergate_member::running::RunningMember;
+use evergate_member::{running::RunningMember, time::correct_calendar};
 use evergate_model::UnixMillis;
 use evergate_ownership::{
     election::MAX_VOTERS,
@@ -22,7 +24,7 @@ use evergate_proto::{
     },
     forward::{CallRequest, call_reply::Result as Answer, call_request::Call},
 };
-use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, Refusal, State};
+use evergate_state::{Command, Enrolment, EnrolmentStage, Outcome, State};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -38,10 +40,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum duration of a membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Time allowed for draining a leaving member, normally and when forced.
-const DRAIN: Duration = Duration::from_secs(30);
-const DRAIN_BY_FORCE: Duration = Duration::from_secs(3);
 
 /// Commit timeout. Exceeding it means there is no quorum.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -220,7 +218,16 @@ pub(super) async fn run_as_leader(
         .map_err(|_| AdminError::Refused("another membership change is in progress".into()))?;
     let editor = MembershipEditor { node };
     match call {
-        Call::AddMember(request) => editor.add(request).await.map(Answer::AddMember),
+        Call::AddMember(request) => {
+            // A correction that came after the token would count against its lifetime.
+            let parts = &node.gateways.parts;
+            let _ = timeout(
+                COMMIT_TIMEOUT,
+                correct_calendar(&parts.log, &node.replica, &parts.local.clock),
+            )
+            .await;
+            editor.add(request).await.map(Answer::AddMember)
+        }
         Call::PromoteMember(request) => editor.promote(&request).await.map(Answer::PromoteMember),
         Call::RemoveMember(request) => editor.remove(&request).await.map(Answer::RemoveMember),
         Call::SetMemberAddress(request) => editor
@@ -480,153 +487,6 @@ impl MembershipEditor<'_> {
             changed.map_err(|e| AdminError::Unavailable(e.to_string()))?;
         }
         Ok(SetMemberAddressResponse {})
-    }
-
-    async fn remove(
-        &self,
-        request: &RemoveMemberRequest,
-    ) -> Result<RemoveMemberResponse, AdminError> {
-        let RemoveMemberRequest { name, force } = request;
-        let members = self.members();
-        let mut nodes: Vec<u64> = members
-            .iter()
-            .filter(|m| m.name == *name)
-            .map(|m| m.id)
-            .collect();
-        let stage = self
-            .node
-            .replica
-            .read(|s| s.enrolment(name).map(|e| e.stage.clone()));
-        match stage {
-            Some(EnrolmentStage::Invited { .. }) if nodes.is_empty() => {
-                return self.withdraw(name).await;
-            }
-            Some(EnrolmentStage::Admitted { node }) if !nodes.contains(&node) => nodes.push(node),
-            _ => {}
-        }
-        let registered = self.node.replica.read(|s| s.member(name).is_some());
-        if nodes.is_empty() && !registered {
-            return Err(no_member(name));
-        }
-        self.check_quiet(name)?;
-        // A voter that has stopped a moment ago would still count as live.
-        let asked = Instant::now();
-        let has_answered = |m: &MemberStatus| {
-            !m.voter || m.name == *name || m.acknowledged.is_some_and(|ago| ago <= asked.elapsed())
-        };
-        (self.wait(DEAD, || self.members().iter().all(has_answered))).await;
-        let voters = check_majority(&self.members(), name)?;
-        let moved = self.drain(name, *force).await?;
-        let cluster = &self.node.coordinator.cluster;
-        if nodes.contains(&cluster.id()) {
-            if self.node.replica.read(|s| s.gateways_of(name)) > 0 {
-                return Err(AdminError::Refused("the leader has gateways that no other member takes: leadership cannot be transferred until they have moved".into(),
-                ));
-            }
-            cluster
-                .step_down()
-                .await
-                .map_err(|e| AdminError::Unavailable(e.to_string()))?;
-            return Err(AdminError::Superseded(
-                "another member is now the leader".into(),
-            ));
-        }
-        log!(
-            MemberRemoved,
-            member = name,
-            force,
-            "removing {name:?} at an operator's request"
-        );
-        let unheard = crate::unheard::removal_warning(self.node, name);
-        let had_secrets = nodes.is_empty() || !nodes.iter().all(|node| is_arbiter(*node));
-        let known_secrets = self.give_up_secrets(had_secrets).await?;
-        if nodes.is_empty() {
-            // The member has no Raft node; remove its leftover registration.
-            nodes.push(0);
-        }
-        for node in nodes {
-            let member = name.clone();
-            self.commit(Command::Dismiss { member, node }).await?;
-        }
-        let gone = || self.members().iter().all(|m| m.name != *name);
-        if !self.wait(COMMIT_TIMEOUT * 2, gone).await {
-            return Err(AdminError::TimedOut(format!(
-                "{name:?} is not removed yet, because too few members answer; still trying"
-            )));
-        }
-        let unrevoked = (!self.node.replica.read(State::lists_member_keys)).then(|| {
-            "until the upgrade is finalised, any certificate of the cluster CA with a member's name counts as that member".to_owned()
-        });
-        Ok(RemoveMemberResponse {
-            moved,
-            withdrawn: false,
-            warnings: even(voters)
-                .into_iter()
-                .chain(unrevoked)
-                .chain(unheard)
-                .collect(),
-            known_secrets,
-        })
-    }
-
-    /// Distrusts the cluster CA if a host that leaves has its key. Returns what the host knows.
-    async fn give_up_secrets(&self, had_secrets: bool) -> Result<Vec<String>, AdminError> {
-        if !had_secrets {
-            return Ok(Vec::new());
-        }
-        let cluster = &self.node.coordinator.cluster;
-        if let Some(command) = self.node.replica.read(|s| cluster.distrust_authority(s)) {
-            self.commit(command).await?;
-        }
-        Ok(known_secrets(self.node))
-    }
-
-    async fn withdraw(&self, name: &str) -> Result<RemoveMemberResponse, AdminError> {
-        log!(
-            TokenRevoked,
-            member = name,
-            "the token for {name:?} was revoked"
-        );
-        let bound = self.node.replica.read(|state| state.bound_key(name));
-        let had_secrets = bound.is_some_and(|key| !key.is_arbiter);
-        let known_secrets = self.give_up_secrets(had_secrets).await?;
-        let (member, node) = (name.to_owned(), None);
-        self.commit(Command::EndEnrolment { member, node }).await?;
-        Ok(RemoveMemberResponse {
-            withdrawn: true,
-            known_secrets,
-            ..RemoveMemberResponse::default()
-        })
-    }
-
-    /// Drains a member and returns how many gateways it had.
-    async fn drain(&self, name: &str, force: bool) -> Result<u32, AdminError> {
-        let has = || self.node.replica.read(|s| s.gateways_of(name));
-        let before = has();
-        let command = Command::SetDraining {
-            member: name.to_owned(),
-            draining: true,
-        };
-        match timeout(
-            COMMIT_TIMEOUT,
-            self.node.gateways.parts.log.propose(command),
-        )
-        .await
-        {
-            // The member never ran.
-            Ok(Ok(Outcome::Refused(Refusal::UnknownMember(_)))) => return Ok(0),
-            Ok(Ok(_)) => {}
-            Ok(Err(e)) => return Err(AdminError::Unavailable(e.to_string())),
-            Err(_) => return Err(AdminError::Unavailable("no quorum".into())),
-        }
-        let limit = if force { DRAIN_BY_FORCE } else { DRAIN };
-        if self.wait(limit, || has() == 0).await || force {
-            return Ok(u32::try_from(before).unwrap_or(u32::MAX));
-        }
-        Err(AdminError::Refused(format!(
-            "{name:?} still has {} gateways, which no other member takes: it is draining, but was not removed",
-            has()
-        )))
     }
 }
 
