@@ -126,9 +126,9 @@ pub fn route(
         IkeDestination::InvalidSpi(spi) => return service.invalid_spi_hint(spi, ends),
         IkeDestination::OtherVersion { begins_ikev1 } => {
             if begins_ikev1 {
-                let (failures, limit) =
-                    (&service.parts.events.failures, &admission.unauth_log_limit);
-                failures.init_refused(&Failure::Ikev1, &service.parts.policy.load(), ends, limit);
+                let policy = service.parts.policy.load();
+                let events = &service.parts.events;
+                events.init_refused(&Failure::Ikev1, &policy, ends, &admission.unauth_log_limit);
             }
             let why = "a request of another major version";
             admission.dropped(IkeDrop::Version, local, remote, &why);

@@ -14,7 +14,7 @@ use crate::{AdminError, blocking, walk::PIECE};
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_proto::admin::{self, WatchEventsRequest};
-use evergate_state::{Event, EventKind, PackedEvent, State};
+use evergate_state::{Event, EventKind, EventSa, PackedEvent, State};
 use filter::Filter;
 use futures::{
     StreamExt, TryStreamExt,
@@ -38,7 +38,7 @@ pub(crate) fn to_proto(node: &RunningMember, number: u64, event: &Event) -> admi
     let mut told = admin::Event {
         number,
         generation: node.replica.cluster().generation().number,
-        time_ms: node.gateways.parts.local.clock.shown(event.at),
+        time_ms: node.date_of(event.at),
         kind: event.kind.label().to_owned(),
         reason: event.reason.clone(),
         text: event.text.clone(),
@@ -51,7 +51,7 @@ pub(crate) fn to_proto(node: &RunningMember, number: u64, event: &Event) -> admi
         told.epoch = epoch;
     }
     if let Some(sa) = event.sa.clone() {
-        told.ike = Some(sa.ike.0);
+        told.ike = (sa.ike != EventSa::NONE).then_some(sa.ike.0);
         told.connection = sa.connection;
         told.remote = sa.remote.to_string();
         told.remote_id = sa.remote_id;

@@ -5,11 +5,12 @@
 //! the process dies.
 
 use super::describe::describe;
+use crate::error::clipped;
 use evergate_gateway::events::{GatewayEvent, Notice, StreamItem};
 use evergate_host::until_tick;
 use evergate_member::running::RunningMember;
 use evergate_model::GatewayId;
-use evergate_state::{Command, Event, EventKind};
+use evergate_state::{Command, Event, EventKind, EventSa};
 use futures::FutureExt;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::{MissedTickBehavior, interval};
@@ -166,6 +167,24 @@ impl Reporter {
                     }
                     self.add(event);
                 }
+            }
+            Notice::InitRefused {
+                connection,
+                remote,
+                failure,
+            } => {
+                let mut event = self
+                    .event(EventKind::IkeFailed, clipped(&failure))
+                    .because(failure.reason().label());
+                event.sa = Some(EventSa {
+                    ike: EventSa::NONE,
+                    connection,
+                    remote,
+                    remote_id: String::new(),
+                    peer_vips: Vec::new(),
+                    child: None,
+                });
+                self.add(event);
             }
             Notice::Prepared {
                 gateway,

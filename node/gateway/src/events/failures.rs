@@ -138,30 +138,28 @@ impl FailureLog {
         FailureReason::ALL.iter().copied().zip(counts)
     }
 
-    /// Reports the refusal of an IKE_SA_INIT request.
-    pub(crate) fn init_refused(
+    /// Reports the refusal of an IKE_SA_INIT request. Returns the connection that the request was
+    /// for, if the addresses name one and the refusal is logged.
+    pub(super) fn init_refused<'p>(
         &self,
         failure: &Failure,
-        policy: &Policy,
+        policy: &'p Policy,
         ends: Endpoints,
         limit: &PerSecondLimit,
-    ) {
+    ) -> Option<&'p str> {
         self.count(failure);
-        if self.diagnosed_inits.pass(Instant::now()).is_none() {
-            return;
-        }
+        self.diagnosed_inits.pass(Instant::now())?;
         let diagnosis = failure.diagnose(policy, ends, None);
         let Endpoints { local, remote, .. } = ends;
         // At this stage, only the addresses identify the connection.
         let mut candidates = policy.candidates(local, remote);
-        if let Some(meant) = candidates.find(|c| !c.remote_addrs.is_empty()) {
+        let meant = candidates.find(|c| !c.remote_addrs.is_empty());
+        if let Some(meant) = meant {
             let connections = &self.connections;
             connections.failed(&meant.name, Role::Responder, remote, failure, &diagnosis);
         }
         let cause = cause_of(remote.ip(), (), failure, &diagnosis);
-        let Some(omitted) = self.admit(cause, Some(limit), Instant::now()) else {
-            return;
-        };
+        let omitted = self.admit(cause, Some(limit), Instant::now())?;
         log!(
             InitRefused,
             %local,
@@ -177,6 +175,7 @@ impl FailureLog {
             "refused a new IKE SA: {}",
             TruncatedText(failure)
         );
+        meant.map(|connection| connection.name.as_str())
     }
 
     /// Reports a failure of an IKE SA. `limit` applies to peers that have not authenticated.

@@ -3,10 +3,17 @@
 //! Notices have a stream of their own, so that unauthenticated peers cannot crowd out events.
 
 use super::{EventBus, SaEvent};
-use evergate_ike::sa::IkeEvent;
-use evergate_model::GatewayId;
+use crate::admission::rate::PerSecondLimit;
+use evergate_ike::{
+    policy::Policy,
+    sa::{Failure, IkeEvent},
+};
+use evergate_model::{Endpoints, GatewayId};
 use evergate_sync::Mutex;
-use std::time::{Duration, Instant};
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
 use tokio::sync::broadcast::{self, error::RecvError};
 
 /// Consecutive refusals that become notices, and the interval between further notices; other
@@ -27,6 +34,16 @@ pub enum Notice {
         event: SaEvent,
         /// Refusals since the previous notice for which no notice was published.
         suppressed: u64,
+    },
+    /// An IKE_SA_INIT request from the address of a connection's peer was refused. Anybody can
+    /// forge that address.
+    InitRefused {
+        /// The connection.
+        connection: String,
+        /// The source of the request.
+        remote: SocketAddr,
+        /// The reason.
+        failure: Failure,
     },
     /// The SAs of a gateway are installed, and the gateway waits for its lease.
     Prepared {
@@ -60,6 +77,8 @@ impl NoticeListener {
 pub(super) struct Notices {
     stream: broadcast::Sender<Notice>,
     refusals: Mutex<RefusalBudget>,
+    /// Apart from `refusals`, so that forged requests hide no failed login.
+    init_refusals: Mutex<RefusalBudget>,
 }
 
 #[derive(Debug, Default)]
@@ -87,6 +106,7 @@ impl Notices {
         Self {
             stream: broadcast::Sender::new(MAX_LAG),
             refusals: Mutex::default(),
+            init_refusals: Mutex::default(),
         }
     }
 
@@ -103,6 +123,30 @@ impl Notices {
 }
 
 impl EventBus {
+    /// Reports the refusal of an IKE_SA_INIT request.
+    pub(crate) fn init_refused(
+        &self,
+        failure: &Failure,
+        policy: &Policy,
+        ends: Endpoints,
+        limit: &PerSecondLimit,
+    ) {
+        if let Some(connection) = self.failures.init_refused(failure, policy, ends, limit)
+            && self
+                .notices
+                .init_refusals
+                .lock()
+                .pass(Instant::now())
+                .is_some()
+        {
+            let _ = self.notices.stream.send(Notice::InitRefused {
+                connection: connection.to_owned(),
+                remote: ends.remote,
+                failure: failure.clone(),
+            });
+        }
+    }
+
     /// Publishes that the SAs of a gateway are installed.
     pub fn prepared(&self, gateway: GatewayId, epoch: u32, took: Duration) {
         let _ = self.notices.stream.send(Notice::Prepared {

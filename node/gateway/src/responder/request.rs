@@ -195,11 +195,11 @@ impl IncomingInit {
         if let Failure::Ticket(why) = failure {
             self.service.parts.admission.drops.count((*why).into());
         }
-        let (failures, limit) = (
-            &self.service.parts.events.failures,
-            &self.service.parts.admission.unauth_log_limit,
-        );
-        failures.init_refused(failure, &self.service.parts.policy.load(), self.ends, limit);
+        let parts = &self.service.parts;
+        let limit = &parts.admission.unauth_log_limit;
+        parts
+            .events
+            .init_refused(failure, &parts.policy.load(), self.ends, limit);
     }
 
     fn send(&self, datagram: &[u8]) {
