@@ -2,6 +2,7 @@
 
 mod years;
 
+use crate::health::{ACCEPT_CALLS, DROP_CALLS};
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::host;
 use evergate_cluster_tests::flow::Flow;
@@ -32,11 +33,14 @@ struct Branch {
 impl Branch {
     fn connect(hosts: &Hosts) -> Result<Self> {
         let settings = fs::read_to_string(hosts.home("m1")?.join("branch.conf"))?;
+        // Handshakes that overlap would leave two tunnels.
+        hosts.lab.exec("peer1", &["nft", DROP_CALLS])?;
         let peer = StrongSwan::shipped(&hosts.lab, "peer1", Esp::InUdp, &settings)?;
         until(secs(60), "there is one tunnel", || {
             let sas = Spis::of(&peer.sas()?);
             Ok(sas.ike.len() == 1 && sas.child.len() == 1)
         })?;
+        hosts.lab.exec("peer1", &["nft", ACCEPT_CALLS])?;
         let ends = (("peer1", &*inside(1)[0]), ("host", PROTECTED[0]));
         let flow = Flow::start(&hosts.lab, ends.0, ends.1, millis(50), 200)?;
         flow.runs(10, secs(60))?;

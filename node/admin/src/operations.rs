@@ -26,6 +26,7 @@ impl From<OperationError> for AdminError {
             OperationError::Failed(_)
             | OperationError::NoDestination
             | OperationError::IkeClosed
+            | OperationError::Displaced
             | OperationError::ChildClosed => Self::Refused(said),
             OperationError::Lost => Self::Superseded(said),
             OperationError::Stopping => Self::Unavailable(said),

@@ -8,7 +8,7 @@ use crate::{
 };
 use evergate_ike::{
     policy::{ChildConfig, Policy, RedirectPolicy},
-    record::{AnyPhase, ChildState, Record},
+    record::{AnyPhase, ChildState, CloseReason, Record},
     sa::{Failure, IkeEvent, MissingPairs, SaCommand},
     wire::NotifyType,
 };
@@ -47,6 +47,9 @@ pub enum OperationError {
     /// The IKE SA ended before the operation completed.
     #[error("the IKE SA was closed")]
     IkeClosed,
+    /// The peer has set up an IKE SA of its own, which replaces the one of the operation.
+    #[error("the peer has set up another IKE SA meanwhile")]
+    Displaced,
     /// The Child SA ended before the operation completed.
     #[error("the Child SA was closed")]
     ChildClosed,
@@ -113,6 +116,9 @@ pub async fn initiate(
         } if missing.child != name => None,
         IkeEvent::Failed { what } if *what == ENOUGH_CPUS => None,
         IkeEvent::Failed { what } => Some(Err(OperationError::Failed(what.clone()))),
+        IkeEvent::IkeClosed {
+            reason: CloseReason::Displaced,
+        } => Some(Err(OperationError::Displaced)),
         IkeEvent::IkeClosed { .. } => Some(Err(OperationError::IkeClosed)),
         _ => None,
     });
@@ -125,7 +131,20 @@ pub async fn initiate(
                 .map_err(OperationError::Failed)?;
         }
     }
-    PendingOperation(outcome).done().await
+    match PendingOperation(outcome).done().await {
+        Err(error @ OperationError::Displaced) => service.parts.log.read(|state| {
+            let mut usable = state.sas_for(connection).filter(|record| is_usable(record));
+            let up = usable.find_map(|record| {
+                let child = record
+                    .children()
+                    .iter()
+                    .find(|child| child.name == config.name)?;
+                Some((record.id, child.spi_in))
+            });
+            up.ok_or(error)
+        }),
+        result => result,
+    }
 }
 
 /// The IKE SA and first Child SA of a child that already has a Child SA for each of its pairs of

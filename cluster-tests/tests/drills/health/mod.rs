@@ -14,6 +14,12 @@ use evergate_cluster_tests::member::Member;
 use evergate_cluster_tests::outage::{Service, is_cleared};
 use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
 
+/// Arguments of `nft` with which a host drops IKE_SA_INIT requests, and accepts them again.
+pub(crate) const DROP_CALLS: &str =
+    "table inet calls { chain input { type filter hook input priority 0;
+    udp dport 500 @th,208,16 0x2208 counter drop; }; }";
+pub(crate) const ACCEPT_CALLS: &str = "delete table inet calls";
+
 /// A standalone member with one site.
 struct Site {
     branch: StrongSwan,

@@ -1,11 +1,11 @@
 //! A site that was added is meant to be up.
 
-use super::{Site, has, trace, words};
+use super::{ACCEPT_CALLS, DROP_CALLS, Site, has, trace, words};
 use anyhow::ensure;
 use evergate_cluster_tests::outage::{Story, is_cleared, is_reported};
-use evergate_cluster_tests::sa::Endpoint;
-use evergate_cluster_tests::strongswan::Esp;
-use evergate_cluster_tests::{Result, secs, until};
+use evergate_cluster_tests::sa::{Endpoint, Spis};
+use evergate_cluster_tests::strongswan::{Esp, StrongSwan};
+use evergate_cluster_tests::{Result, lab::Lab, member::Member, secs, until};
 
 #[drill(idle)]
 fn a_site_comes_back_unless_it_is_disabled() -> Result<()> {
@@ -32,6 +32,41 @@ fn a_site_comes_back_unless_it_is_disabled() -> Result<()> {
     member.ctl(&words("set connection branch disabled=false"))?;
     is_cleared(member, works)?;
     site.finish()
+}
+
+#[drill(idle)]
+fn a_site_that_is_set_up_late_gets_one_tunnel() -> Result<()> {
+    let mut lab = Lab::new(1500)?;
+    let host = lab.add_peer(1)?;
+    lab.exec(&host, &["nft", DROP_CALLS])?;
+    let member = Member::start_with(&lab, "gw", &[], &[], &[])?;
+    let file = member.ctl(&words(
+        "site add branch --peer 192.0.2.1 --remote-net 10.10.1.0/24 --local-net 10.10.2.0/24",
+    ))?;
+    let attempts = || {
+        let sas: Vec<serde_json::Value> = serde_json::from_str(&member.ctl(&words("sas --json"))?)?;
+        anyhow::Ok(sas.iter().filter(|sa| sa["phase"] != "established").count())
+    };
+    until(secs(30), "the member calls", || Ok(attempts()? == 1))?;
+
+    let wrong = file.replace(" proposals = ", " proposals = aes128-sha1-modp2048 # ");
+    let branch = StrongSwan::shipped(&lab, &host, Esp::InUdp, &wrong)?;
+    until(secs(30), "the history has the refused proposal", || {
+        Ok(member
+            .ctl(&words("events --connection branch"))?
+            .contains("no acceptable IKE proposal"))
+    })?;
+
+    branch.load_text(&file)?;
+    let tunnels = || anyhow::Ok(Spis::of(&branch.sas()?).child.len());
+    until(secs(60), "the branch has called", || Ok(tunnels()? == 1))?;
+    lab.exec(&host, &["nft", ACCEPT_CALLS])?;
+    until(secs(120), "the member's call ends", || Ok(attempts()? == 0))?;
+    ensure!(tunnels()? == 1, "the branch has a second tunnel");
+    member.ctl(&["doctor"])?;
+    drop((branch, member));
+    lab.passed();
+    Ok(())
 }
 
 /// The branch has a wrong key for a while.

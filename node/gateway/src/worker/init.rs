@@ -13,7 +13,7 @@ use evergate_catalog::log;
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::Policy,
-    record::{Phase, Record},
+    record::{AnyPhase, Phase, Record},
     sa::{Effect, Env, Failure, IkeSa, SaCommand, initiate},
 };
 use evergate_model::SaId;
@@ -227,6 +227,29 @@ impl Worker {
         {
             slot.sa.suppress_initial_contact();
         }
+    }
+
+    /// Whether the peer has itself set up the child that our unanswered IKE_SA_INIT is for. A
+    /// retransmission would now be answered, and give the site a second tunnel.
+    pub(super) fn is_redundant_attempt(&self, id: SaId) -> bool {
+        let Some(attempt) = self.slots.get(&id).map(|slot| slot.sa.record()) else {
+            return false;
+        };
+        let (Phase::InitSent(sent), None) = (&attempt.phase, &attempt.succeeds) else {
+            return false;
+        };
+        let is_called = |address: IpAddr| {
+            let mut others = sent.others.iter().chain(&sent.silent);
+            attempt.path.remote.ip() == address || others.any(|(_, remote)| *remote == address)
+        };
+        self.service.parts.log.read(|state| {
+            state
+                .sas_for(&attempt.connection)
+                .filter(|record| is_usable(record) && is_called(record.path.remote.ip()))
+                .filter_map(|record| record.phase.established())
+                .filter(|sa| !sa.initiated && sa.authenticated >= attempt.created)
+                .any(|sa| sa.children.iter().any(|child| child.name == sent.child))
+        })
     }
 
     /// Whether no IKE SA with a connection's peer exists or is being set up, other than `own`.

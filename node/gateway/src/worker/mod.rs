@@ -36,7 +36,7 @@ use early::EarlyMessages;
 use evergate_catalog::log;
 use evergate_ike::{
     record::{Phase, Record},
-    sa::{Env, IkeSa, Input, RecordChange, Timer},
+    sa::{Displaced, Env, IkeSa, Input, RecordChange, SaCommand, Timer},
 };
 use evergate_model::{Endpoints, SaId, UnixMillis};
 use evergate_tasks::Task;
@@ -361,6 +361,13 @@ impl Worker {
 
     fn step(&mut self, id: SaId, input: Input<'_>) {
         self.recheck_initial_contact(id);
+        let input = match input {
+            Input::Timeout if self.is_redundant_attempt(id) => {
+                let now = self.service.parts.local.clock.now();
+                Input::Command(SaCommand::End(Displaced::Forgotten.deadline(now)))
+            }
+            other => other,
+        };
         let step = self.with_env(id, |slot, env| {
             slot.trace.phase("process");
             let is_datagram = matches!(input, Input::Datagram { .. });
