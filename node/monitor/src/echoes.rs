@@ -44,6 +44,8 @@ struct Site {
     missed: u8,
     /// Whether the site has answered, but not the last probe.
     is_in_doubt: bool,
+    /// Whether the peer did not answer IKE either at the last visit.
+    was_silent: bool,
     /// The large probes in a row that were missed beside an answer to a small one; `None` until a
     /// large one is answered.
     missed_large: Option<u8>,
@@ -81,6 +83,14 @@ impl RealTraffic {
 }
 
 impl Site {
+    /// The probes that a silent peer has missed say nothing of ESP. When the peer is back, the next
+    /// probe decides.
+    fn note_silence(&mut self, is_silent: bool) {
+        if std::mem::replace(&mut self.was_silent, is_silent) && !is_silent {
+            self.missed = self.missed.min(MISSED_ECHOES - 1);
+        }
+    }
+
     /// Notes the answers to a probe, with the packets that the Child SA has had since.
     fn note(
         &mut self,
@@ -158,6 +168,7 @@ impl Echoes {
         {
             site.record = Some(Arc::clone(record));
         }
+        site.note_silence(evidence.is_waiting && evidence.asked > crate::PERIOD);
         evidence.received = site.traffic[0].age(evidence.received);
         evidence.sent = site.traffic[1].age(evidence.sent);
         evidence.echoed = site.answered.map(|at| at.elapsed());
@@ -270,6 +281,21 @@ fn packets(node: &RunningMember, spi_in: u32) -> Option<[u64; 2]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_peer_that_returns_gets_one_more_probe() {
+        let mut site = Site {
+            answered: Some(Instant::now()),
+            missed: 20,
+            ..Site::default()
+        };
+        for (is_silent, is_outage) in [(false, true), (true, true), (false, false)] {
+            site.note_silence(is_silent);
+            assert_eq!(site.missed >= MISSED_ECHOES, is_outage);
+        }
+        site.note(false, None, [0, 1], false);
+        assert_eq!(site.missed, MISSED_ECHOES);
+    }
 
     #[test]
     fn only_what_was_answered_before_can_be_missed() {
