@@ -18,10 +18,25 @@ use world::World;
 /// The seeds that CI plays.
 const IN_CI: &[u64] = &[0, 177, 1043];
 
-/// With these, `everything` covers every pair.
+/// With these and [`SHORT`], `everything` covers every pair.
 const IN_EVERYTHING: &[u64] = &[
-    2, 5, 64, 183, 186, 257, 362, 480, 516, 559, 666, 985, 1276, 1374, 1522, 1574, 1645,
+    2, 64, 183, 186, 257, 362, 480, 559, 666, 985, 1276, 1374, 1522, 1574, 1645,
 ];
+
+/// The kernel's remaining pairs. Its guest is emulated, and too slow for the seeds that have them.
+const SHORT: [(&str, &[Word]); 2] = {
+    use Word::*;
+    [
+        (
+            "kernel_of_three",
+            &[Three, Kernel, ByPolicy, PeerNat, Fixed, Split, Replace],
+        ),
+        (
+            "kernel_of_one",
+            &[One, Kernel, Dhcp, Ufw, ChangePolicy, Upgrade],
+        ),
+    ]
+};
 
 /// The variable with a seed or with words, for the drills `played` and `shrunk`.
 const SCRIPT: &str = "EVERGATE_SCRIPT";
@@ -51,6 +66,14 @@ pub(crate) fn drills() -> Vec<Drill> {
                 play,
             )
         }));
+    }
+    for (name, words) in SHORT {
+        all.push(drill(
+            name.into(),
+            Class::default().everything(),
+            Script(words.into()),
+            play,
+        ));
     }
     match std::env::var(SCRIPT).map(|text| text.parse::<Script>()) {
         Ok(Ok(script)) => {
@@ -96,6 +119,7 @@ fn the_seeds_cover_every_pair() -> Result<()> {
         .iter()
         .chain(IN_EVERYTHING)
         .map(|seed| Script::of_seed(*seed))
+        .chain(SHORT.map(|(_, words)| Script(words.into())))
     {
         open.retain(|pair| !script.covers(pair));
     }
