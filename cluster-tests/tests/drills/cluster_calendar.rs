@@ -27,5 +27,15 @@ fn an_outage_ages_the_tokens_and_shifts_no_date() -> Result<()> {
     let after = past(&trio)?;
 
     ensure!(after == before, "{before}\nhas become\n{after}");
+
+    // The clocks step while the members run.
+    for (n, days) in [50, 55, 60].into_iter().enumerate() {
+        calendar.set(days)?;
+        let create = format!("token create at-{n} --role reader --valid-for 1d");
+        trio.members[n].ctl(&Vec::from_iter(create.split(' ')))?;
+        until(secs(30), "only the earlier tokens have expired", || {
+            Ok(ctl(&trio, "token list")?.matches("has expired").count() == n + 1)
+        })?;
+    }
     trio.finish().map(drop)
 }

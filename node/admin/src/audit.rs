@@ -11,7 +11,7 @@ use crate::{
     error::clipped,
 };
 use evergate_catalog::log;
-use evergate_member::running::RunningMember;
+use evergate_member::{running::RunningMember, time::correct_calendar};
 use evergate_proto::admin::{self, ListAuditEntriesRequest};
 use evergate_state::{AuditEntry, AuditResult, Command};
 use futures::Stream;
@@ -90,6 +90,12 @@ impl<'a> Audited<'a> {
         };
         if call.from.is_some() && node.coordinator.quorum.lost_for().is_some() {
             return Err(no_quorum());
+        }
+        if node.coordinator.quorum.lost_for().is_none() {
+            // A correction after the call would count against the life of a token that it makes.
+            let parts = &node.gateways.parts;
+            let corrected = correct_calendar(&parts.log, &node.replica, &parts.local.clock);
+            let _ = tokio::time::timeout(ENTRY_TIMEOUT, corrected).await;
         }
         let audited = Self::new(node, call, arguments);
         if call.from.is_none() && WITHOUT_MAJORITY.contains(&call.method.as_str()) {

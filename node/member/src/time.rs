@@ -44,7 +44,14 @@ pub(crate) async fn keep(
     clock: Arc<ClusterClock>,
     stop: CancellationToken,
 ) {
-    let following = follow(replica.applied(), || log.read(State::clock), &clock);
+    let written = || {
+        log.read(|state| {
+            // A later step of the system clocks must not change the date of this entry.
+            compare_calendars(state, &clock);
+            state.clock()
+        })
+    };
+    let following = follow(replica.applied(), written, &clock);
     let expiring = expire_users(&log, replica.applied(), &clock);
     let all = futures::future::join3(following, record(&log, &replica, &clock), expiring);
     stop.run_until_cancelled(all).await;
@@ -101,27 +108,33 @@ pub async fn confirmed_date(replica: &Replica, clock: &ClusterClock) -> Option<U
     (agreeing > members.len() / 2).then_some(own)
 }
 
-/// The offset that the state needs, if its calendar differs from this host's.
-fn calendar_correction(state: &State, clock: &ClusterClock) -> Option<i64> {
-    let (now, calendar) = (clock.now(), clock.calendar());
-    let is_off = state.calendar_time(now).0.abs_diff(calendar.0) > CALENDAR_TOLERANCE_MS;
-    (is_off && state.keeps_records()).then(|| calendar.0.wrapping_sub(now.0).cast_signed())
+/// The difference between the state's calendar and this host's, if the state needs a correction.
+/// Otherwise the clock notes their agreement.
+fn compare_calendars(state: &State, clock: &ClusterClock) -> Option<Duration> {
+    let difference = state
+        .calendar_time(clock.now())
+        .0
+        .abs_diff(clock.calendar().0);
+    if difference > CALENDAR_TOLERANCE_MS && state.keeps_records() {
+        return Some(Duration::from_millis(difference));
+    }
+    clock.note_calendar_agrees();
+    None
 }
 
-/// On the leader, sets the state's calendar to this host's. Returns false if that is needed, but
-/// the date is not [confirmed](confirmed_date).
+/// Sets the state's calendar to this host's. Returns false if that is needed, but the date is not
+/// [confirmed](confirmed_date). A small difference needs no confirmation by other members, and is
+/// therefore left to the leader.
 pub async fn correct_calendar(
     log: &ReplicatedLog,
     replica: &Replica,
     clock: &ClusterClock,
 ) -> bool {
-    let Some(offset) = log.read(|state| calendar_correction(state, clock)) else {
-        clock.note_calendar_agrees();
-        return true;
-    };
-    if !replica.cluster().is_leader() {
+    let difference = log.read(|state| compare_calendars(state, clock));
+    if !difference.is_some_and(|by| by > DATE_TOLERANCE || replica.cluster().is_leader()) {
         return true;
     }
+    let offset = clock.calendar().0.wrapping_sub(clock.now().0).cast_signed();
     if confirmed_date(replica, clock).await.is_none() {
         return false;
     }
@@ -157,7 +170,7 @@ async fn record(log: &ReplicatedLog, replica: &Replica, clock: &ClusterClock) {
             _ = period.tick() => {}
             Ok(()) = leader.changed() => {}
         }
-        if correct_calendar(log, replica, clock).await {
+        if !replica.cluster().is_leader() || correct_calendar(log, replica, clock).await {
             is_reported = false;
         } else {
             period.reset_after(DATE_TIMEOUT);

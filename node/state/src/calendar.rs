@@ -1,7 +1,7 @@
 //! The relation between the cluster's clock and the calendar.
 //!
 //! The cluster's clock stands still while all members are down, and ignores steps of the system
-//! clocks. The leader therefore commits the difference whenever it changes.
+//! clocks. The difference is therefore committed whenever it changes.
 
 use crate::{limits::MAX_CALENDAR_CORRECTIONS, state::State};
 use evergate_model::UnixMillis;

@@ -10,7 +10,7 @@ use evergate_catalog::log;
 use evergate_cluster::raft::MemberStatus;
 use evergate_config::is_member_address;
 use evergate_interconnect::{JoinToken, enrolment::Invitation, tls::is_certifiable_name};
-use evergate_member::{running::RunningMember, time::correct_calendar};
+use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_ownership::{
     election::MAX_VOTERS,
@@ -218,16 +218,7 @@ pub(super) async fn run_as_leader(
         .map_err(|_| AdminError::Refused("another membership change is in progress".into()))?;
     let editor = MembershipEditor { node };
     match call {
-        Call::AddMember(request) => {
-            // A correction that came after the token would count against its lifetime.
-            let parts = &node.gateways.parts;
-            let _ = timeout(
-                COMMIT_TIMEOUT,
-                correct_calendar(&parts.log, &node.replica, &parts.local.clock),
-            )
-            .await;
-            editor.add(request).await.map(Answer::AddMember)
-        }
+        Call::AddMember(request) => editor.add(request).await.map(Answer::AddMember),
         Call::PromoteMember(request) => editor.promote(&request).await.map(Answer::PromoteMember),
         Call::RemoveMember(request) => editor.remove(&request).await.map(Answer::RemoveMember),
         Call::SetMemberAddress(request) => editor
