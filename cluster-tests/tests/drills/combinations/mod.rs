@@ -24,13 +24,11 @@ const IN_EVERYTHING: &[u64] = &[
 ];
 
 /// The kernel's remaining pairs. Its guest is emulated, and too slow for the seeds that have them.
-const SHORT: [(&str, &[Word]); 2] = {
+const SHORT: [(&str, &[Word]); 3] = {
     use Word::*;
     [
-        (
-            "kernel_of_three",
-            &[Three, Kernel, ByPolicy, PeerNat, Fixed, Split, Replace],
-        ),
+        ("kernel_replaced", &[Three, Kernel, ByPolicy, Replace]),
+        ("kernel_split", &[Kernel, PeerNat, Fixed, Split]),
         (
             "kernel_of_one",
             &[One, Kernel, Dhcp, Ufw, ChangePolicy, Upgrade],
