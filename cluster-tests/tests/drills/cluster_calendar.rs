@@ -12,6 +12,9 @@ fn an_outage_ages_the_tokens_and_shifts_no_date() -> Result<()> {
     ctl(&trio, "token create brief --role reader --valid-for 1d")?;
     ctl(&trio, "token create lasting --role reader --valid-for 90d")?;
     let past = |trio: &Trio| anyhow::Ok(ctl(trio, "audit")? + &ctl(trio, "config history")?);
+    until(secs(30), "the audit log has every result", || {
+        Ok(!ctl(&trio, "audit")?.contains("not known"))
+    })?;
     let before = past(&trio)?;
 
     for member in &mut trio.members {
@@ -21,11 +24,9 @@ fn an_outage_ages_the_tokens_and_shifts_no_date() -> Result<()> {
     trio.start_members(&calendar.environment())?;
     until(secs(60), "one token has expired", || {
         let tokens = ctl(&trio, "token list")?;
-
         Ok(tokens.matches("has expired").count() == 1)
     })?;
     let after = past(&trio)?;
-
     ensure!(after == before, "{before}\nhas become\n{after}");
 
     // The clocks step while the members run.
