@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use evergate_cluster_tests::{Result, calendar::Calendar, cluster::Trio, secs, until};
+use std::collections::BTreeSet;
 
 #[drill]
 fn an_outage_ages_the_tokens_and_shifts_no_date() -> Result<()> {
@@ -22,10 +23,15 @@ fn an_outage_ages_the_tokens_and_shifts_no_date() -> Result<()> {
     }
     calendar.set(45)?;
     trio.start_members(&calendar.environment())?;
-    until(secs(60), "one token has expired", || {
-        let tokens = ctl(&trio, "token list")?;
-        Ok(tokens.matches("has expired").count() == 1)
-    })?;
+    let expect_expired = |names: &[&str]| {
+        until(secs(60), &format!("just {names:?} have expired"), || {
+            let tokens = ctl(&trio, "token list")?;
+            let expired = tokens.lines().filter(|line| line.contains("has expired"));
+            let found = expired.filter_map(|line| line.split_whitespace().next());
+            Ok(BTreeSet::from_iter(found) == names.iter().copied().collect())
+        })
+    };
+    expect_expired(&["brief"])?;
     let after = past(&trio)?;
     ensure!(after == before, "{before}\nhas become\n{after}");
 
@@ -34,9 +40,12 @@ fn an_outage_ages_the_tokens_and_shifts_no_date() -> Result<()> {
         calendar.set(days)?;
         let create = format!("token create at-{n} --role reader --valid-for 1d");
         trio.members[n].ctl(&Vec::from_iter(create.split(' ')))?;
-        until(secs(30), "only the earlier tokens have expired", || {
-            Ok(ctl(&trio, "token list")?.matches("has expired").count() == n + 1)
-        })?;
+        expect_expired(&["brief", "at-0", "at-1"][..=n])?;
     }
+
+    // The last two steps were mistakes.
+    calendar.set(50)?;
+    ctl(&trio, "token revoke lasting")?;
+    expect_expired(&["brief"])?;
     trio.finish().map(drop)
 }

@@ -90,22 +90,49 @@ pub async fn confirmed_date(replica: &Replica, clock: &ClusterClock) -> Option<U
     if agrees(replica.read(|state| state.calendar_time(clock.now()))) {
         return Some(own);
     }
+    let (offsets, majority) = ask_for_offsets(replica, clock).await;
+    let dates = offsets
+        .into_iter()
+        .map(|by| UnixMillis(clock.now().0.saturating_add_signed(by)));
+    (dates.filter(|date| agrees(*date)).count() >= majority).then_some(own)
+}
+
+/// The milliseconds by which a calendar that reads `date` now is ahead of the cluster's clock.
+fn offset_of(date: UnixMillis, clock: &ClusterClock) -> i64 {
+    date.0.wrapping_sub(clock.now().0).cast_signed()
+}
+
+/// The offsets of this host and of the members that answer, and the number that makes a majority.
+/// Arbiters do not count.
+async fn ask_for_offsets(replica: &Replica, clock: &ClusterClock) -> (Vec<i64>, usize) {
     let cluster = replica.cluster();
     let members = cluster.serving_members();
     let others = members.iter().filter(|member| member.id != cluster.id());
-    let dates = others.map(|member| async {
+    let offsets = others.map(|member| async {
         let call = Some(Call::Readiness(ReadinessRequest {}));
         let reply = cluster
             .forward(&member.name, CallRequest { call }, DATE_TIMEOUT)
             .await;
         match reply.ok()?.result? {
-            Answer::Readiness(readiness) => readiness.unix_ms.map(UnixMillis),
+            Answer::Readiness(readiness) => Some(offset_of(UnixMillis(readiness.unix_ms?), clock)),
             _ => None,
         }
     });
-    let dates = futures::future::join_all(dates).await.into_iter().flatten();
-    let agreeing = 1 + dates.filter(|date| agrees(*date)).count();
-    (agreeing > members.len() / 2).then_some(own)
+    let others = futures::future::join_all(offsets)
+        .await
+        .into_iter()
+        .flatten();
+    let all = others.chain([offset_of(clock.calendar(), clock)]);
+    (all.collect(), members.len() / 2 + 1)
+}
+
+/// Moves the `present` offset as far as a majority of the clocks has moved, in either direction.
+fn follow_majority(present: i64, mut offsets: Vec<i64>, majority: usize) -> i64 {
+    offsets.sort_unstable();
+    match offsets.len().checked_sub(majority) {
+        Some(spare) => present.max(offsets[spare]).min(offsets[majority - 1]),
+        None => present,
+    }
 }
 
 /// The difference between the state's calendar and this host's, if the state needs a correction.
@@ -122,9 +149,8 @@ fn compare_calendars(state: &State, clock: &ClusterClock) -> Option<Duration> {
     None
 }
 
-/// Sets the state's calendar to this host's. Returns false if that is needed, but the date is not
-/// [confirmed](confirmed_date). A small difference needs no confirmation by other members, and is
-/// therefore left to the leader.
+/// If the state's calendar differs from this host's, sets it to that of a majority. A small
+/// difference is left to the leader. Returns false if this host's date remains far off.
 pub async fn correct_calendar(
     log: &ReplicatedLog,
     replica: &Replica,
@@ -134,15 +160,19 @@ pub async fn correct_calendar(
     if !difference.is_some_and(|by| by > DATE_TOLERANCE || replica.cluster().is_leader()) {
         return true;
     }
-    let offset = clock.calendar().0.wrapping_sub(clock.now().0).cast_signed();
-    if confirmed_date(replica, clock).await.is_none() {
-        return false;
+    let (offsets, majority) = ask_for_offsets(replica, clock).await;
+    let has_majority = offsets.len() >= majority;
+    let present = log.read(|state| offset_of(state.calendar_time(clock.now()), clock));
+    let offset = follow_majority(present, offsets, majority);
+    if offset.abs_diff(present) > CALENDAR_TOLERANCE_MS {
+        let since = clock.calendar_agreed();
+        let order = RecordOrder::SetCalendarOffset { offset, since };
+        // A failure of the log is reported where it is observed.
+        let _ = log.propose(Command::OrderRecords(Box::new(order))).await;
+    } else if has_majority {
+        clock.note_calendar_agrees();
     }
-    let since = clock.calendar_agreed();
-    let order = RecordOrder::SetCalendarOffset { offset, since };
-    // A failure of the log is reported where it is observed.
-    let _ = log.propose(Command::OrderRecords(Box::new(order))).await;
-    true
+    Duration::from_millis(offset.abs_diff(offset_of(clock.calendar(), clock))) <= DATE_TOLERANCE
 }
 
 /// Advances the clock to the time of each entry that is applied.
@@ -192,6 +222,24 @@ async fn record(log: &ReplicatedLog, replica: &Replica, clock: &ClusterClock) {
 mod tests {
     use super::*;
     use futures::FutureExt;
+
+    #[test]
+    fn the_calendar_moves_only_as_far_as_a_majority() {
+        for (offsets, expected) in [
+            (&[1800, 0, 0][..], 0),
+            (&[1800, 60, 61], 61),
+            (&[-1800, -60, 7], -60),
+            (&[1800, 60], 60),
+            (&[-1800, 60], 0),
+            (&[1800], 0),
+        ] {
+            assert_eq!(
+                follow_majority(0, offsets.into(), 2),
+                expected,
+                "{offsets:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_clock_that_lags_catches_up_with_the_next_entry() {

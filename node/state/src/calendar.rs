@@ -3,9 +3,10 @@
 //! The cluster's clock stands still while all members are down, and ignores steps of the system
 //! clocks. The difference is therefore committed whenever it changes.
 
-use crate::{limits::MAX_CALENDAR_CORRECTIONS, state::State};
+use crate::{limits::MAX_CALENDAR_CORRECTIONS, people::TokenDigest, state::State};
 use evergate_model::UnixMillis;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The milliseconds by which the calendar is and was ahead of the cluster's clock.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,9 +14,14 @@ pub(crate) struct Calendar {
     pub(crate) offset: i64,
     /// Oldest first.
     former: Vec<Period>,
+    /// The expiry times of each token that is older than the last correction, as they were issued.
+    issued: BTreeMap<TokenDigest, Vec<Period>>,
 }
 
-/// An offset that held before a time of the cluster's clock.
+/// A token, and its expiry times on the cluster's clock.
+pub(crate) type TokenExpiries<'a> = (TokenDigest, Vec<&'a mut UnixMillis>);
+
+/// A time of the cluster's clock, and an offset that held before that time.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Period {
     until: UnixMillis,
@@ -23,7 +29,7 @@ struct Period {
 }
 
 impl Calendar {
-    /// Returns the milliseconds by which the calendar has moved ahead.
+    /// Returns the previous offset.
     fn correct(&mut self, offset: i64, since: UnixMillis) -> i64 {
         let before = std::mem::replace(&mut self.offset, offset);
         let former = &mut self.former;
@@ -37,7 +43,7 @@ impl Calendar {
         {
             former.remove(smallest);
         }
-        offset.saturating_sub(before)
+        before
     }
 }
 
@@ -54,16 +60,34 @@ impl State {
         Some(UnixMillis(at.0.saturating_add_signed(period.offset)))
     }
 
-    /// Sets the offset. Every valid token keeps its expiry date, and no expired one returns.
+    /// Sets the offset. A token ends when its date has come, or when its lifetime has passed on the
+    /// cluster's clock. A wrong date thus lengthens no lifetime, and its correction restores each
+    /// token that is still stored.
     pub(crate) fn correct_calendar(&mut self, offset: i64, since: UnixMillis) {
         let body = &mut self.body;
-        let step = body.people.records.calendar.correct(offset, since);
-        let expiries = (body.api_tokens.values_mut().map(|token| &mut token.until))
+        let calendar = &mut body.people.records.calendar;
+        let before = calendar.correct(offset, since);
+        let mut known = std::mem::take(&mut calendar.issued);
+        let of_api = body.api_tokens.values_mut();
+        let tokens = (of_api.map(|token| (token.digest, vec![&mut token.until])))
             .chain(body.enrolments.token_expiries())
             .chain(body.console.token_expiries())
             .chain(body.people.token_expiries());
-        for until in expiries.filter(|until| step > 0 || **until > body.clock) {
-            until.0 = until.0.saturating_add_signed(step.saturating_neg());
+        let mut issued = BTreeMap::new();
+        for (digest, expiries) in tokens {
+            let uncorrected = expiries.iter().map(|until| Period {
+                until: **until,
+                offset: before,
+            });
+            let periods = known
+                .remove(&digest)
+                .unwrap_or_else(|| uncorrected.collect());
+            for (until, period) in expiries.into_iter().zip(&periods) {
+                let lost = period.offset.saturating_sub(offset).min(0);
+                until.0 = period.until.0.saturating_add_signed(lost);
+            }
+            issued.insert(digest, periods);
         }
+        body.people.records.calendar.issued = issued;
     }
 }

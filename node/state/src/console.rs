@@ -2,6 +2,7 @@
 
 use crate::{
     api_tokens::ApiToken,
+    calendar::TokenExpiries,
     command::{Outcome, Refusal},
     limits::{MAX_CONSOLE_INVITERS, MAX_CONSOLE_SESSIONS, MAX_CONSOLE_SESSIONS_EACH, MAX_NAME},
     people::{ProviderGrant, Subject, TokenDigest},
@@ -85,10 +86,11 @@ impl ConsoleSessions {
     }
 
     /// The expiry times of the sessions and codes, and of their credentials.
-    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
+    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = TokenExpiries<'_>> {
         let all = self.0.values_mut();
-        all.flat_map(|known| {
-            std::iter::once(&mut known.token.until).chain(&mut known.credential_until)
+        all.map(|known| {
+            let both = std::iter::once(&mut known.token.until).chain(&mut known.credential_until);
+            (known.token.digest, both.collect())
         })
     }
 

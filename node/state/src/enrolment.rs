@@ -2,6 +2,7 @@
 //! records the intent, so that any leader can continue.
 
 use crate::{
+    calendar::TokenExpiries,
     command::{Outcome, Refusal},
     events::EventKind,
     limits::{MAX_DISMISSED, MAX_INVITATIONS, MAX_NAME, MAX_WEIGHT},
@@ -100,11 +101,11 @@ pub(crate) struct Enrolments {
 
 impl Enrolments {
     /// The expiry times of the join tokens.
-    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
+    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = TokenExpiries<'_>> {
         self.pending
             .values_mut()
             .filter_map(|enrolment| match &mut enrolment.stage {
-                EnrolmentStage::Invited { until, .. } => Some(until),
+                EnrolmentStage::Invited { digest, until } => Some((*digest, vec![until])),
                 _ => None,
             })
     }

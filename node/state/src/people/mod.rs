@@ -13,6 +13,7 @@ pub use rules::RuleCompiler;
 pub use standing::{Applicant, PeerAccess, Restriction, Standing};
 
 use crate::{
+    calendar::TokenExpiries,
     limits::{MAX_WRONG_CODES, WRONG_CODE_INTERVAL},
     state::State,
 };
@@ -183,11 +184,20 @@ impl People {
     }
 
     /// The expiry times of sessions, invitations and links.
-    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = &mut UnixMillis> {
+    pub(crate) fn token_expiries(&mut self) -> impl Iterator<Item = TokenExpiries<'_>> {
         self.accounts.values_mut().flat_map(|account| {
-            let sessions = account.sessions.iter_mut().map(|s| &mut s.until);
-            let invitation = account.invitation.as_mut().map(|i| &mut i.until);
-            let link = account.link.as_mut().map(|link| &mut link.until);
+            let sessions = account
+                .sessions
+                .iter_mut()
+                .map(|s| (s.digest, vec![&mut s.until]));
+            let invitation = account
+                .invitation
+                .as_mut()
+                .map(|i| (i.digest, vec![&mut i.until]));
+            let link = account
+                .link
+                .as_mut()
+                .map(|l| (l.digest, vec![&mut l.until]));
             sessions.chain(invitation).chain(link)
         })
     }

@@ -9,23 +9,28 @@ pub(super) fn set_offset(offset: i64, since: u64) -> Command {
 }
 
 #[test]
-fn tokens_keep_their_dates_and_no_expired_one_returns() {
+fn tokens_end_by_their_dates_and_a_wrong_date_leaves_no_trace() {
     let state = &mut upgraded();
-    for command in [
-        token("long", 9000),
-        token("short", 3000),
-        invite("m4", 3000),
-    ] {
+    for command in [token("long", 9000), invite("m4", 3000)] {
         assert_eq!(apply_at(state, 1000, command), Outcome::Applied);
     }
-    for offset in [5000, -100_000, 5000] {
-        apply(state, set_offset(offset, 1000));
-        let valid = state
-            .api_tokens()
-            .filter(|(_, token)| token.until > state.clock());
-        let dates = valid.map(|(name, token)| (name, state.calendar_time(token.until).0));
-        assert_eq!(Vec::from_iter(dates), [("long", 9000)]);
-        assert!(state.enrolment("m4").unwrap().has_expired(state.clock()));
+    for (now, offset, expected) in [
+        (1000, 5000, [true, false]),
+        (1000, 100_000, [false, false]),
+        (1000, 5000, [true, false]),
+        (1000, 0, [true, true]),
+        (3000, -100_000, [true, false]),
+        (9000, -200_000, [false, false]),
+    ] {
+        apply_at(state, now, set_offset(offset, now));
+        *state = State::from_snapshot(&state.to_snapshot()).unwrap();
+        let valid = [
+            state
+                .api_tokens()
+                .any(|(_, token)| token.until > state.clock()),
+            !state.enrolment("m4").unwrap().has_expired(state.clock()),
+        ];
+        assert_eq!(valid, expected, "at {now}, with the offset {offset}");
     }
 }
 
