@@ -406,6 +406,19 @@ pub struct Examination {
     /// On the leader: the limit that the election timeout sets to its own leases.
     #[prost(uint64, optional, tag = "19")]
     pub own_lease_limit_ms: ::core::option::Option<u64>,
+    /// The settings of the member's file that `evergate join` would copy; unset if they are unknown.
+    #[prost(message, optional, tag = "20")]
+    pub shared_settings: ::core::option::Option<SharedSettings>,
+}
+/// Settings that all members should have in common.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SharedSettings {
+    /// The values in TOML, by keys such as "dataplane.mtu".
+    #[prost(map = "string, string", tag = "1")]
+    pub values: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// Generated client implementations.
 pub mod forward_client {

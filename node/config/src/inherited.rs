@@ -100,6 +100,14 @@ impl InheritedSettings {
         settings.left_out.extend(whole.map(str::to_owned));
         settings
     }
+
+    /// The inherited values in TOML, by keys such as `dataplane.mtu`.
+    pub fn values(&self) -> impl Iterator<Item = (String, String)> {
+        self.tables.iter().flat_map(|(name, table)| {
+            let entries = table.as_table().into_iter().flatten();
+            entries.map(move |(key, value)| (format!("{name}.{key}"), value.to_string()))
+        })
+    }
 }
 
 #[cfg(test)]

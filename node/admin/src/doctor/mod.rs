@@ -20,6 +20,7 @@ pub(crate) use waiting::diagnose_start;
 use crate::subject::{Subject, severity};
 use crate::{AdminError, HostEnvironment, observed::ClusterView, upgrade::Upgrade};
 use evergate_cluster::raft::MemberStatus;
+use evergate_config::inherited::InheritedSettings;
 use evergate_config::review;
 use evergate_gateway::clock::calendar;
 use evergate_member::{
@@ -30,7 +31,9 @@ use evergate_monitor::Monitor;
 use evergate_oidc::Providers;
 use evergate_proto::{
     admin::{DiagnoseResponse, Finding, Severity},
-    forward::{CallRequest, Examination, call_reply::Result as Answer, call_request::Call},
+    forward::{
+        CallRequest, Examination, SharedSettings, call_reply::Result as Answer, call_request::Call,
+    },
 };
 use evergate_tasks::Task;
 use futures::future::{join_all, join5};
@@ -64,6 +67,15 @@ pub(crate) struct Doctor {
     pub(crate) relayed: Relayed,
     /// The cluster's recent traffic and takeovers.
     pub(crate) history: crate::history::History,
+}
+
+/// The settings that a new member would get from this member's file.
+fn shared_settings(doctor: &Doctor) -> Option<SharedSettings> {
+    let file = std::fs::read(doctor.environment.as_ref()?.file.as_ref()?).ok()?;
+    let settings = InheritedSettings::of(toml::from_slice(&file).ok()?, false);
+    Some(SharedSettings {
+        values: settings.values().collect(),
+    })
 }
 
 /// Runs this member's self-checks.
@@ -104,6 +116,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
             .map_or(0, |own| own.1.0),
         kernel: node.drift.failures(),
         cut_off: cut_off(node, doctor),
+        shared_settings: shared_settings(doctor),
         findings,
     }
 }

@@ -177,6 +177,7 @@ pub(super) fn judge(facts: &ClusterFacts) -> Vec<Finding> {
     disks(facts, &mut found);
     certificates(facts, &mut found);
     differences(facts, &mut found);
+    shared_settings(facts, &mut found);
     reported(facts, &mut found);
     found.0.sort_by_key(|f| std::cmp::Reverse(f.severity));
     found.0
@@ -532,6 +533,29 @@ fn certificates(facts: &ClusterFacts, found: &mut FindingList) {
                  one"
         );
         found.add(severity, name, Subject::Certificate, text);
+    }
+}
+
+/// Reports the settings that a replaced host might lose (invariant 17). A value may hold a secret,
+/// so none is shown.
+fn shared_settings(facts: &ClusterFacts, found: &mut FindingList) {
+    let files = facts
+        .examined()
+        .filter_map(|(name, report)| Some((name, &report.shared_settings.as_ref()?.values)));
+    let files = Vec::from_iter(files);
+    for key in BTreeSet::from_iter(files.iter().flat_map(|(_, values)| values.keys())) {
+        let mut by_value = BTreeMap::<_, Vec<&str>>::new();
+        for (name, values) in &files {
+            by_value.entry(values.get(key)).or_default().push(name);
+        }
+        if by_value.len() > 1 {
+            let sides = Vec::from_iter(by_value.values().map(|names| names.join(", ")));
+            let text = format!(
+                "{key} differs between the files of {}: a new host gets it only from the member that admits it",
+                sides.join(" and of ")
+            );
+            found.add(Severity::Info, "", Subject::File, text);
+        }
     }
 }
 

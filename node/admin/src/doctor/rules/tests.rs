@@ -371,3 +371,21 @@ fn a_routed_gateway_needs_only_its_owner_if_that_is_one_of_two_voters() {
     facts.relies_on_promises = false;
     assert_eq!(single_failures(&facts).len(), 3);
 }
+
+#[test]
+fn a_setting_that_only_one_host_has_is_reported() {
+    let mut facts = cluster();
+    for name in ["m1", "m2", "m3"] {
+        change(&mut facts.members, name, |told| {
+            let values = &mut told.shared_settings.get_or_insert_default().values;
+            values.insert("cluster.lease".into(), "'2s'".into());
+            values.extend((name == "m2").then(|| ("dataplane.mtu".into(), "1300".into())));
+        });
+    }
+    only(
+        &facts,
+        "file",
+        "",
+        "dataplane.mtu differs between the files of m1, m3 and of m2",
+    );
+}
