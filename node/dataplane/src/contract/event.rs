@@ -23,8 +23,8 @@ pub enum PlaneEvent {
         /// Peak rate so far, in packets per second.
         rate: u64,
     },
-    /// An authentic ESP packet came by UDP or TCP from another address than the Child SA's. Once
-    /// per new address. Advisory: nothing was changed.
+    /// An authentic ESP packet came by UDP or TCP from another address than the Child SA's. It is
+    /// repeated every few seconds while such packets come. Advisory: nothing was changed.
     PeerMoved {
         /// Inbound SPI of the Child SA.
         spi_in: u32,
@@ -70,4 +70,10 @@ pub enum PlaneEvent {
         /// The tunnel interface that the packet was routed into.
         interface: Option<InterfaceId>,
     },
+}
+
+impl PlaneEvent {
+    /// The interval in milliseconds at which [`Self::PeerMoved`] is repeated. The event may be
+    /// lost, or reach an IKE SA that cannot move yet or is about to be replaced.
+    pub(crate) const PEER_MOVED_AGAIN_MS: u64 = 3000;
 }

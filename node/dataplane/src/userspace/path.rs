@@ -4,7 +4,7 @@
 //! queried once per pair of local and peer address, for all Child SAs on that path. Each SA caches
 //! the result for lock-free access.
 
-use crate::{OuterEndpoints, userspace::fast_path::NextHopCache};
+use crate::{OuterEndpoints, PlaneEvent, userspace::fast_path::NextHopCache};
 use arc_swap::ArcSwapOption;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{
@@ -41,6 +41,8 @@ pub(crate) struct PeerPath {
     mtu: AtomicU64,
     /// Source of the last authentic packet received over UDP or TCP.
     seen: ArcSwapOption<SocketAddr>,
+    /// When that source was last reported, in milliseconds since the plane started.
+    reported_ms: AtomicU64,
     /// The next hop, where there is a fast path.
     pub(crate) next_hop: NextHopCache,
 }
@@ -51,18 +53,23 @@ impl PeerPath {
             outer,
             mtu: AtomicU64::new(0),
             seen: ArcSwapOption::empty(),
+            reported_ms: AtomicU64::new(0),
             next_hop: NextHopCache::default(),
         })
     }
 
-    /// Records the source of an authentic packet. Returns whether it is new and differs from the
-    /// peer's expected address.
-    pub(crate) fn saw(&self, remote: SocketAddr) -> bool {
-        if self.seen.load().as_deref() == Some(&remote) {
-            return false;
+    /// Records the source of an authentic packet. Returns whether to report it: it differs from the
+    /// peer's expected address, and is new or has not been reported lately.
+    pub(crate) fn saw(&self, remote: SocketAddr, now_ms: u64) -> bool {
+        let is_new = self.seen() != Some(remote)
+            && self.seen.swap(Some(Arc::new(remote))).as_deref() != Some(&remote);
+        let again_at =
+            || self.reported_ms.load(Ordering::Relaxed) + PlaneEvent::PEER_MOVED_AGAIN_MS;
+        let is_due = remote != self.outer.remote && (is_new || now_ms >= again_at());
+        if is_due {
+            self.reported_ms.store(now_ms, Ordering::Relaxed);
         }
-        let before = self.seen.swap(Some(Arc::new(remote)));
-        before.as_deref() != Some(&remote) && remote != self.outer.remote
+        is_due
     }
 
     /// Returns the source of the last authentic packet.

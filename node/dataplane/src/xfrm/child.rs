@@ -35,8 +35,8 @@ pub(super) struct XfrmChild {
     pub(super) last_outbound: Option<SystemTime>,
     /// The outbound packet count at that time.
     pub(super) sent_then: u64,
-    /// The peer's observed address, if it differs.
-    pub(super) seen: Option<SocketAddr>,
+    /// The peer's observed address, if it differs, and when it was last reported.
+    pub(super) seen: Option<(SocketAddr, Instant)>,
     /// Whether the SA may send.
     pub(super) active: bool,
     /// Until this time, the SA sends only if no other SA does.

@@ -90,7 +90,7 @@ fn absorb(
         replay_edge: child.edge,
         path_mtu: None,
         outbound_active: child.active,
-        seen_remote: child.seen,
+        seen_remote: child.seen.map(|(remote, _)| remote),
         drops: Drops::of(&[
             (DropReason::Replay, received.replayed),
             (DropReason::NotAuthentic, received.forged),

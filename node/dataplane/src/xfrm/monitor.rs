@@ -205,11 +205,16 @@ impl Monitor {
         if child.sa.per_cpu.is_some_and(|place| place.cpu.is_some()) {
             return;
         }
-        if remote == child.sa.outer.remote || child.seen.replace(remote) == Some(remote) {
+        let pause = Duration::from_millis(PlaneEvent::PEER_MOVED_AGAIN_MS);
+        let is_reported = child
+            .seen
+            .is_some_and(|(seen, at)| seen == remote && at.elapsed() < pause);
+        if remote == child.sa.outer.remote || is_reported {
             return;
         }
+        child.seen = Some((remote, Instant::now()));
         drop(children);
-        // Advisory: reported again when the peer next moves.
+        // Advisory: a later packet repeats the event.
         let _ = self.shared.events.emit(PlaneEvent::PeerMoved {
             spi_in,
             remote,

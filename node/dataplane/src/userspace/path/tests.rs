@@ -96,10 +96,12 @@ fn what_is_out_of_date_is_not_kept() {
 fn a_peer_moves_once_per_address() {
     let path = path("192.0.2.1", "192.0.2.2", 4500);
     let elsewhere = "198.51.100.1:33000".parse().unwrap();
-    assert!(!path.saw(path.outer.remote));
+    assert!(!path.saw(path.outer.remote, 0));
     assert_eq!(path.seen(), Some(path.outer.remote));
-    assert!(path.saw(elsewhere));
-    assert!(!path.saw(elsewhere));
-    assert!(!path.saw(path.outer.remote));
-    assert!(path.saw(elsewhere));
+    assert!(path.saw(elsewhere, 0));
+    assert!(!path.saw(elsewhere, 0));
+    assert!(!path.saw(path.outer.remote, 0));
+    assert!(path.saw(elsewhere, 0));
+    let again = [2999, 3000, 3001].map(|now_ms| path.saw(elsewhere, now_ms));
+    assert_eq!(again, [false, true, false]);
 }

@@ -97,7 +97,7 @@ pub(super) fn open<'p>(
     if let Some(transport) = by
         && last.remote != Some(meta.remote)
     {
-        note_remote(shared, child, (meta.remote, transport), opened.seq);
+        note_remote(shared, child, (meta.remote, transport), opened.seq, clock);
         last.remote = Some(meta.remote);
     }
     if opened.is_dummy() {
@@ -199,16 +199,17 @@ fn note_remote(
     child: &UserspaceChild,
     (remote, transport): (SocketAddr, Transport),
     seq: u64,
+    clock: &BatchTime,
 ) {
     let is_newest = child.inbound.refuses_replays() && seq >= child.inbound.right_edge();
     let path = child.path.load();
     // strongSwan can give each per-CPU SA a source port of its own, at which it does not listen.
     let has_own_port = child.per_cpu.as_ref().is_some_and(|group| group.has_cpu())
         && path.seen() != Some(path.outer.remote);
-    if !is_newest || !path.saw(remote) || has_own_port {
+    if !is_newest || !path.saw(remote, clock.ms) || has_own_port {
         return;
     }
-    // Advisory: liveness checks and the next move come from the same address.
+    // Advisory: a later packet repeats the event.
     let _ = shared.events.emit(PlaneEvent::PeerMoved {
         spi_in: child.spi_in,
         remote,
