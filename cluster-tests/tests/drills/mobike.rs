@@ -155,7 +155,7 @@ fn addresses_that_the_connection_is_not_for_are_refused() -> Result<()> {
     relocate(&duo.lab, "peer1", 1, 101)?;
     until(secs(20), "the update is refused", || {
         Ok(duo.member.log()?.contains(
-            "the peer moved to 192.0.2.101 and 192.0.2.2, which the connection does not allow",
+            "the peer moved to 192.0.2.101 and uses our 192.0.2.2, which the connection does not allow",
         ))
     })?;
     assert!(remote_of(&duo.member)?.starts_with("192.0.2.1:"));

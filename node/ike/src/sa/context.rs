@@ -228,7 +228,11 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
 
     /// Queues a message to the peer for sending.
     pub(super) fn send(&mut self, datagrams: &[Vec<u8>]) {
-        self.send_to(datagrams, self.record.path.ends());
+        let ends = self.record.path.ends();
+        self.send_to(datagrams, ends);
+        if let Some(remote) = self.second_destination() {
+            self.send_to(datagrams, Endpoints { remote, ..ends });
+        }
     }
 
     /// Queues a message for sending between these addresses.

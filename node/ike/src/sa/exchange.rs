@@ -24,14 +24,14 @@ impl EstablishedContext<'_, '_> {
         if message.protected.is_none() {
             self.unprotected(&message.payloads);
         } else if message.header.is_response {
-            self.response(&message);
+            self.response(&message, remote);
         } else {
             self.arrived = Some((local, remote));
             self.request_from_peer(&message, local, remote);
         }
     }
 
-    fn response(&mut self, message: &Message<'_>) {
+    fn response(&mut self, message: &Message<'_>, source: SocketAddr) {
         let id = message.header.message_id;
         if self.record.phase.sync_request.is_some() && id == 0 {
             if let Some(Ok(payloads)) = self.open(message) {
@@ -42,6 +42,7 @@ impl EstablishedContext<'_, '_> {
         let Some(payloads) = self.open_response(message) else {
             return;
         };
+        self.response_came_from(source);
         self.use_answer(id, message.header, payloads);
         while let Some(id) = self.next_waiting() {
             if let Some((header, payloads)) = self.runtime.requests.answers.remove(&id) {

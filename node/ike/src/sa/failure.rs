@@ -190,7 +190,7 @@ pub enum Failure {
         expected: u32,
     },
     /// The peer wants to use addresses that the connection does not allow.
-    #[error("the peer moved to {remote} and {local}, which the connection does not allow")]
+    #[error("the peer moved to {remote} and uses our {local}, which the connection does not allow")]
     UnacceptableAddresses {
         /// Our address.
         local: IpAddr,

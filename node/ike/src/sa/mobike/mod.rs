@@ -7,6 +7,7 @@
 //! address.
 
 mod notifies;
+mod rebinding;
 mod request;
 mod response;
 mod roam;
@@ -54,7 +55,8 @@ pub(super) fn wanted(e: &Established, path: &Path, runtime: &SaRuntime) -> Optio
     if mobike.pending_update {
         return Some(MobikePurpose::Update);
     }
-    if mobike.children_path.is_some() {
+    let is_rebinding = (runtime.roaming.as_ref()).is_some_and(|r| r.rebinding.is_some());
+    if mobike.children_path.is_some() || is_rebinding {
         return Some(MobikePurpose::Check);
     }
     let others = runtime.roaming.as_ref()?.others(path)?;
@@ -141,8 +143,8 @@ impl EstablishedContext<'_, '_> {
 
     // ---- our requests ----
 
-    /// Sends a MOBIKE request.
-    pub(super) fn ask_mobike(&mut self, purpose: MobikePurpose) {
+    /// Sends a MOBIKE request on the record's path.
+    fn ask_on_path(&mut self, purpose: MobikePurpose) {
         let path = self.record.path;
         let encap = self.forces_encapsulation();
         let waits = self.record.children_path() != path;
@@ -195,6 +197,9 @@ impl EstablishedContext<'_, '_> {
     /// path, so a response does not show which address they reached: a peer could read COOKIE2 at
     /// its own address and echo it for any other.
     pub(super) fn invalidate_mobike_requests(&mut self) {
+        if let Some(roaming) = &mut self.runtime.roaming {
+            roaming.rebinding = None;
+        }
         for pending in &mut self.record.outbound.pending {
             if let RequestKind::Mobike(asked) = &mut pending.task {
                 asked.sent = NOWHERE;

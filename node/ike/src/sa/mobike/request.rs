@@ -119,9 +119,7 @@ impl EstablishedContext<'_, '_> {
             return Ok(());
         }
         let children = self.record.children_path();
-        if let Some(roaming) = &mut self.runtime.roaming {
-            roaming.forget_esp();
-        }
+        self.runtime.roaming().leave(&children, self.env.now);
         self.record.path = path;
         self.invalidate_mobike_requests();
         // TCP has already proved return routability (RFC 9329 §7.1).
@@ -169,7 +167,7 @@ impl EstablishedContext<'_, '_> {
 
     /// Follows a NATed peer to the source of its fresh, authentic requests (RFC 7296 §2.23). With
     /// MOBIKE, the peer announces address changes, and other requests do not change the path (RFC
-    /// 4555 §3.8).
+    /// 4555 §3.8), unless the peer [owes a change of ports](Self::owes_port_change).
     pub(in crate::sa) fn follow(&mut self, id: u32, local: SocketAddr, remote: SocketAddr) {
         // A reordered request may come from the peer's old address.
         let newest = id >= self.record.inbound.end();
@@ -177,7 +175,9 @@ impl EstablishedContext<'_, '_> {
         if newest && same && self.transport.is_tcp() {
             return self.follow_connection(local, remote);
         }
-        if newest && same && self.is_remapped(local, remote) {
+        let changes_ports = local == self.nat_endpoint() && self.owes_port_change(remote);
+        if newest && same && (changes_ports || self.is_remapped(local, remote)) {
+            self.record.path.local = local;
             self.follow_to(remote);
             return self.retransmit_now();
         }
@@ -192,6 +192,22 @@ impl EstablishedContext<'_, '_> {
         if newest && same && path.nat_remote && path.remote != remote {
             self.follow_to(remote);
         }
+    }
+
+    /// Our address on the path, with the port for NAT traversal.
+    fn nat_endpoint(&self) -> SocketAddr {
+        SocketAddr::new(self.record.path.local.ip(), self.env.nat_port)
+    }
+
+    /// Whether the peer's last update has come from this address, through a NAT, to port 500, at
+    /// which ESP cannot be received. Android does that when it roams from IPv6 to IPv4, and then
+    /// changes to port 4500 without a second update.
+    fn owes_port_change(&self, remote: SocketAddr) -> bool {
+        let path = self.record.path;
+        (self.record.phase.mobike.as_ref()).is_some_and(|m| !m.initiator)
+            && path.encapsulated()
+            && path.local.port() == 500
+            && path.remote.ip() == remote.ip()
     }
 
     /// Handles a NAT mapping change, seen in the source of the newest authentic ESP packet (RFC
@@ -214,21 +230,34 @@ impl EstablishedContext<'_, '_> {
         if path.transport.is_tcp() {
             return self.follow_connection(path.local, remote);
         }
-        // With MOBIKE, address changes are announced and only the port can change without the peer
-        // knowing. Late ESP packets thus cannot restore an old address.
-        let is_remapped = self.is_remapped(path.local, remote);
-        let may = match self.mobike() {
-            Some(mobike) => is_remapped || (!mobike.initiator && remote.ip() == path.remote.ip()),
-            None => true,
-        };
-        if path.nat_remote
-            && path.remote != remote
-            && path.remote.is_ipv4() == remote.is_ipv4()
-            && may
-        {
-            self.follow_to(remote);
-            self.retransmit_now();
+        if path.remote == remote {
+            self.runtime.roaming().rebinding = None;
+            return;
         }
+        if !path.nat_remote || path.remote.is_ipv4() != remote.is_ipv4() {
+            return;
+        }
+        let is_initiator = self.mobike().map(|m| m.initiator);
+        let is_new_port = is_initiator == Some(false) && remote.ip() == path.remote.ip();
+        if is_initiator.is_some() && !is_new_port && !self.is_remapped(path.local, remote) {
+            let connection = self.env.policy.connection(&self.record.connection);
+            if !self.may_move_to(remote.ip()) {
+                // The counters of both directions go on, so only a probe shows the outage.
+                self.runtime.observation_due |= !super::watches_nat(&self.record.phase, &path);
+                return;
+            }
+            if self.runtime.roaming().is_late(remote.ip(), now) {
+                return;
+            }
+            if connection.is_none_or(|c| c.return_routability) {
+                return self.begin_rebinding(remote);
+            }
+        }
+        if self.owes_port_change(remote) {
+            self.record.path.local = self.nat_endpoint();
+        }
+        self.follow_to(remote);
+        self.retransmit_now();
     }
 
     /// Handles an IKE_AUTH from a different address than IKE_SA_INIT. The path moves only with

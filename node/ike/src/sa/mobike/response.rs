@@ -37,6 +37,12 @@ impl EstablishedContext<'_, '_> {
         {
             mobike.announced = Some(announced);
         }
+        match returned {
+            Some(_) => self.finish_rebinding(asked),
+            // After a refusal, only further ESP leads to another check.
+            None if asked.cookie.is_some() => self.runtime.roaming().rebinding = None,
+            None => {}
+        }
         let path = self.record.path;
         if asked.sent != (path.local, path.remote) {
             // The request was sent on several paths, so the response does not show which works. It

@@ -7,6 +7,7 @@
 use super::{
     super::{Effect, IkeEvent, context::EstablishedContext, tcp},
     PathCandidates, notifies,
+    rebinding::Rebinding,
 };
 use crate::{
     policy::{Connection, EnableTcp},
@@ -28,6 +29,10 @@ evergate_catalog::limits! {
     /// Minimum interval between address updates triggered by ESP. Each is a commit, and an on-path
     /// attacker could trigger one per packet.
     const FOLLOW_AGAIN: Duration = Duration::from_secs(1);
+
+    /// Time after an address update in which ESP from the former address counts as late. The peer
+    /// may still answer a check there.
+    const LATE_ESP: Duration = Duration::from_secs(10);
 }
 
 /// Roaming state local to the member that serves the SA.
@@ -46,6 +51,9 @@ pub(in crate::sa) struct Roaming {
     /// The source of the peer's newest ESP packet, if not yet applied.
     esp: Option<SocketAddr>,
     not_before: UnixMillis,
+    /// The peer's address before the last update, and the time of that update.
+    former: Option<(IpAddr, UnixMillis)>,
+    pub(super) rebinding: Option<Rebinding>,
 }
 
 /// A search for a path on which the peer answers.
@@ -171,9 +179,16 @@ impl Roaming {
         self.esp = Some(remote);
     }
 
-    /// Discards the pending ESP source, which another address update has superseded.
-    pub(super) fn forget_esp(&mut self) {
+    /// Notes an address update away from this path, which supersedes the pending ESP source.
+    pub(super) fn leave(&mut self, path: &Path, now: UnixMillis) {
         self.esp = None;
+        self.former = Some((path.remote.ip(), now));
+    }
+
+    /// Whether ESP from this address may have been sent before the last update.
+    pub(super) fn is_late(&self, source: IpAddr, now: UnixMillis) -> bool {
+        self.former
+            .is_some_and(|(address, at)| address == source && now < at + LATE_ESP)
     }
 
     /// The time at which the pending ESP source may be applied.
@@ -278,9 +293,7 @@ impl EstablishedContext<'_, '_> {
     /// announces its addresses.
     pub(super) fn move_to(&mut self, local: SocketAddr, remote: SocketAddr, transport: Transport) {
         let before = self.record.children_path();
-        if let Some(roaming) = &mut self.runtime.roaming {
-            roaming.forget_esp();
-        }
+        self.runtime.roaming().leave(&before, self.env.now);
         self.record.path.transport = transport;
         self.record.path.local = local;
         self.record.path.remote = remote;

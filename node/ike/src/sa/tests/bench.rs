@@ -81,6 +81,8 @@ pub(super) struct End {
     pub(super) nat: Option<SocketAddr>,
     /// The endpoints of each sent message.
     paths: BTreeMap<Vec<u8>, Endpoints>,
+    /// Where a message went first, if one step has sent it to two addresses.
+    first_copies: BTreeMap<Vec<u8>, SocketAddr>,
     /// The data plane: Child SAs by our SPI.
     pub(super) plane: BTreeMap<u32, ChildRecord>,
     /// Their outer addresses.
@@ -131,6 +133,7 @@ impl End {
             finds: Vec::new(),
             nat: None,
             paths: BTreeMap::new(),
+            first_copies: BTreeMap::new(),
             plane: BTreeMap::new(),
             plane_paths: BTreeMap::new(),
             skipped: Vec::new(),
@@ -358,6 +361,11 @@ impl Pair {
             Some(ends) => *ends,
             None => Endpoints::udp(sender.address, self.end(packet.to_b).address),
         };
+        let to = self
+            .end(!packet.to_b)
+            .first_copies
+            .remove(&packet.bytes)
+            .unwrap_or(to);
         if transport == Transport::Udp && self.no_udp {
             return;
         }

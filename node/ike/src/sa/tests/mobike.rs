@@ -539,3 +539,86 @@ fn nothing_but_informational_messages_is_needed() {
     // Update, its response, check, its response.
     assert_eq!(new.len(), 4);
 }
+
+const MAPPING: &str = "198.51.100.1:7777";
+const REBOUND: &str = "203.0.113.1:5555";
+
+/// Connected, with `a` behind a NAT.
+fn behind_a_nat() -> Pair {
+    let mut pair = Pair::with(mobile, mobile);
+    pair.a.policy.connections[0].local_addrs = vec!["0.0.0.0/0".parse().unwrap()];
+    pair.a.nat = MAPPING.parse().ok();
+    pair.start_from("192.0.2.1");
+    pair.settle();
+    pair.pass(Duration::from_secs(2));
+    pair
+}
+
+fn esp_from(pair: &mut Pair, source: &str) {
+    pair.input(
+        true,
+        Input::EspFrom(source.parse().unwrap(), Transport::Udp),
+    );
+}
+
+#[track_caller]
+fn sends_to(end: &End, remote: &str) {
+    for path in [end.established().path, paths(end)[0]] {
+        assert_eq!(path.remote.to_string(), remote);
+    }
+}
+
+#[test]
+fn a_new_address_of_the_nat_is_followed_after_a_check() {
+    let undisturbed: fn(&mut Pair) = |_| {};
+    let lose_check: fn(&mut Pair) = |pair| pair.wire.clear();
+    let take_over: fn(&mut Pair) = |pair| {
+        pair.wire.clear();
+        pair.b.take_over(pair.now);
+        esp_from(pair, REBOUND);
+    };
+    for (disturb, seconds) in [(undisturbed, 1), (lose_check, 6), (take_over, 6)] {
+        for is_busy in [false, true] {
+            let mut pair = behind_a_nat();
+            pair.a.nat = REBOUND.parse().ok();
+            if is_busy {
+                pair.command(true, SaCommand::RekeyChild(pair.b.children()[0].spi_in));
+                pair.wire.clear();
+            }
+            esp_from(&mut pair, REBOUND);
+            sends_to(&pair.b, MAPPING);
+            disturb(&mut pair);
+            pair.settle();
+            pair.pass(Duration::from_secs(seconds));
+            sends_to(&pair.b, REBOUND);
+        }
+    }
+}
+
+#[test]
+fn a_copy_of_esp_from_elsewhere_moves_and_ends_nothing() {
+    let mut pair = behind_a_nat();
+    let before = pair.sent.len();
+    esp_from(&mut pair, REBOUND);
+    for _ in 0..300 {
+        pair.settle();
+        pair.pass(Duration::from_secs(1));
+        sends_to(&pair.b, MAPPING);
+    }
+    assert!(pair.b.established().outbound.pending.is_empty());
+    assert!(pair.sent.len() - before <= 4);
+}
+
+#[test]
+fn esp_is_not_followed_out_of_remote_addrs() {
+    let mut pair = behind_a_nat();
+    pair.b.policy.connections[0].remote_addrs = vec!["198.51.100.0/24".parse().unwrap()];
+    pair.a.nat = REBOUND.parse().ok();
+    esp_from(&mut pair, REBOUND);
+    pair.settle();
+    sends_to(&pair.b, MAPPING);
+    assert!(
+        pair.b.sas.values().any(|sa| sa.contact().is_waiting),
+        "no probe shows the outage"
+    );
+}

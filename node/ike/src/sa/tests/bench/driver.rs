@@ -207,7 +207,12 @@ impl End {
         for effect in effects {
             match effect {
                 Effect::Send { datagram, ends } => {
-                    self.paths.insert(datagram.clone(), ends);
+                    let before = self.paths.insert(datagram.clone(), ends);
+                    if let Some(first) =
+                        before.filter(|first| *first != ends && out.contains(&datagram))
+                    {
+                        self.first_copies.insert(datagram.clone(), first.remote);
+                    }
                     out.push(datagram);
                 }
                 Effect::InstallChild { child, path, .. } => {

@@ -1,0 +1,82 @@
+//! A NAT has given a MOBIKE peer another public address, which the peer cannot announce because it
+//! does not know of it (RFC 4555 §3.8).
+//!
+//! Fresh, authentic ESP from there may also be an attacker's copy. Neither IKE nor ESP therefore
+//! leaves the present path until the peer has echoed a COOKIE2 that went to the new address alone.
+//! All else is sent to both addresses, so that a wrong address cannot end the SA (invariant 10).
+
+use super::super::{
+    IkeEvent,
+    context::{EstablishedContext, StepContext},
+};
+use crate::record::{MobikePurpose, MobikeRequest};
+use std::net::SocketAddr;
+
+/// A new source of ESP that has not passed its check. It is not committed: the data plane
+/// repeats its report.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rebinding {
+    remote: SocketAddr,
+    /// Whether a check is pending that has gone nowhere else.
+    is_check_valid: bool,
+}
+
+impl<P> StepContext<'_, '_, P> {
+    /// The address that must get a copy of a request for the present path. If that request is the
+    /// check, the response no longer proves anything.
+    pub(in crate::sa) fn second_destination(&mut self) -> Option<SocketAddr> {
+        let rebinding = self.runtime.roaming.as_mut()?.rebinding.as_mut()?;
+        rebinding.is_check_valid = false;
+        Some(rebinding.remote)
+    }
+}
+
+impl EstablishedContext<'_, '_> {
+    /// Has a new source of ESP checked. A pending request must be answered first.
+    pub(super) fn begin_rebinding(&mut self, remote: SocketAddr) {
+        let rebinding = &mut self.runtime.roaming().rebinding;
+        if rebinding.is_none_or(|known| known.remote != remote) {
+            *rebinding = Some(Rebinding {
+                remote,
+                is_check_valid: false,
+            });
+            self.retransmit_now();
+        }
+    }
+
+    /// Sends a MOBIKE request: the check of a new source of ESP to that source, and any other on
+    /// the present path.
+    pub(in crate::sa) fn ask_mobike(&mut self, purpose: MobikePurpose) {
+        let roaming = self.runtime.roaming.as_mut();
+        let checked =
+            roaming.and_then(|r| r.rebinding.take_if(|_| purpose == MobikePurpose::Check));
+        let Some(Rebinding { remote, .. }) = checked else {
+            return self.ask_on_path(purpose);
+        };
+        let present = std::mem::replace(&mut self.record.path.remote, remote);
+        self.ask_on_path(purpose);
+        self.record.path.remote = present;
+        self.runtime.roaming().rebinding = Some(Rebinding {
+            remote,
+            is_check_valid: true,
+        });
+    }
+
+    /// Handles the source of an authentic response. Any other than the new one ends the rebinding.
+    pub(in crate::sa) fn response_came_from(&mut self, source: SocketAddr) {
+        if let Some(roaming) = &mut self.runtime.roaming {
+            roaming.rebinding.take_if(|known| known.remote != source);
+        }
+    }
+
+    /// Moves the SA if this request, whose COOKIE2 has returned, was the check of the new source.
+    pub(super) fn finish_rebinding(&mut self, asked: &MobikeRequest) {
+        let has_passed =
+            |known: &mut Rebinding| known.is_check_valid && known.remote == asked.sent.1;
+        let roaming = self.runtime.roaming.as_mut();
+        if let Some(passed) = roaming.and_then(|r| r.rebinding.take_if(has_passed)) {
+            self.record.path.remote = passed.remote;
+            self.report(IkeEvent::PeerMoved { to: passed.remote });
+        }
+    }
+}
