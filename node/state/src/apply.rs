@@ -369,7 +369,11 @@ impl State {
                 &named,
             ),
         };
-        let rivals = self.body.leases.contest(&request, self.body.clock);
+        let suspects = self.suspects(&request);
+        let rivals = self
+            .body
+            .leases
+            .contest(&request, suspects, self.body.clock);
         if !rivals.is_empty() {
             return Ok(Outcome::Contested(rivals));
         }

@@ -3,6 +3,7 @@
 //! gateways.
 
 use crate::{
+    FormatVersion,
     apply::RecordBatch,
     index::{digest, found},
     state::State,
@@ -67,6 +68,24 @@ impl State {
         connection.map_or(0, |c| c.max_devices.into())
     }
 
+    /// The tunnels of this SA's user, if one more would end one of them.
+    pub(crate) fn tunnels_at_limit(&self, record: &Record) -> Vec<SaId> {
+        let limit = self.max_devices(record);
+        let counts = |r: &&Arc<Record>| {
+            r.identities().is_some()
+                && self.max_devices(r) != 0
+                && !self.is_ending(r.id)
+                && self.same_trust(&r.connection, &record.connection)
+        };
+        let all = Vec::from_iter(
+            self.tunnels_like(record)
+                .filter(counts)
+                .take(limit)
+                .map(|r| r.id),
+        );
+        if all.len() == limit { all } else { Vec::new() }
+    }
+
     /// The SAs that must end to make room for an SA that has just authenticated, in addition to the
     /// SAs that it displaces `anyway`: the SA that it replaces, or else the oldest.
     pub(crate) fn surplus_devices(
@@ -98,6 +117,7 @@ impl State {
         others.truncate((others.len() + 1).saturating_sub(limit));
         let how = |r: &Record| match is_successor(r, new) {
             true => Displaced::DeleteLater,
+            false if self.format_version() >= FormatVersion::SECOND => Displaced::Evicted,
             false => Displaced::DeleteNow,
         };
         others.iter().map(|r| (r.id, how(r))).collect()

@@ -249,8 +249,9 @@ table! {
         #[default(Unique::default())]
         unique: Unique,
         /// IKE SAs that one user or identity may initiate, counted over all virtual gateways and
-        /// all connections that have a limit and the same credentials. A further one displaces the
-        /// oldest. 0: any number, as a load test under one name needs.
+        /// all connections that have a limit and the same credentials. A further one displaces
+        /// those that are silent, or else the oldest. 0: any number, as a load test under one name
+        /// needs.
         #[absent(format!(
             "{DEFAULT_DEVICES} with EAP, or with `pools` unless `unique = \"never\"`; otherwise 0"
         ))]

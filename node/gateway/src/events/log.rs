@@ -56,7 +56,7 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
         IkeEvent::IkeClosed { .. } if is_unauthenticated => {}
         IkeEvent::IkeClosed { reason } => ike_closed(event, *reason, bus),
         IkeEvent::Displaced => {
-            log!(IkeDisplaced, %sa, connection, %peer, "the peer has reauthenticated; deleting this IKE SA")
+            log!(IkeDisplaced, %sa, connection, %peer, "the peer has a newer IKE SA; deleting this one")
         }
         IkeEvent::RedirectSent { .. }
         | IkeEvent::RedirectFollowed { .. }
@@ -173,6 +173,7 @@ pub fn reason_name(reason: CloseReason) -> &'static str {
         CloseReason::Rekeyed => "rekeyed",
         CloseReason::Childless => "childless",
         CloseReason::Withdrawn => "withdrawn",
+        CloseReason::Evicted => "max-devices",
         CloseReason::Displaced => "displaced",
         CloseReason::Reauthenticated => "reauthenticated",
         CloseReason::Redirected => "redirected",

@@ -61,6 +61,8 @@ pub enum CloseReason {
     Withdrawn,
     /// The IKE SA was left without a Child SA.
     Childless,
+    /// Another device of the user has taken the SA's place (`max_devices`). Since format 2.
+    Evicted,
 }
 
 impl CloseReason {

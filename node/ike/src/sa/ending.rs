@@ -44,6 +44,8 @@ pub enum Displaced {
     /// Send a Delete after a delay: the peer appears to be reauthenticating from the same address,
     /// and will delete this SA itself after switching.
     DeleteLater,
+    /// Send a Delete immediately: the user has too many devices.
+    Evicted,
 }
 
 impl Displaced {
@@ -57,6 +59,7 @@ impl Displaced {
                 is_silent: true,
             },
             Self::DeleteNow => Deadline::after_delete(now, reason),
+            Self::Evicted => Deadline::after_delete(now, CloseReason::Evicted),
             Self::DeleteLater => Deadline::after_delete(now + DISPLACED_GRACE, reason),
         }
     }

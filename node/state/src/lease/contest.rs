@@ -6,10 +6,10 @@
 //! over.
 
 use super::{AddressLease, AddressLeases, LeaseRequest};
-use crate::{limits::MAX_CONTESTED, state::State};
-use evergate_ike::sa::PROOF_OF_LIFE;
+use crate::{FormatVersion, limits::MAX_CONTESTED, state::State};
+use evergate_ike::{policy::Unique, sa::PROOF_OF_LIFE};
 use evergate_model::{GatewayId, SaId, UnixMillis};
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 /// The time for which a new SA waits: for the liveness check, for the other gateway's owner to
 /// learn of the contest, and for the commit that ends the old SA.
@@ -19,18 +19,29 @@ evergate_catalog::limits! {
     /// Addresses of one identity that are contested when its pools are exhausted. An identity with
     /// more is shared by many peers.
     const MAX_DEVICES: usize = 8;
+
+    /// Tunnels of one user that get a liveness check before `max_devices` ends the oldest. One
+    /// login must not start thousands of checks.
+    const MAX_CHECKED_DEVICES: usize = 32;
 }
 
 impl AddressLeases {
-    /// Lists as contested the SAs that hold addresses which a request should get, and returns them.
-    pub(crate) fn contest(&mut self, request: &LeaseRequest<'_>, now: UnixMillis) -> Vec<SaId> {
+    /// Lists as contested the SAs that hold addresses which a request should get, and the
+    /// `suspects`. Returns both.
+    pub(crate) fn contest(
+        &mut self,
+        request: &LeaseRequest<'_>,
+        suspects: Vec<SaId>,
+        now: UnixMillis,
+    ) -> Vec<SaId> {
         if !request.terms.may_contest || self.contested.len() >= MAX_CONTESTED {
             return Vec::new();
         }
         let families = [request.v4, request.v6].into_iter().flatten();
         let missed = families.flat_map(|wanted| self.missed(request, wanted));
         let leases = missed.filter_map(|address| self.of(address));
-        let mut rivals: Vec<SaId> = leases.flat_map(AddressLease::holders).collect();
+        let mut rivals = suspects;
+        rivals.extend(leases.flat_map(AddressLease::holders));
         rivals.sort_unstable();
         rivals.dedup();
         let until = now + CONTEST_WAIT;
@@ -64,6 +75,34 @@ impl AddressLeases {
 }
 
 impl State {
+    /// The tunnels that may be dead when a peer asks for an address without replacing any: those of
+    /// its own device, which may have returned without INITIAL_CONTACT as Android does; and all of
+    /// its user's, if `max_devices` would end one of them.
+    pub(crate) fn suspects(&self, request: &LeaseRequest<'_>) -> Vec<SaId> {
+        let leases = &self.body.leases;
+        let Some(older) = leases
+            .holders_of(request.identity, &[])
+            .find_map(|sa| self.sa(sa))
+        else {
+            return Vec::new();
+        };
+        let families = [request.v4, request.v6].into_iter().flatten();
+        let mut chosen = families.filter_map(|wanted| leases.choose(request, wanted));
+        let has_address = chosen.any(|address| leases.of(address).is_some());
+        if has_address || self.format_version() < FormatVersion::SECOND {
+            return Vec::new();
+        }
+        let mut suspects = self.tunnels_at_limit(older);
+        suspects.truncate(MAX_CHECKED_DEVICES);
+        let mut own = BTreeSet::from_iter(&request.same_device);
+        own.retain(|sa| !request.beyond_reach.contains(sa));
+        let connection = self.policy().connection(&older.connection);
+        let is_shared =
+            own.len() > MAX_DEVICES || connection.is_none_or(|c| c.unique == Unique::Never);
+        suspects.extend(own.into_iter().filter(|_| !is_shared));
+        suspects
+    }
+
     /// The SAs of a gateway that must pass a liveness check, each with the time until which another
     /// SA waits for its address.
     pub fn contested(&self, gateway: GatewayId) -> impl Iterator<Item = (SaId, UnixMillis)> {
