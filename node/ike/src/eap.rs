@@ -61,6 +61,12 @@ pub enum LoginFailure {
     /// The method names a different user than the EAP identity.
     #[error("the user name in the EAP method differs from the EAP identity")]
     OtherName,
+    /// The peer has fallen silent after our first IKE_AUTH response.
+    #[error("the client has not answered since it got our certificate")]
+    NotBegun,
+    /// The peer has fallen silent during the method.
+    #[error("the client has not finished the login")]
+    Unfinished,
     /// The certificate in EAP-TLS is not accepted.
     #[error("the certificate is not accepted: {0}")]
     Certificate(#[from] CertificateError),

@@ -129,7 +129,7 @@ impl Identity {
     }
 
     /// Normalises the identity as parsing would.
-    fn normalised(&self) -> Self {
+    pub(crate) fn normalised(&self) -> Self {
         match self {
             Self::Fqdn(name) => Self::fqdn(name),
             Self::Email(name) => Self::email(name),

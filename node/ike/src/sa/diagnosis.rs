@@ -261,6 +261,7 @@ impl Failure {
             | Self::Rounds => FailureReason::Authentication,
             Self::Certificate { .. } => FailureReason::Certificate,
             Self::Login { why, .. } => match **why {
+                LoginFailure::NotBegun | LoginFailure::Unfinished => FailureReason::PeerSilent,
                 LoginFailure::Throttled => FailureReason::LoginThrottled,
                 LoginFailure::NoServer | LoginFailure::Interrupted => {
                     FailureReason::LoginInterrupted
@@ -288,6 +289,11 @@ impl Failure {
     pub fn refused_by(&self) -> Option<&'static str> {
         match self {
             Self::Silent => None,
+            Self::Login { why, .. }
+                if matches!(**why, LoginFailure::NotBegun | LoginFailure::Unfinished) =>
+            {
+                None
+            }
             Self::Login { why, .. } if **why == EapError::Refused.into() => Some("peer"),
             Self::PeerRefused(_) | Self::Windows(_) | Self::Narrowed | Self::Uncovered(_) => {
                 Some("peer")
@@ -300,7 +306,11 @@ impl Failure {
     /// one.
     pub fn diagnose(&self, policy: &Policy, ends: Endpoints, record: Option<&Record>) -> Diagnosis {
         let sa = record.and_then(|record| Some((record, policy.connection(&record.connection)?)));
-        let advice = super::windows_clients::advice(self).or_else(|| self.advice());
+        let advice = match (self, sa) {
+            (Self::NoAddress(_), Some((_, connection))) => pool_advice(policy, connection),
+            _ => super::windows_clients::advice(self),
+        };
+        let advice = advice.or_else(|| self.advice());
         let (theirs, ours) = match self {
             Self::NoIkeProposal(m) | Self::NoChildProposal(m) | Self::NoSelectors(m) => {
                 return Diagnosis {
@@ -383,11 +393,28 @@ impl Failure {
     }
 }
 
+/// The advice for a peer without an address, where a larger pool would not help.
+fn pool_advice(policy: &Policy, connection: &Connection) -> Option<&'static str> {
+    if connection.pools.is_empty() {
+        return Some("give the connection a pool, or have the peer ask for no virtual address");
+    }
+    let mut pools = connection.pools.iter().filter_map(|name| policy.pool(name));
+    pools
+        .any(|pool| pool.dhcp.is_some())
+        .then_some("the member's log says why DHCP gave no lease")
+}
+
 fn login_advice(why: &LoginFailure) -> Option<&'static str> {
     Some(match why {
         LoginFailure::Certificate(error) => certificate_advice(error),
         LoginFailure::Eap(EapError::NoMethod(_)) => "make remote.auth a method that the client has",
         LoginFailure::NotAdmitted => "compare the user with remote.eap_id and remote.groups",
+        LoginFailure::OtherName => {
+            "with RADIUS, the IPsec identifier of Android must be the user's name"
+        }
+        LoginFailure::NotBegun => {
+            "the client may have refused our certificate: it must trust the CA, and ask for a name in the certificate; Android needs an RSA key"
+        }
         LoginFailure::Throttled => "see `ctl blocked`; `ctl unblock` ends the wait",
         LoginFailure::NotRelayed(_) => {
             "compare `methods` of the RADIUS group with the methods of the client and the server"

@@ -190,6 +190,7 @@ impl StepContext<'_, '_> {
             _ => false,
         };
         if is_over {
+            self.login_expired();
             self.effects.push(Effect::Forget);
         }
     }

@@ -204,7 +204,7 @@ impl<'e> EstablishedContext<'_, 'e> {
         let mut answer = Vec::new();
         // After EAP the peer has our identity already.
         if !own.is_empty() && request.rounds.login.is_none() {
-            answer.push(Payload::IdR(est.local_id.to_wire()));
+            answer.push(Payload::IdR(request.spelling_of(&est.local_id).to_wire()));
         }
         answer.extend(own);
         answer.extend(self.own_token());

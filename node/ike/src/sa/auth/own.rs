@@ -120,7 +120,7 @@ impl StepContext<'_, '_> {
         }
         let denied = |failure| Refused::new(NotifyType::AUTHENTICATION_FAILED, failure);
         let (negotiated, local_id) = (&request.ppk_keys.negotiated, &peer.local_id);
-        let octets = octets_of_responder(negotiated, &local_id.to_wire());
+        let octets = octets_of_responder(negotiated, &request.spelling_of(local_id).to_wire());
         match connection.local_auth(request.rounds.current()) {
             LocalAuth::Psk => {
                 let remote = &peer.remote_id;

@@ -1,11 +1,12 @@
 //! The identity with which we answer an initiator (RFC 7296 §3.5).
 
+use super::AuthRequest;
 use crate::{
     certificate::Certificate,
     identity::Identity,
     policy::{Connection, Credential, PublicCredential},
     sa::context::{StepContext, only},
-    wire::{self, Payload},
+    wire::{self, IdType, Payload},
 };
 use std::net::IpAddr;
 
@@ -21,6 +22,22 @@ impl StepContext<'_, '_> {
     ) -> Identity {
         let asked = only!(payloads, IdR).ok().map(Identity::from_wire);
         own_identity(connection, self.record.path.local.ip(), asked)
+    }
+}
+
+impl AuthRequest {
+    /// Our identity for IDr and AUTH: a name has the capitals with which this request asks for it,
+    /// because Android compares the bytes.
+    pub(super) fn spelling_of(&self, own: &Identity) -> Identity {
+        let asked = only!(self.payloads, IdR)
+            .ok()
+            .filter(|id| id.kind == IdType::FQDN);
+        let name = asked.and_then(|id| std::str::from_utf8(&id.data).ok());
+        let spelt = name.map(|name| Identity::Fqdn(name.into()));
+        let is_full = self.ppk_keys.negotiated.resumes.is_none();
+        spelt
+            .filter(|spelt| is_full && spelt.is_equivalent(own))
+            .unwrap_or_else(|| own.clone())
     }
 }
 

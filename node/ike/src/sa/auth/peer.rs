@@ -92,7 +92,7 @@ pub(in crate::sa) fn accepts(wanted: &RemoteAuth, method: AuthMethod) -> bool {
     }
 }
 
-impl<'e> StepContext<'_, 'e> {
+impl StepContext<'_, '_> {
     /// Finds the matching connections, and verifies the peer if that is cheap.
     pub(super) fn identify(
         &self,
@@ -104,13 +104,33 @@ impl<'e> StepContext<'_, 'e> {
         let denied = |failure| Refused::new(NotifyType::AUTHENTICATION_FAILED, failure);
         let id_i = only!(payloads, IdI).map_err(Refused::syntax)?;
         let remote_id = Identity::from_wire(id_i);
-        let mut fitting = self.matching_connections(negotiated, &remote_id, payloads)?;
-        if fitting.is_empty() {
-            let asked = only!(payloads, IdR).ok();
+        let path = self.record.path;
+        let fits = |c: &&Connection| c.remote_id.matches(&remote_id) && allows(c, negotiated.suite);
+        let mut fitting = Vec::from_iter(
+            self.env
+                .policy
+                .candidates(path.local, path.remote)
+                .filter(fits),
+        );
+        let id_r = at_most_one!(payloads, IdR).map_err(Refused::syntax)?;
+        let asked = id_r.map(Identity::from_wire);
+        let takes_method = |c: &&Connection| match auth {
+            Some(auth) => accepts(c.remote_auth(0), auth.method),
+            None => c.auth.remote.eap().is_some(),
+        };
+        // If any connection takes the peer's method, the peer has meant one of those.
+        let is_method_known = fitting.iter().any(takes_method);
+        fitting.retain(|c| {
+            let own = || self.own_identity_for(c, payloads);
+            asked
+                .as_ref()
+                .is_none_or(|asked| asked.is_equivalent(&own()))
+        });
+        if fitting.is_empty() || (is_method_known && !fitting.iter().any(takes_method)) {
             return Err(denied(Failure::UnknownIdentity {
                 remote: self.record.path.remote.ip(),
                 id: Box::new(remote_id),
-                asked: asked.map(|id| Box::new(Identity::from_wire(id))),
+                asked: asked.map(Box::new),
             }));
         }
         // With EAP the PPK is named later.
@@ -156,29 +176,6 @@ impl<'e> StepContext<'_, 'e> {
         let candidates = (candidates.collect(), 0);
         let question = verification(&remote_id, auth, octets, payloads, candidates);
         question.map(Identified::Question).map_err(denied)
-    }
-
-    /// The connections that match the addresses, identities and suite.
-    fn matching_connections(
-        &self,
-        negotiated: &Negotiated,
-        remote_id: &Identity,
-        payloads: &[Payload],
-    ) -> Result<Vec<&'e Connection>, Refused> {
-        let id_r = at_most_one!(payloads, IdR).map_err(Refused::syntax)?;
-        let wanted = id_r.map(Identity::from_wire);
-        let path = self.record.path;
-        let fits = |c: &&Connection| {
-            let own = || self.own_identity_for(c, payloads);
-            c.remote_id.matches(remote_id)
-                && wanted.as_ref().is_none_or(|w| w.is_equivalent(&own()))
-                && allows(c, negotiated.suite)
-        };
-        let policy = self.env.policy;
-        Ok(policy
-            .candidates(path.local, path.remote)
-            .filter(fits)
-            .collect())
     }
 
     /// Verifies AUTH with the pre-shared key for the local and remote identities.

@@ -182,7 +182,7 @@ impl<'e> StepContext<'_, 'e> {
         let theirs_follow = request.rounds.theirs() && follows(&request.payloads);
         let mut answer = Vec::new();
         if !own.is_empty() {
-            answer.push(Payload::IdR(peer.local_id.to_wire()));
+            answer.push(Payload::IdR(request.spelling_of(&peer.local_id).to_wire()));
             answer.extend(own);
         }
         if ours_follow {

@@ -630,3 +630,36 @@ fn the_ticket_of_a_barred_user_is_void() {
         assert_eq!(pair.b.refusals, [Failure::Ticket(TicketError::Outdated)]);
     }
 }
+
+#[test]
+fn a_peer_without_an_eap_identity_is_the_user_of_its_password() {
+    let mut pair = pair(Mschapv2);
+    pair.a.policy.connections[0].local_id = Some(Identity::Fqdn("admin".into()));
+    pair.b.policy.connections[0].remote_id = IdPattern::Any;
+    pair.b.tickets.users.insert("admin".into(), User::default());
+    own(&mut pair).id = Some(String::new());
+    pair.start();
+    while pair.sent.last().unwrap().message_id() < 2 {
+        deliver(&mut pair, 1);
+    }
+    own(&mut pair).id = Some("carol".into());
+    pair.settle();
+    assert_eq!(login(&pair).user, "carol");
+    assert_eq!(login(&pair).device, Identity::Fqdn("admin".into()));
+}
+
+#[test]
+fn a_client_that_gives_up_silently_leaves_a_reason() {
+    for (lost, expected) in [(2, LoginFailure::NotBegun), (3, LoginFailure::Unfinished)] {
+        let mut pair = pair(Mschapv2);
+        pair.start();
+        pair.settle_if(|packet| packet.message_id() < lost);
+        pair.a.sas.clear();
+        pair.pass(Duration::from_secs(100));
+        let said = failures(&pair.b.events);
+        assert!(
+            matches!(said[..], [Failure::Login { why, .. }] if **why == expected),
+            "{said:?}"
+        );
+    }
+}

@@ -90,7 +90,13 @@ impl<'e> StepContext<'_, 'e> {
         match server.receive(packet, self.challenge())? {
             ServerEvent::Send(request) => Ok(Next::Send(request)),
             ServerEvent::Password(response) => {
-                let user = local_user(&claimed_name(&response.name, &exchange.progress.id_i)?);
+                let id_i = &exchange.progress.id_i;
+                let in_method = claimed_name(&response.name, id_i)?;
+                let user = local_user(&in_method);
+                // A peer that has no EAP identity of its own, as Android, names its user only here.
+                if claimed_name(&[], id_i).is_ok_and(|of_device| of_device == *name) {
+                    *name = in_method;
+                }
                 if user != local_user(name) {
                     return Err(LoginFailure::OtherName);
                 }

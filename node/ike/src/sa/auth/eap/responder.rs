@@ -139,16 +139,17 @@ impl<'e> StepContext<'_, 'e> {
             half.rounds.request = deferred::encode(&request.payloads, false)?;
         }
         self.record.connection.clone_from(&peer.connection);
+        let local_id = request.spelling_of(&peer.local_id);
         let mut answer = Vec::new();
         if request.rounds.ours() {
-            answer.push(Payload::IdR(peer.local_id.to_wire()));
+            answer.push(Payload::IdR(local_id.to_wire()));
             answer.extend(own);
         }
         let (server, packet) = Server::start(0);
         answer.push(Payload::Eap(packet));
         let progress = LoginProgress {
             id_i: id_i.clone(),
-            local_id: peer.local_id.clone(),
+            local_id,
             stage: LoginStage::Identifying(server),
             restarts: 0,
         };
@@ -291,6 +292,19 @@ impl<'e> StepContext<'_, 'e> {
         self.close(CloseReason::SetupFailed);
     }
 
+    /// Reports the end of a login, if any, whose client has given up without saying so.
+    pub(in crate::sa) fn login_expired(&mut self) {
+        let Some((_, progress)) = self
+            .login()
+            .filter(|_| self.runtime.setup.unanswered.is_none())
+        else {
+            return;
+        };
+        let user = progress.stage.name();
+        let why = user.map_or(LoginFailure::NotBegun, |_| LoginFailure::Unfinished);
+        self.fail(login_failure(user, why));
+    }
+
     /// The connections that fit all that has happened before EAP.
     pub(super) fn candidates(&self) -> Vec<Candidate<'e>> {
         let (policy, path) = (self.env.policy, self.record.path);
@@ -405,7 +419,7 @@ impl<'e> StepContext<'_, 'e> {
         request.login = Some(Box::new(proven.login.clone()));
         let peer = AuthenticatedPeer {
             connection: proven.connection.clone(),
-            local_id: progress.local_id.clone(),
+            local_id: progress.local_id.normalised(),
             remote_id: proven.id.clone(),
         };
         Ok(VerifiedRequest { request, peer })
