@@ -229,3 +229,15 @@ fn each_pair_of_networks_gets_a_child_sa_of_its_own() -> Result<()> {
     }
     Ok(())
 }
+
+#[drill]
+fn the_member_calls_a_libreswan_that_announces_ike_intermediate() -> Result<()> {
+    let lines = [&SITE[..], &["intermediate=yes"]].concat();
+    for release in RELEASES {
+        let ends = Ends::start(&Setup::new(release, &lines), site(), &[])?;
+        ends.member.initiate(C1, C1)?;
+        ends.agree(1, |_| true)?;
+        ends.finish()?;
+    }
+    Ok(())
+}

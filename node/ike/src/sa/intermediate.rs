@@ -343,7 +343,9 @@ impl StepContext<'_, '_> {
     ) {
         let (group, left) = (negotiated.next_exchange(), &negotiated.intermediates);
         let offers_ppk = matches!(left.ppk, IntermediatePpk::Agreed(_));
-        if group.is_none() && !offers_ppk && !left.methods_follow {
+        // Libreswan computes AUTH as if an exchange that it has announced had taken place.
+        let is_expected = left.done == 0 && negotiated.allows_extra_exchange();
+        if group.is_none() && !offers_ppk && !left.methods_follow && !is_expected {
             self.prepare_auth(negotiated, intent);
             return self.auth_start(config);
         }
