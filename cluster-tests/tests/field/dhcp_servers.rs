@@ -19,9 +19,9 @@ const KEA: &str = r#"{ "Dhcp4": {
     "subnet4": [{ "id": 1, "subnet": "10.10.2.0/24", "pools": [{ "pool": "10.10.2.200-10.10.2.209" }] }]
 } }"#;
 
-/// Starts a server on the protected host, and waits for this line.
-fn server(lab: &Lab, command: &str, ready: &str) -> Result<Process> {
-    let (dir, namespace) = (lab.dir_of("host")?, lab.namespace("host"));
+/// Starts a server on a host, and waits for this line.
+fn server(lab: &Lab, host: &str, command: &str, ready: &str) -> Result<Process> {
+    let (dir, namespace) = (lab.dir_of(host)?, lab.namespace(host));
     let text = dir.to_str().context("path")?;
     let line = format!(
         "ip netns exec {namespace} {}",
@@ -49,7 +49,7 @@ fn a_lease_from_kea_is_renewed_after_a_takeover_and_not_used_beyond_its_end() ->
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     fs::write(trio.lab.dir_of("host")?.join("kea.json"), KEA)?;
     let command = "/usr/sbin/kea-dhcp4 -c {dir}/kea.json";
-    let mut kea = server(&trio.lab, command, "DHCP4_STARTED")?;
+    let mut kea = server(&trio.lab, "host", command, "DHCP4_STARTED")?;
     apply(&trio.members, &from_dhcp("{}"))?;
     let laptop = Laptop::of(&mut trio.lab, 3, Esp::InUdp, "carol")?;
     laptop.connect();
@@ -70,7 +70,7 @@ fn a_lease_from_kea_is_renewed_after_a_takeover_and_not_used_beyond_its_end() ->
     // A server that has lost its leases offers that address again.
     kea.kill9()?;
     let second = Laptop::of(&mut trio.lab, 4, Esp::InUdp, "dave")?;
-    let mut kea = server(&trio.lab, command, "DHCP4_STARTED")?;
+    let mut kea = server(&trio.lab, "host", command, "DHCP4_STARTED")?;
     second.connect();
     assert_ne!(second.works(&trio.lab, "10.10.2.20")?, address);
 
@@ -93,7 +93,7 @@ fn dnsmasq_gives_each_device_an_address_and_a_name_server() -> Result<()> {
     let command = "/usr/sbin/dnsmasq --no-daemon --conf-file=/dev/null --port=0 \
                    --dhcp-leasefile={dir}/leases --dhcp-range=10.10.2.200,10.10.2.209 \
                    --dhcp-option=option:dns-server,10.10.2.53";
-    let _dnsmasq = server(&lab, command, "IP range")?;
+    let _dnsmasq = server(&lab, "host", command, "IP range")?;
     let member = files.member(&lab, "gw", &from_dhcp("{ servers = ['10.10.2.10'] }"))?;
     let laptop = Laptop::of(&mut lab, 1, Esp::InUdp, "carol")?;
     let phone = Laptop::of(&mut lab, 3, Esp::InUdp, "carol")?;
@@ -113,6 +113,35 @@ fn dnsmasq_gives_each_device_an_address_and_a_name_server() -> Result<()> {
     let naming = |pool: &str| policy(&format!("{LOCAL}\npools = ['{pool}']"));
     apply(std::slice::from_ref(&member), &naming("lan"))?;
     ensure!(apply(std::slice::from_ref(&member), &naming("other")).is_err());
+    lab.passed();
+    Ok(())
+}
+
+#[drill]
+fn dnsmasq_may_run_on_the_gateway_itself() -> Result<()> {
+    let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
+    let member = files.member(&lab, "gw", &from_dhcp("{ servers = ['10.10.2.1'] }"))?;
+    let laptop = Laptop::of(&mut lab, 1, Esp::InUdp, "carol")?;
+    for (binding, address) in [
+        ("", "10.10.2.1"),
+        ("", "10.10.2.255"),
+        ("--bind-interfaces", "10.10.2.1"),
+        ("--bind-dynamic", "10.10.2.1"),
+    ] {
+        let command = format!(
+            "/usr/sbin/dnsmasq --no-daemon --conf-file=/dev/null --port=0 --leasefile-ro --no-ping \
+             --dhcp-range=10.10.2.200,10.10.2.209 {binding}"
+        );
+        let dnsmasq = server(&lab, "gw", &command, "IP range")?;
+        apply(
+            std::slice::from_ref(&member),
+            &from_dhcp(&format!("{{ servers = ['{address}'] }}")),
+        )?;
+        laptop.connect();
+        laptop.works(&lab, "10.10.2.20").context(command)?;
+        ensure!(logged(&dnsmasq, "DHCPACK")? > 0, "the server was not asked");
+        laptop.charon.terminate("home")?;
+    }
     lab.passed();
     Ok(())
 }

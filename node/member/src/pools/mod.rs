@@ -7,6 +7,7 @@ mod dhcp;
 mod inform;
 mod neighbours;
 mod relay;
+mod socket;
 
 pub use answer::DhcpAnswer;
 pub(crate) use relay::DhcpRelay;

@@ -4,6 +4,7 @@
 use super::{
     answer::{DhcpAnswer, READ},
     dhcp::SHORTEST,
+    socket::RelaySocket,
 };
 use aws_lc_rs::{digest, rand};
 use dhcproto::{
@@ -14,15 +15,14 @@ use evergate_gateway::dhcp::query::{DhcpError, DhcpGrant, DhcpQuery};
 use evergate_model::rights::DHCP_SERVER_PORT;
 use evergate_sync::Mutex;
 use evergate_tasks::Task;
-use socket2::{Domain, Socket, Type};
 use std::{
     collections::HashMap,
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr},
     sync::{Arc, Weak},
     time::Duration,
 };
-use tokio::{net::UdpSocket, sync::broadcast, time::timeout};
+use tokio::{sync::broadcast, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 /// The waits for an answer after each transmission. dnsmasq pings an address for 3 s before it
@@ -46,7 +46,7 @@ pub(crate) struct DhcpRelay(Mutex<HashMap<Ipv4Addr, Weak<Port>>>);
 
 /// Port 67 of one address, shared by all exchanges from there.
 struct Port {
-    socket: Arc<UdpSocket>,
+    socket: Arc<RelaySocket>,
     answers: broadcast::Sender<Arc<[u8]>>,
     _reader: AbortOnDropHandle<()>,
 }
@@ -93,18 +93,13 @@ impl DhcpRelay {
 
 impl Port {
     fn open(relay: Ipv4Addr) -> io::Result<Self> {
-        let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
-        socket.set_nonblocking(true)?;
-        socket.set_broadcast(true)?;
-        socket.set_reuse_address(true)?;
-        socket.bind(&SocketAddr::from((relay, DHCP_SERVER_PORT)).into())?;
-        let socket = Arc::new(UdpSocket::from_std(socket.into())?);
+        let socket = Arc::new(RelaySocket::open(relay)?);
         let (own, answers) = (Arc::clone(&socket), broadcast::Sender::new(BACKLOG));
         let to_exchanges = answers.clone();
         let reader = Task::contained("dhcp-answers").spawn(async move {
             let mut buffer = [0; 1500];
-            while let Ok(len) = own.recv(&mut buffer).await {
-                let _ = to_exchanges.send(Arc::from(&buffer[..len]));
+            while let Ok(answer) = own.receive(&mut buffer).await {
+                let _ = to_exchanges.send(Arc::from(answer));
             }
         });
         Ok(Self {
@@ -159,12 +154,7 @@ impl Port {
         for wait in WAITS {
             let mut errors = Vec::new();
             for server in servers {
-                errors.extend(
-                    self.socket
-                        .send_to(&bytes, (*server, DHCP_SERVER_PORT))
-                        .await
-                        .err(),
-                );
+                errors.extend(self.socket.send(&bytes, *server).await.err());
             }
             if errors.len() == servers.len()
                 && let Some(error) = errors.pop()
