@@ -95,6 +95,16 @@ fn suffix(index: usize) -> String {
 fn strongswan(t: &Tunnel) -> Written {
     let (name, address, (ike, esp)) = (t.name(), t.address, proposals(t));
     let (ike, esp) = (ike.join(","), esp.join(","));
+    let hybrid = super::HYBRID_PROPOSAL;
+    let hybrid = match hybrid
+        .parse()
+        .is_ok_and(|one| t.connection.proposals.contains(&one))
+    {
+        true => format!(
+            "\n        # Post-quantum, for strongSwan 6; older versions refuse this line:\n        # proposals = {hybrid},{ike}"
+        ),
+        false => String::new(),
+    };
     let their_id = escaped(&t.their_id.to_string());
     let our_id = match &t.our_id {
         Identity::Address(address) => address.to_string(),
@@ -134,7 +144,7 @@ fn strongswan(t: &Tunnel) -> Written {
     {name} {{
         version = 2
         remote_addrs = {address}
-        proposals = {ike}
+        proposals = {ike}{hybrid}
         rekey_time = {ike_time}s
         dpd_delay = 30s
         keyingtries = 0
@@ -161,7 +171,8 @@ secrets {{
 }
 
 fn evergate(t: &Tunnel) -> Written {
-    let (name, address, (ike, esp)) = (t.name(), t.address, proposals(t));
+    let (name, address, (_, esp)) = (t.name(), t.address, proposals(t));
+    let ike = Vec::from_iter(t.connection.proposals.iter().map(ToString::to_string));
     let (our_id, their_id) = (
         escaped(&t.our_id.to_string()),
         escaped(&t.their_id.to_string()),

@@ -10,6 +10,7 @@ mod daemons;
 mod suite;
 mod tunnel;
 
+pub(crate) use suite::HYBRID_PROPOSAL;
 pub(crate) use tunnel::{Tunnel, is_plain};
 
 use crate::AdminError;

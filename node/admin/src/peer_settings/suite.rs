@@ -2,6 +2,10 @@
 
 use evergate_ike::proposal::{EspProposal, IkeProposal};
 
+/// The first proposal for daemons that may have RFC 9370. The default proposals have it too, so it
+/// is also chosen if IKE_SA_INIT is answered by an earlier connection for any peer.
+pub(crate) const HYBRID_PROPOSAL: &str = "aes256gcm16-prfsha256-ecp256-ke1_mlkem768";
+
 /// A key exchange: our keyword and its number at IANA.
 pub(super) type Group = (&'static str, u8);
 

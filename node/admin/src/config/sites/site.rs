@@ -1,7 +1,7 @@
 //! A new site: the checks of its fields, their defaults, and its entries in the policy.
 
 use super::entry;
-use crate::peer_settings::{Tunnel, Vendor, is_plain};
+use crate::peer_settings::{HYBRID_PROPOSAL, Tunnel, Vendor, is_plain};
 use evergate_config::{
     PolicyTable,
     edit::{Edit, EditError, Edited, FieldError, parse_key},
@@ -167,7 +167,7 @@ impl Site {
             peer_id: self.peer_id.clone(),
             local_networks: texts(&self.local),
             remote_networks,
-            ike_proposal: IKE_PROPOSAL.into(),
+            ike_proposal: self.proposals().join(", "),
             esp_proposal: ESP_PROPOSAL.into(),
             ..AddSiteResponse::default()
         };
@@ -191,6 +191,13 @@ impl Site {
             _ => return error,
         };
         violation(field, error.message)
+    }
+
+    fn proposals(&self) -> Vec<&'static str> {
+        match self.vendor.id {
+            "evergate" | "strongswan" => vec![HYBRID_PROPOSAL, IKE_PROPOSAL],
+            _ => vec![IKE_PROPOSAL],
+        }
     }
 
     fn connection(&self, present: &Policy) -> Table {
@@ -221,7 +228,7 @@ impl Site {
         }
         let dpd_delay = if is_cloud { "10s" } else { "30s" };
         let mut connection = toml! {
-            proposals = [IKE_PROPOSAL]
+            proposals = (self.proposals())
             dpd_delay = dpd_delay
             always_up = true
             local = { id = own_id }
