@@ -49,6 +49,9 @@ pub(super) struct EnableArgs {
     /// The DNS servers that devices use
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     dns: Vec<IpAddr>,
+    /// The domains for which devices ask those servers; Apple's devices ask them for no other name
+    #[arg(long, value_delimiter = ',', requires = "dns")]
+    domain: Vec<String>,
     /// Give the devices' packets the member's address, so that no route to the pool is needed
     #[arg(long)]
     masquerade: bool,
@@ -122,6 +125,9 @@ pub(super) async fn run(
     if !wanted.dns.is_empty() {
         let dns = Vec::from_iter(wanted.dns.iter().map(IpAddr::to_string));
         settings.insert("dns".into(), dns.into());
+    }
+    if !wanted.domain.is_empty() {
+        settings.insert("domains".into(), wanted.domain.clone().into());
     }
     entries.push((PolicyTable::Pools, NAME, settings));
     entries.push((PolicyTable::Connections, NAME, connection));

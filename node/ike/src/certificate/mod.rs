@@ -300,6 +300,11 @@ impl Certificate {
         signed::Signed::parse(&self.der).is_ok_and(|signed| signed.is_by(spki))
     }
 
+    /// The most specific common name of the issuer.
+    pub fn issuer_common_name(&self) -> Option<String> {
+        dn::spelt_common_names(&self.issuer).last()
+    }
+
     /// Whether its subject is also its issuer.
     pub fn is_self_issued(&self) -> bool {
         self.subject == self.issuer

@@ -118,9 +118,14 @@ pub(crate) fn folded_text(der: &[u8]) -> Option<String> {
 
 /// The common names in a name, in lower case.
 pub(crate) fn common_names(der: &[u8]) -> impl Iterator<Item = String> {
+    spelt_common_names(der).map(|name| folded(&name))
+}
+
+/// The common names in a name, as it spells them.
+pub(crate) fn spelt_common_names(der: &[u8]) -> impl Iterator<Item = String> {
     let (all, common) = (parts(der).into_iter().flatten().flatten(), oid_of("CN"));
     all.filter(move |part| Some(&part.kind) == common.as_ref())
-        .map(|part| folded(&part.value))
+        .map(|part| part.value)
 }
 
 /// The RDNs of a name in the form in which they are compared.

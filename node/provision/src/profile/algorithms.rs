@@ -92,6 +92,12 @@ impl Ike {
         self.text_with(self.hybrid.filter(|_| self.needs_hybrid))
     }
 
+    /// The proposals for strongSwan 6, if they differ: the hybrid one first.
+    pub(super) fn hybrid_first(self) -> Option<String> {
+        let hybrid = self.hybrid.filter(|_| !self.needs_hybrid)?;
+        Some(format!("{},{}", self.text_with(Some(hybrid)), self.text()))
+    }
+
     fn is_accepted(self, hybrid: Option<Named>, gateway: &Gateway) -> bool {
         let Ok(wanted) = self.text_with(hybrid).parse::<IkeProposal>() else {
             return false;

@@ -131,7 +131,19 @@ fn ikev2(plan: &Plan<'_>) -> Result<Dictionary, ProfileError> {
             set(&mut all, "PayloadCertificateUUID", plan.uuid(PKCS12));
             // RSA is the default. Naming any type requires the common name of the gateway's issuer.
             if own.certificate.key != KeyKind::Rsa {
-                return Err(ProfileError::Key(own.certificate.key));
+                let kind = match own.certificate.key {
+                    KeyKind::P256 => "ECDSA256",
+                    KeyKind::P384 => "ECDSA384",
+                    KeyKind::P521 => "ECDSA521",
+                    other => return Err(ProfileError::Key(other)),
+                };
+                let issuer = plan.gateway.certificate.issuer_common_name();
+                set(&mut all, "CertificateType", kind);
+                set(
+                    &mut all,
+                    "ServerCertificateIssuerCommonName",
+                    issuer.ok_or(ProfileError::NoIssuerName)?,
+                );
             }
         }
         None => {

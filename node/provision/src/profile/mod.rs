@@ -195,6 +195,11 @@ pub enum ProfileError {
     /// The user's key is of a kind that the client cannot use.
     #[error("this client cannot use a certificate with an {0} key")]
     Key(evergate_ike::signature::KeyKind),
+    /// Apple's profiles name the issuer of the gateway's certificate, unless the user's key is RSA.
+    #[error(
+        "the issuer of the gateway's certificate has no common name, so the user needs an RSA key"
+    )]
+    NoIssuerName,
     /// The property list cannot be written.
     #[error(transparent)]
     Plist(#[from] plist::Error),

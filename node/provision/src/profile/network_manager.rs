@@ -31,7 +31,9 @@ listed=$(printf %s "$directory" | sed 's/[\\,]/\\&/g')
     );
     let mut more = String::new();
     if plan.has_split_dns() {
-        let domains = quoted(&plan.gateway.domains.join(","));
+        // With search domains alone, other names would go to the resolver of the local network.
+        let all_names = if plan.is_full_tunnel() { ",~." } else { "" };
+        let domains = quoted(&(plan.gateway.domains.join(",") + all_names));
         more += &format!("ipv4.dns-search {domains} ");
     }
     let user = identity(&user_identity(plan.user));

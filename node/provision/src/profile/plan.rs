@@ -280,6 +280,24 @@ impl<'a> Plan<'a> {
                  Android needs; the strongSwan app does not",
             ),
             (
+                format == Format::Apple
+                    && !gateway.dns.is_empty()
+                    && gateway.domains.is_empty()
+                    && !self.is_full_tunnel(),
+                "the device will ask the tunnel's DNS servers for no name: set domains in the pool",
+            ),
+            (
+                gateway
+                    .dns
+                    .iter()
+                    .any(|server| !self.routes().any(|net| net.contains(server))),
+                "a DNS server is outside local_ts, so the device will not reach it by the tunnel",
+            ),
+            (
+                format == Format::NetworkManager && by_password && self.password.is_none(),
+                "NetworkManager asks for the password only on a desktop: elsewhere use --password-file",
+            ),
+            (
                 gateway.authority.is_none(),
                 "the profile has no authority, so the device must trust the issuer of the \
                  gateway's certificate already; otherwise name it with --authority",

@@ -75,6 +75,9 @@ fn connection(plan: &Plan<'_>) -> String {
         (_, false) => "0.0.0.0",
     };
     let (ike, esp) = (plan.ike.text(), plan.esp.text());
+    let hybrid = plan.ike.hybrid_first().map_or(String::new(), |all| {
+        format!("\n        # Post-quantum, for strongSwan 6; older versions refuse this line:\n        # proposals = {all}")
+    });
     let (tries, actions) = match plan.connect() {
         ConnectMode::Always => (
             "\n        keyingtries = 0",
@@ -87,7 +90,7 @@ fn connection(plan: &Plan<'_>) -> String {
         version = 2
         remote_addrs = {address}
         vips = {vips}
-        proposals = {ike}
+        proposals = {ike}{hybrid}
         dpd_delay = 30s{tries}
         local {{
             {local}

@@ -275,3 +275,53 @@ fn a_members_settings_are_parsed() {
     assert!(Gateway::try_from(&settings).is_err());
     assert_eq!(Format::from_label("windows"), Some(Format::Windows));
 }
+
+#[test]
+fn apple_takes_an_ecdsa_key_with_the_name_of_the_gateways_issuer() {
+    let named = |p: &mut CertificateParams| {
+        p.distinguished_name
+            .push(rcgen::DnType::CommonName, "Our CA")
+    };
+    let gateway = Gateway {
+        login: ProfileLogin::Signature,
+        certificate: certificate(&["vpn.example"], named),
+        ..gateway()
+    };
+    let certificate = Some(UserCertificate {
+        certificate: certificate(&["carol"], |_| {}),
+        pkcs12: Vec::new(),
+    });
+    let (text, _) = made(
+        Format::Apple,
+        &gateway,
+        &Request {
+            certificate,
+            ..request()
+        },
+    )
+    .unwrap();
+    assert!(
+        text.contains(">ECDSA256<") && text.contains(">Our CA<"),
+        "{text}"
+    );
+}
+
+#[test]
+fn dns_that_would_bypass_the_tunnel_is_prevented_or_named() {
+    let with = |format, change: fn(&mut Gateway)| {
+        let mut gateway = gateway();
+        change(&mut gateway);
+        made(format, &gateway, &request()).unwrap()
+    };
+    let (split, _) = with(Format::NetworkManager, |_| {});
+    let (full, _) = with(Format::NetworkManager, |g| {
+        g.networks = vec!["0.0.0.0/0".parse().unwrap()]
+    });
+    assert!(split.contains("'corp.example'") && full.contains("'corp.example,~.'"));
+    let (_, warnings) = with(Format::Apple, |g| g.domains.clear());
+    assert!(warnings.contains("for no name"));
+    let (_, warnings) = with(Format::Windows, |g| {
+        g.dns = vec!["10.2.0.53".parse().unwrap()]
+    });
+    assert!(warnings.contains("outside local_ts"));
+}
