@@ -273,7 +273,7 @@ fn check(toml: &str) -> Result<(bool, String)> {
     }
     if toml.contains("gw.pem") {
         let pki = Pki::new("Company", Key::P256)?;
-        let own = pki.issue("gw.example", Key::P256)?;
+        let own = pki.issue("gw.example", Key::Rsa)?;
         for (from, to) in [
             (own.chain, "gw.pem"),
             (own.key, "gw.key"),

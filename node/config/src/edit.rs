@@ -130,8 +130,8 @@ impl EntryEdit {
         let warnings = config.warnings.into_iter();
         let warnings = warnings.filter(|w| tree::path_at(&tree, w.offset).starts_with(&own));
         let mut warnings: Vec<String> = warnings.map(|w| located(w).to_string()).collect();
-        let earlier = review::policy(present, now);
-        let concerns = review::policy(&config.policy, now).into_iter();
+        let earlier = review::change(present, now);
+        let concerns = review::change(&config.policy, now).into_iter();
         let concerns: Vec<_> = concerns.filter(|c| !earlier.contains(c)).collect();
         // A secret that is in use may be deleted, because that is how access is withdrawn.
         if let (PolicyTable::Radius, Edit::Delete) = (self.table, &self.edit)

@@ -6,6 +6,7 @@
 mod access;
 mod certificates;
 mod connections;
+mod devices;
 mod fallbacks;
 mod identities;
 mod masquerading;
@@ -54,9 +55,15 @@ pub fn policy(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
     all
 }
 
+/// Reviews a policy that is being written. That includes the kinds of devices that it locks out,
+/// which may be intended, and which the doctor therefore does not repeat.
+pub(crate) fn change(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
+    [self::policy(policy, now), devices::review(policy)].concat()
+}
+
 /// Warnings about a document in the context of the resulting policy, in source order.
 pub fn warnings(config: &Config, policy: &Policy, now: UnixMillis) -> Vec<Problem> {
-    let found = self::policy(policy, now).into_iter();
+    let found = change(policy, now).into_iter();
     let placed = found.filter_map(|c| config.locations.warning(&c.table, c.text));
     let mut all: Vec<Problem> = config.warnings.iter().cloned().chain(placed).collect();
     crate::problem::in_order(&mut all);
