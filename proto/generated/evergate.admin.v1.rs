@@ -1778,6 +1778,42 @@ pub struct RevokeSessionsResponse {
     #[prost(uint32, tag = "1")]
     pub count: u32,
 }
+/// What an OpenID provider has said about one person, and what follows from it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProviderTest {
+    /// The answers, in the order in which they came.
+    #[prost(message, repeated, tag = "1")]
+    pub answers: ::prost::alloc::vec::Vec<ProviderAnswer>,
+    /// What the provider's settings make of the answers.
+    #[prost(message, repeated, tag = "2")]
+    pub conclusions: ::prost::alloc::vec::Vec<ProviderConclusion>,
+}
+/// The claims from one source.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProviderAnswer {
+    /// The source, such as "ID token".
+    #[prost(string, tag = "1")]
+    pub source: ::prost::alloc::string::String,
+    /// The claims as a JSON object; empty if there are none.
+    #[prost(string, tag = "2")]
+    pub claims: ::prost::alloc::string::String,
+    /// Why there are none.
+    #[prost(string, tag = "3")]
+    pub remark: ::prost::alloc::string::String,
+}
+/// One result of a test of an OpenID provider.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProviderConclusion {
+    /// "claims", "name", "groups", "portal", "console" or "refresh".
+    #[prost(string, tag = "1")]
+    pub subject: ::prost::alloc::string::String,
+    /// The result, with the keys that decide it.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    /// Whether the result keeps the person out, or keeps the sign-in from being checked.
+    #[prost(bool, tag = "3")]
+    pub is_failure: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListProvidersRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4484,6 +4520,56 @@ pub mod admin_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Begins a sign-in at any OpenID provider that only serves to test the provider's settings. An
+        /// empty redirect URI stands for the portal's.
+        pub async fn begin_provider_test(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BeginProviderSignInRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BeginProviderSignInResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/BeginProviderTest",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("evergate.admin.v1.Admin", "BeginProviderTest"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Finishes that sign-in, and refreshes it once. Nobody is signed in, and nothing is stored.
+        pub async fn finish_provider_test(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinishProviderSignInRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProviderTest>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/evergate.admin.v1.Admin/FinishProviderTest",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("evergate.admin.v1.Admin", "FinishProviderTest"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Ends the caller's session. FAILED_PRECONDITION if the caller has none.
         pub async fn sign_out(
             &mut self,
@@ -6087,6 +6173,20 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::FinishProviderSignInRequest>,
         ) -> std::result::Result<tonic::Response<super::SignInResponse>, tonic::Status>;
+        /// Begins a sign-in at any OpenID provider that only serves to test the provider's settings. An
+        /// empty redirect URI stands for the portal's.
+        async fn begin_provider_test(
+            &self,
+            request: tonic::Request<super::BeginProviderSignInRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::BeginProviderSignInResponse>,
+            tonic::Status,
+        >;
+        /// Finishes that sign-in, and refreshes it once. Nobody is signed in, and nothing is stored.
+        async fn finish_provider_test(
+            &self,
+            request: tonic::Request<super::FinishProviderSignInRequest>,
+        ) -> std::result::Result<tonic::Response<super::ProviderTest>, tonic::Status>;
         /// Ends the caller's session. FAILED_PRECONDITION if the caller has none.
         async fn sign_out(
             &self,
@@ -8184,6 +8284,96 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FinishProviderSignInSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/BeginProviderTest" => {
+                    #[allow(non_camel_case_types)]
+                    struct BeginProviderTestSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::BeginProviderSignInRequest>
+                    for BeginProviderTestSvc<T> {
+                        type Response = super::BeginProviderSignInResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BeginProviderSignInRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::begin_provider_test(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BeginProviderTestSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/evergate.admin.v1.Admin/FinishProviderTest" => {
+                    #[allow(non_camel_case_types)]
+                    struct FinishProviderTestSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::FinishProviderSignInRequest>
+                    for FinishProviderTestSvc<T> {
+                        type Response = super::ProviderTest;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FinishProviderSignInRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::finish_provider_test(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FinishProviderTestSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

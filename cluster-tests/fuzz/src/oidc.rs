@@ -18,6 +18,9 @@ fn provider() -> OidcProvider {
         groups_claim: "realm.groups".into(),
         max_age: None,
         check_interval: Duration::from_secs(300),
+        domain_claim: None,
+        trust_email: false,
+        offline_parameters: None,
         require_refresh_token: true,
         admission: Admission {
             groups: vec!["staff".into()],
@@ -47,7 +50,7 @@ pub fn oidc(input: &[u8]) {
     let (mut claims, provider) = (Claims(own), provider());
     claims.complete_with(Claims(other));
     assert!(has_reason || claims.admission(&provider) != Ok(true));
-    assert!(claims.name(&provider).is_none_or(|name| !name.is_empty()));
+    assert!(!claims.name(&provider).is_ok_and(|name| name.is_empty()));
     let groups = claims.groups(&provider, &AccessPolicy::default());
     let fits = |group: &String| (1..=253).contains(&group.len()) && !group.contains('\n');
     assert!(groups.len() <= 32 && groups.iter().all(fits), "{groups:?}");

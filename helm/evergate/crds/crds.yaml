@@ -392,7 +392,7 @@ spec:
                 description: "With `access_rules`, the names in the peers' certificates or keys are those of the cluster's own users, and get their groups. Otherwise the connection is a source of its own, unless it takes these users' passwords. Default: false."
                 type: boolean
               maxDevices:
-                description: "IKE SAs that one user or identity may initiate, counted over all virtual gateways and all connections that have a limit and the same credentials. A further one displaces the oldest. 0: any number, as a load test under one name needs. Default: 10 with EAP, or with `pools` unless `unique = \"never\"`; otherwise 0."
+                description: "IKE SAs that one user or identity may initiate, counted over all virtual gateways and all connections that have a limit and the same credentials. A further one displaces those that are silent, or else the oldest. 0: any number, as a load test under one name needs. Default: 10 with EAP, or with `pools` unless `unique = \"never\"`; otherwise 0."
                 maximum: 65535.0
                 minimum: 0.0
                 type: integer

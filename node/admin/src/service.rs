@@ -548,6 +548,22 @@ impl Admin for AdminService {
         Ok(Response::new(session))
     }
 
+    async fn begin_provider_test(
+        &self,
+        request: Request<BeginProviderSignInRequest>,
+    ) -> Reply<BeginProviderSignInResponse> {
+        let begun = self.access.begin_provider_test(request.into_inner());
+        Ok(Response::new(begun.await?))
+    }
+
+    async fn finish_provider_test(
+        &self,
+        request: Request<FinishProviderSignInRequest>,
+    ) -> Reply<ProviderTest> {
+        let tested = self.access.finish_provider_test(request.into_inner());
+        Ok(Response::new(tested.await?))
+    }
+
     async fn sign_out(&self, request: Request<SignOutRequest>) -> Reply<SignOutResponse> {
         let call = Call::of(&request)?;
         Ok(Response::new(self.access.sign_out(&call).await?))

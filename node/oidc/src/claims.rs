@@ -1,6 +1,5 @@
 //! What a provider says about a person: the name, the groups, and whether the person is admitted.
 
-use crate::discovery::origin;
 use evergate_ike::policy::{AccessPolicy, OidcProvider};
 use serde_json::Value;
 
@@ -13,14 +12,6 @@ evergate_catalog::limits! {
 /// Bytes in the name of a group, as in a user's entry.
 const MAX_GROUP_NAME: usize = 253;
 
-/// Google's issuer, which departs from the specification in some points.
-pub(crate) const GOOGLE: &str = "accounts.google.com";
-
-/// Whether a provider's issuer has this host.
-pub(crate) fn is_at(provider: &OidcProvider, host: &str) -> bool {
-    origin(&provider.issuer).is_some_and(|(own, _)| own == host)
-}
-
 /// The reason why claims do not show whether a person is admitted. The text follows the provider's
 /// name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,8 +22,24 @@ pub enum Doubt {
     )]
     TooManyGroups,
     /// The person might be admitted by the domain of the e-mail address.
-    #[error("has not said whether the e-mail address is verified")]
+    #[error("has not said whether the e-mail address is verified (see trust_email)")]
     NoVerification,
+}
+
+/// The reason why claims give no user name. The text follows the provider's name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unnamed {
+    /// The claim of this name is absent or empty.
+    #[error("has not sent the claim {0:?}, which gives the user name (see name_claim and scopes)")]
+    Absent(String),
+    /// The claim of this name is a list, or of another type.
+    #[error("has not sent one text as the claim {0:?}, which gives the user name (see name_claim)")]
+    NoText(String),
+    /// The name would be an e-mail address that anybody may have entered.
+    #[error(
+        "has not verified the e-mail address, which gives the user name (see name_claim and trust_email)"
+    )]
+    Unverified,
 }
 
 /// A JSON object from a provider. A member of the wrong type counts as absent.
@@ -71,9 +78,24 @@ impl Claims {
         }
     }
 
+    /// The groups as the provider names them. Zitadel's are the keys of an object.
+    fn named_groups(&self, provider: &OidcProvider) -> Vec<&str> {
+        match self.get(&provider.groups_claim) {
+            Some(Value::Object(all)) => {
+                let is_held = |value: &Value| !matches!(value, Value::Null | Value::Bool(false));
+                let held = all.iter().filter(|(_, value)| is_held(value));
+                held.map(|(name, _)| name.as_str()).collect()
+            }
+            _ => self.list(&provider.groups_claim),
+        }
+    }
+
     /// Whether the e-mail address is verified, if the provider says so. Entra ID has only the
     /// optional claim `xms_edov`, and some providers send a string.
-    fn is_verified(&self) -> Option<bool> {
+    fn is_verified(&self, provider: &OidcProvider) -> Option<bool> {
+        if provider.trust_email {
+            return Some(true);
+        }
         let claim = self.get("email_verified").or(self.get("xms_edov"))?;
         Some(claim.as_bool() == Some(true) || claim.as_str() == Some("true"))
     }
@@ -81,9 +103,13 @@ impl Claims {
     /// Whether all claims are present that the provider's settings use.
     pub(crate) fn is_complete(&self, provider: &OidcProvider) -> bool {
         let uses_email = provider.name_claim == "email" || !provider.admission.domains.is_empty();
-        let has_email = self.text("email").is_some() && self.is_verified().is_some();
+        let has_email = self.text("email").is_some() && self.is_verified(provider).is_some();
         let has_name = self.get(&provider.name_claim).is_some();
-        has_name && self.has_groups(provider) && (has_email || !uses_email)
+        let has_domain = provider
+            .domain_claim
+            .as_ref()
+            .is_none_or(|claim| self.get(claim).is_some());
+        has_name && has_domain && self.has_groups(provider) && (has_email || !uses_email)
     }
 
     /// Whether the claim for groups is present.
@@ -104,7 +130,7 @@ impl Claims {
     /// If the person is not admitted by these claims, but might be by one that is missing.
     pub fn admission(&self, provider: &OidcProvider) -> Result<bool, Doubt> {
         let admission = &provider.admission;
-        let has_address = self.text("email").is_some() && self.is_verified().is_some();
+        let has_address = self.text("email").is_some() && self.is_verified(provider).is_some();
         if self.is_admitted(provider) {
             Ok(true)
         } else if !admission.groups.is_empty() && self.omits_groups(provider) {
@@ -143,22 +169,33 @@ impl Claims {
         fill(&mut self.0, other.0);
     }
 
-    /// The name claim, unless it is an e-mail address that the provider calls unverified.
-    pub fn name(&self, provider: &OidcProvider) -> Option<String> {
-        let name = self.text(&provider.name_claim)?;
-        let is_unverified = provider.name_claim == "email" && self.is_verified() == Some(false);
-        (!is_unverified).then(|| name.to_owned())
+    /// The name claim.
+    ///
+    /// # Errors
+    /// If it is no text, or an e-mail address that the provider calls unverified.
+    pub fn name(&self, provider: &OidcProvider) -> Result<String, Unnamed> {
+        let claim = &provider.name_claim;
+        match (self.text(claim), self.get(claim)) {
+            (None, None | Some(Value::String(_))) => Err(Unnamed::Absent(claim.clone())),
+            (None, Some(_)) => Err(Unnamed::NoText(claim.clone())),
+            _ if claim == "email" && self.is_verified(provider) == Some(false) => {
+                Err(Unnamed::Unverified)
+            }
+            (Some(name), _) => Ok(name.to_owned()),
+        }
     }
 
     /// Whether these claims admit the person. A domain counts only if the provider calls the
     /// address verified.
     pub(crate) fn is_admitted(&self, provider: &OidcProvider) -> bool {
-        let (admission, groups) = (&provider.admission, self.list(&provider.groups_claim));
-        // A private Google account keeps a verified address of a company that its owner has left.
-        let is_managed = !is_at(provider, GOOGLE) || self.text("hd").is_some();
+        let (admission, groups) = (&provider.admission, self.named_groups(provider));
+        let is_managed = provider
+            .domain_claim
+            .as_ref()
+            .is_none_or(|claim| self.text(claim).is_some());
         let email = self
             .text("email")
-            .filter(|_| is_managed && self.is_verified() == Some(true));
+            .filter(|_| is_managed && self.is_verified(provider) == Some(true));
         let domain = email.and_then(|email| email.rsplit_once('@'));
         admission.everybody
             || admission
@@ -171,7 +208,7 @@ impl Claims {
 
     /// The groups that fit into a user's entry, in an order that does not depend on the provider's.
     pub fn groups(&self, provider: &OidcProvider, access: &AccessPolicy) -> Vec<String> {
-        let mut groups = self.list(&provider.groups_claim);
+        let mut groups = self.named_groups(provider);
         groups.retain(|name| {
             let is_plain = !name.contains(char::is_control) && name.trim() == *name;
             (1..=MAX_GROUP_NAME).contains(&name.len()) && is_plain

@@ -19,14 +19,17 @@ mod sign_in;
 mod tests;
 mod token;
 mod transaction;
+mod transcript;
 
-pub use claims::{Claims, Doubt};
+pub use claims::{Claims, Doubt, Unnamed};
 pub use discovery::Providers;
 pub use failures::CHECKS_FAILING;
 pub use following::follow;
 pub use logout::{Logout, end_sign_ins};
+pub use refresh::Verdict;
 pub use sign_in::{Begun, Purpose, Verified};
 pub use token::Keys;
+pub use transcript::Answer;
 
 use evergate_model::UnixMillis;
 

@@ -2,7 +2,7 @@
 //! 1.0 §12).
 
 use crate::{
-    Doubt, OidcError, Providers,
+    Answer, Doubt, OidcError, Providers, Verified,
     claims::Claims,
     discovery::Discovered,
     refused,
@@ -13,7 +13,7 @@ use evergate_model::{Secret, UnixMillis};
 
 /// What a provider says about a sign-in.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
     /// The sign-in holds, with these groups if the provider has described the person.
     Holds(Option<Vec<String>>),
     /// The sign-in has ended, for this reason.
@@ -27,6 +27,7 @@ pub(crate) struct Refreshed {
     /// A new refresh token. It must be kept even without a verdict: the former one may be spent.
     pub(crate) token: Option<Secret>,
     pub(crate) verdict: Result<Verdict, OidcError>,
+    answers: Vec<Answer>,
 }
 
 /// The question about one sign-in.
@@ -39,6 +40,34 @@ pub(crate) struct Question<'a> {
     pub(crate) has_groups_from_userinfo: bool,
 }
 
+impl Providers {
+    /// Checks the sign-in of a test once, as the leader would, and adds to the person's answers.
+    ///
+    /// # Errors
+    /// If there is no refresh token, or the provider's answer decides nothing.
+    pub async fn refresh_once(
+        &self,
+        access: &AccessPolicy,
+        provider: &OidcProvider,
+        person: &mut Verified,
+        calendar: UnixMillis,
+    ) -> Result<Verdict, OidcError> {
+        let token = person.grant.refresh_token.as_ref().ok_or_else(|| {
+            refused("the provider has issued no refresh token: allow them there, and see scopes, offline_parameters and require_refresh_token")
+        })?;
+        let question = Question {
+            access,
+            provider,
+            subject: &person.subject.id,
+            has_groups_from_userinfo: person.grant.has_groups_from_userinfo,
+        };
+        let known = self.discover(provider).await?;
+        let refreshed = question.ask(self, &known, token, calendar).await;
+        person.answers.extend(refreshed.answers);
+        refreshed.verdict
+    }
+}
+
 impl Question<'_> {
     pub(crate) async fn ask(
         &self,
@@ -49,9 +78,12 @@ impl Question<'_> {
     ) -> Refreshed {
         let text = String::from_utf8_lossy(token.expose());
         let grant = [("grant_type", "refresh_token"), ("refresh_token", &*text)];
+        let mut answers = Vec::new();
         let (token, verdict) = match known.tokens(self.provider, &grant).await {
             Ok(tokens) => {
-                let verdict = self.read(providers, known, &tokens, calendar).await;
+                let verdict = self
+                    .read(providers, known, &tokens, calendar, &mut answers)
+                    .await;
                 (tokens.refresh.filter(|new| new != token), verdict)
             }
             Err(TokenFailure::GrantEnded(error)) => (
@@ -60,7 +92,11 @@ impl Question<'_> {
             ),
             Err(TokenFailure::Other(error)) => (None, Err(error)),
         };
-        Refreshed { token, verdict }
+        Refreshed {
+            token,
+            verdict,
+            answers,
+        }
     }
 
     async fn read(
@@ -69,13 +105,17 @@ impl Question<'_> {
         known: &Discovered,
         tokens: &Tokens,
         calendar: UnixMillis,
+        answers: &mut Vec<Answer>,
     ) -> Result<Verdict, OidcError> {
         let mut claims = Claims::default();
         if let Some(token) = &tokens.id {
             claims = providers.signed_claims(self.provider, token).await?;
             claims.check_id_token(self.provider, calendar)?;
+            answers.push(Answer::of_token("ID token of the refresh", &claims));
         }
-        match known.userinfo(self.provider, &claims, tokens).await {
+        let more = known.userinfo(self.provider, &claims, tokens).await;
+        answers.push(Answer::of_userinfo("UserInfo of the refresh", &more));
+        match more {
             Ok(more) => self.judge(claims, more),
             Err(error) => self.judge_by_token(claims, error),
         }

@@ -1,8 +1,7 @@
 //! The authorisation code flow (OpenID Connect Core 1.0 §3.1) with PKCE (RFC 7636).
 
 use crate::{
-    OidcError, Providers, Times,
-    claims::{GOOGLE, is_at},
+    Answer, OidcError, Providers, Times, Unnamed,
     discovery::{Metadata, origin},
     quoted, refused,
     requests::{TokenFailure, encoded},
@@ -22,9 +21,6 @@ evergate_catalog::limits! {
 /// The scope that asks for a refresh token (OpenID Connect Core 1.0 §11).
 const OFFLINE_ACCESS: &str = "offline_access";
 
-/// The issuer of Entra ID.
-const ENTRA: &str = "login.microsoftonline.com";
-
 /// A sign-in that has begun.
 pub struct Begun {
     /// The provider's page, to which the browser is sent.
@@ -41,6 +37,8 @@ pub enum Purpose<'a> {
     /// A console. The redirect URI must not lead to the portal: whoever controls the portal sees
     /// the transactions and codes of administrators too.
     Console,
+    /// An administrator's test, which signs nobody in.
+    Test,
 }
 
 /// A person whom a provider has signed in.
@@ -51,7 +49,7 @@ pub struct Verified {
     /// The person.
     pub subject: Subject,
     /// The name claim as it is, unless it is an e-mail address that the provider calls unverified.
-    pub name: Option<String>,
+    pub name: Result<String, Unnamed>,
     /// The groups, as many and as long as a user's entry takes.
     pub groups: Vec<String>,
     /// Whether the provider's settings admit the person to the portal.
@@ -60,6 +58,10 @@ pub struct Verified {
     pub nonce: (TokenDigest, UnixMillis),
     /// What is needed to follow the sign-in.
     pub grant: ProviderGrant,
+    /// The claims by their sources.
+    pub answers: Vec<Answer>,
+    /// In a test: the failure of UserInfo that would have ended a real sign-in.
+    pub obstacle: Option<OidcError>,
 }
 
 impl Providers {
@@ -137,8 +139,20 @@ impl Providers {
         let session = claims.text("sid").map(str::to_owned);
         let had_groups = claims.has_groups(provider);
         let more = known.userinfo(provider, &claims, &tokens).await;
+        let answers = vec![
+            Answer::of_token("ID token", &claims),
+            Answer::of_userinfo("UserInfo", &more),
+        ];
         // AD FS refuses every call of UserInfo once it has claims to put into the token.
-        if let Some(more) = more.or_else(|e| claims.suffice(provider).then_some(None).ok_or(e))? {
+        let obstacle = more
+            .as_ref()
+            .err()
+            .filter(|_| !claims.suffice(provider))
+            .cloned();
+        if let (Some(error), Purpose::Portal(_) | Purpose::Console) = (&obstacle, purpose) {
+            return Err(error.clone());
+        }
+        if let Ok(Some(more)) = more {
             require(
                 more.text("sub") == claims.text("sub"),
                 "the provider has sent the claims of another person",
@@ -156,6 +170,8 @@ impl Providers {
                 issuer: provider.issuer.clone(),
                 id: claims.text("sub").unwrap_or_default().to_owned(),
             },
+            answers,
+            obstacle,
             name: claims.name(provider),
             groups: claims.groups(provider, access),
             is_admitted: claims.admission(provider),
@@ -174,6 +190,7 @@ impl Purpose<'_> {
     pub(crate) fn allows(self, access: &AccessPolicy, redirect_uri: &str) -> bool {
         match self {
             Self::Portal(expected) => redirect_uri == expected,
+            Self::Test => true,
             Self::Console => {
                 let portal = access
                     .portal
@@ -210,11 +227,10 @@ pub(crate) fn authorization_url(
         ("code_challenge_method", "S256"),
     ];
     pairs.extend(max_age.as_deref().map(|age| ("max_age", age)));
-    if is_wanted && is_at(provider, GOOGLE) {
-        pairs.extend([("access_type", "offline"), ("prompt", "consent")]);
-    } else if is_wanted && is_listed && !is_at(provider, ENTRA) {
-        // Entra ID needs no prompt, and fails on one where only administrators may consent.
-        pairs.push(("prompt", "consent"));
+    match &provider.offline_parameters {
+        Some(all) if is_wanted => pairs.extend(all.iter().filter_map(|pair| pair.split_once('='))),
+        None if is_wanted && is_listed => pairs.push(("prompt", "consent")),
+        _ => {}
     }
     let endpoint = &metadata.authorization_endpoint;
     let separator = if endpoint.contains('?') { '&' } else { '?' };

@@ -1,7 +1,7 @@
 //! Tokens and answers of a provider, honest and otherwise.
 
 use crate::{
-    Logout, OidcError, Purpose,
+    Logout, OidcError, Purpose, Unnamed,
     claims::Claims,
     discovery::Metadata,
     refresh::{Question, Verdict},
@@ -41,6 +41,9 @@ fn provider() -> OidcProvider {
         groups_claim: "realm.groups".into(),
         max_age: Some(Duration::from_secs(300)),
         check_interval: Duration::from_secs(300),
+        domain_claim: None,
+        trust_email: false,
+        offline_parameters: None,
         require_refresh_token: true,
         admission: Admission {
             groups: vec!["staff".into()],
@@ -113,6 +116,8 @@ fn only_a_public_key_of_the_provider_makes_a_token() {
     let symmetric = unsigned("HS256", "k", &id_claims());
     let public = hmac::Key::new(hmac::HMAC_SHA256, pair(1).public_key().as_ref());
     let tag = base64(hmac::sign(&public, symmetric.as_bytes()).as_ref());
+    let refusal = accept_id_token(&format!("{symmetric}.{tag}")).unwrap_err();
+    assert!(refusal.to_string().contains("must choose RS256"));
     for forged in [
         signed(2, "k", &id_claims()),
         format!("{other}.{signature}"),
@@ -300,7 +305,7 @@ fn only_a_verified_address_admits_by_its_domain() {
         (json!(false), false, false),
     ] {
         let claims = Claims(json!({"email": own, "email_verified": verified}));
-        assert_eq!(claims.name(&provider()).is_some(), has_name);
+        assert_eq!(claims.name(&provider()).is_ok(), has_name);
         assert_eq!(claims.is_admitted(&provider()), is_admitted);
     }
     let mut claims = Claims(json!({"email": own}));
@@ -406,4 +411,57 @@ fn checks_that_fail_for_an_interval_raise_an_alert_until_all_succeed_again() {
     };
     let alerts = [(0, true), (1, true), (2, false), (4, false)].map(|(n, fails)| after(n, fails));
     assert_eq!(alerts, [0, 1, 1, 0]);
+}
+
+#[test]
+fn the_keys_of_an_object_are_groups() {
+    let claims =
+        Claims(json!({"realm": {"groups": {"staff": {"7": "example.org"}, "root": false}}}));
+    assert_eq!(
+        claims.groups(&provider(), &AccessPolicy::default()),
+        ["staff"]
+    );
+    assert_eq!(claims.admission(&provider()), Ok(true));
+}
+
+#[test]
+fn each_unusable_name_has_its_own_reason() {
+    for (claims, why) in [
+        (json!({}), Unnamed::Absent("email".into())),
+        (json!({"email": ["a@b"]}), Unnamed::NoText("email".into())),
+        (
+            json!({"email": "a@b", "email_verified": false}),
+            Unnamed::Unverified,
+        ),
+    ] {
+        assert_eq!(Claims(claims).name(&provider()), Err(why));
+    }
+}
+
+#[test]
+fn settings_say_whose_addresses_count() {
+    let ann = json!({"email": "ann@example.org", "email_verified": false});
+    let mut provider = provider();
+    provider.trust_email = true;
+    assert!(Claims(ann.clone()).name(&provider).is_ok());
+    assert!(Claims(ann.clone()).is_admitted(&provider));
+    provider.domain_claim = Some("hd".into());
+    assert!(!Claims(ann.clone()).is_admitted(&provider));
+    assert!(Claims(changed(ann, &json!({"hd": "example.org"}))).is_admitted(&provider));
+}
+
+#[test]
+fn settings_say_how_a_refresh_token_is_asked_for() {
+    let begun = Transaction::new("company", CALLBACK, NOW).unwrap();
+    let mut provider = provider();
+    for (parameters, end) in [
+        (vec![], "&max_age=300"),
+        (
+            vec!["access_type=offline".into()],
+            "&max_age=300&access_type=offline",
+        ),
+    ] {
+        provider.offline_parameters = Some(parameters);
+        assert!(authorization_url(&provider, &Metadata::default(), &begun).ends_with(end));
+    }
 }

@@ -97,6 +97,14 @@ impl Keys {
     pub fn verify(&self, token: &str) -> Result<Claims, OidcError> {
         let unsupported = "the token is not signed by RSA, ECDSA or EdDSA, or is malformed";
         let header = decode_header(token).map_err(|_| refused(unsupported))?;
+        if let Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 = header.alg {
+            return Err(refused(format!(
+                "the token is signed with the client's secret ({:?}): at the provider, an operator \
+                 must choose RS256 as the client's ID token signature algorithm \
+                 (id_token_signed_response_alg), or give the client a signing key",
+                header.alg
+            )));
+        }
         // The library would read the host's clock, so `Claims` checks the claims.
         let mut validation = Validation::new(header.alg);
         validation.required_spec_claims.clear();

@@ -9,14 +9,16 @@ use evergate_cluster_tests::cluster::{MEMBERS, Trio, host, place};
 use evergate_cluster_tests::console::{Client, Console};
 use evergate_cluster_tests::inner::Download;
 use evergate_cluster_tests::lab::walk;
-use evergate_cluster_tests::member::{Member, WITH_CONSOLE, WITH_FENCER, WITH_PORTAL};
+use evergate_cluster_tests::member::{Member, WITH_CONSOLE, WITH_FENCER, WITH_PORTAL, binary};
 use evergate_cluster_tests::oidc::{CLIENT_ID, Provider};
 use evergate_cluster_tests::portal::{self, Laptop, URL};
 use evergate_cluster_tests::process::Process;
 use evergate_cluster_tests::sa::{Endpoint, Spis};
 use evergate_cluster_tests::{Result, secs, until};
 use serde_json::json;
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 const G: &str = "g1";
@@ -374,9 +376,39 @@ fn groups_give_roles_at_the_console(company: &Company) -> Result<()> {
     is_signed_out(&alice)
 }
 
+/// `ctl oidc test` shows what would become of Alice, and adds no user.
+fn the_operator_tests_the_provider(company: &Company) -> Result<()> {
+    let mut test = Command::new(binary()?)
+        .args(["ctl", "oidc", "test", "company"])
+        .env("EVERGATE_SOCKET", company.member().dir().join("admin.sock"))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let mut prompt = BufReader::new(test.stderr.take().context("no pipe")?)
+        .lines()
+        .map_while(std::io::Result::ok);
+    let url = prompt
+        .find(|line| line.starts_with("https:"))
+        .context("no URL")?;
+    let browser = company.anybody.with_own_cookies(&company.trio.lab)?;
+    let callback = company.provider.authorize_at(&browser, &url, SUBJECT)?;
+    is_refusal(&browser.get(&callback)?, "a test")?;
+    writeln!(test.stdin.take().context("no pipe")?, "{callback}")?;
+    let done = test.wait_with_output()?;
+    let said = String::from_utf8(done.stdout)? + &String::from_iter(prompt);
+    ensure!(
+        done.status.success() && said.contains(ALICE) && said.contains("the same groups"),
+        "{said}"
+    );
+    ensure!(!ctl(company.member(), "user list")?.contains(ALICE));
+    Ok(())
+}
+
 #[drill(timed, long)]
 fn a_person_signs_in_with_a_company_account_and_reaches_what_the_rules_allow() -> Result<()> {
     let mut company = Company::start()?;
+    the_operator_tests_the_provider(&company).context("the test")?;
     let (laptop, login) = alice_sets_her_laptop_up(&company)?;
     let tunnel = Spis::of(&laptop.charon.sas()?);
     the_rules_decide(&company, &laptop).context("the rules")?;

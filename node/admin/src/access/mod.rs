@@ -4,6 +4,7 @@
 mod caller;
 mod connection;
 pub(crate) mod console;
+mod provider_test;
 mod providers;
 mod revocations;
 mod roles;

@@ -29,7 +29,7 @@ pub(super) fn gives_roles(provider: &OidcProvider) -> bool {
 }
 
 /// The highest role that one of these groups gives.
-fn role_of(roles: &ConsoleGroups, groups: &[String]) -> Option<ApiRole> {
+pub(super) fn role_of(roles: &ConsoleGroups, groups: &[String]) -> Option<ApiRole> {
     let all = [
         (ApiRole::Administrator, &roles.administrators),
         (ApiRole::Operator, &roles.operators),
@@ -48,7 +48,7 @@ fn session_name(claimed: &str) -> String {
         .collect()
 }
 
-fn failed(error: OidcError) -> AdminError {
+pub(super) fn failed(error: OidcError) -> AdminError {
     match error {
         OidcError::Refused(why) => AdminError::Denied(why),
         OidcError::Unavailable(why) => AdminError::Unavailable(why),

@@ -7,7 +7,7 @@ mod limits;
 mod local;
 pub(crate) mod marker;
 mod passwords;
-mod provider;
+pub(crate) mod provider;
 mod service;
 mod sessions;
 pub(crate) mod tokens;

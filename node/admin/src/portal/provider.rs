@@ -14,12 +14,12 @@ use evergate_state::{MAX_NAME, PeopleOrder, Proving, State};
 use std::net::SocketAddr;
 
 /// Whether a provider admits anybody to the portal, and not only to the console.
-pub(super) fn serves_portal(provider: &OidcProvider) -> bool {
+pub(crate) fn serves_portal(provider: &OidcProvider) -> bool {
     let admission = &provider.admission;
     admission.everybody || !admission.groups.is_empty() || !admission.domains.is_empty()
 }
 
-fn redirect_uri(portal: &Portal) -> String {
+pub(crate) fn redirect_uri(portal: &Portal) -> String {
     format!("{}/oidc/callback", portal.url)
 }
 
@@ -142,20 +142,15 @@ impl PortalApi {
 }
 
 /// The user of a known subject, whatever the name claim says now; or else a name that is free.
-fn user_of(state: &State, person: &Verified) -> Result<String, AdminError> {
+pub(crate) fn user_of(state: &State, person: &Verified) -> Result<String, AdminError> {
     if let Some(user) = state.user_of_subject(&person.subject) {
         return Ok(user.clone());
     }
     let refusal = |why: String| AdminError::Denied(format!("{why}: ask your administrator"));
-    let Some(claimed) = &person.name else {
-        let provider = state.policy().access.provider(&person.provider);
-        let claim = provider.map_or("", |provider| provider.name_claim.as_str());
-        return Err(refusal(format!(
-            "{} has not sent the claim {claim:?}, which gives your user name, or has not verified \
-             your e-mail address",
-            person.provider
-        )));
-    };
+    let claimed = person
+        .name
+        .as_ref()
+        .map_err(|why| refusal(format!("{} {why}", person.provider)))?;
     match new_name(claimed) {
         None => Err(refusal(format!("{claimed:?} cannot be a user name"))),
         Some(name) if state.user(&name).is_some() || is_site(state.policy(), &name) => Err(

@@ -188,8 +188,16 @@ impl Portal for PortalApi {
             Err(error) => return self.answer("", from, Err(error)),
         };
         let known = (self.node.replica).read(|s| s.user_of_subject(&person.subject).cloned());
+        let (subject, groups) = (person.subject.id.clone(), person.groups.clone());
+        let user = clipped(&known.or(person.name.clone().ok()).unwrap_or_default());
         let admitted = self.admit(person, from).await;
-        self.answer(&known.unwrap_or_default(), from, admitted)
+        if let Err(error) = &admitted
+            && let Some(suppressed) = self.refusals.pass(Instant::now())
+        {
+            let why = clipped(error);
+            log!(PortalRefused, user, subject, ?groups, %from, suppressed, "refused a caller of the portal: {why}");
+        }
+        Ok(Response::new(admitted?))
     }
 
     async fn log_out_by_provider(&self, request: Request<LogOutByProviderRequest>) -> Reply<Done> {

@@ -9,7 +9,7 @@ use crate::{
     validator::Validator,
     values::{
         Password,
-        texts::{Domain, Issuer, Label, Scope, strings, typed},
+        texts::{Domain, Issuer, Label, Parameter, Scope, strings, typed},
     },
 };
 use evergate_ike::policy::{Admission, ConsoleGroups, OidcProvider};
@@ -54,10 +54,18 @@ table! {
         /// token, which `check_interval` needs, only with `offline_access`.
         #[default(Vec::from([OPENID, "email", "profile", "offline_access"].map(|s| Scope(s.to_owned()))))]
         scopes: Vec<Scope>,
+        /// The parameters by which the request asks for a refresh token, if `scopes` has
+        /// `offline_access`.
+        #[absent("`[\"prompt=consent\"]`, if the provider knows that scope")]
+        offline_parameters: Option<Vec<Parameter>>,
         /// The claim from which a person's user name is taken at the first sign-in.
         #[default(Label("email".to_owned()))]
         name_claim: Label,
-        /// The claim with a person's groups. Dots lead into nested objects.
+        /// Every e-mail address counts as verified. This is safe only if nobody can choose their
+        /// own address at the provider.
+        trust_email: bool,
+        /// The claim with a person's groups: a list, or an object whose keys are the groups. Dots
+        /// lead into nested objects.
         #[default(Label("groups".to_owned()))]
         groups_claim: Label,
         /// The longest time since the person last authenticated at the provider.
@@ -77,6 +85,8 @@ table! {
         /// People with a verified e-mail address in one of these domains may use the portal.
         #[range(items(0..=MAX_OIDC_ITEMS))]
         allow_domains: Vec<Domain>,
+        /// A claim that a person needs besides, for `allow_domains` to count.
+        domain_claim: Option<Label>,
         /// Everybody whom the provider signs in may use the portal.
         allow_everybody: bool,
         /// The groups whose members are readers in the console.
@@ -124,6 +134,15 @@ impl Validator<'_> {
                         allow_domains, allow_everybody or groups for a role of the console";
             self.error(name.span(), what);
         }
+        // A private account keeps a verified address of a company that its owner has left.
+        if table.issuer.get_ref().0 == "https://accounts.google.com"
+            && !admission.domains.is_empty()
+            && table.domain_claim.is_none()
+        {
+            let what =
+                "allow_domains would admit private Google accounts, expected domain_claim = \"hd\"";
+            self.error(name.span(), what);
+        }
         let mut scopes = strings(table.scopes);
         if !scopes.iter().any(|scope| scope == OPENID) {
             scopes.insert(0, OPENID.to_owned());
@@ -149,6 +168,9 @@ impl Validator<'_> {
             scopes,
             name_claim: table.name_claim.0,
             groups_claim: table.groups_claim.0,
+            domain_claim: table.domain_claim.map(String::from),
+            trust_email: table.trust_email,
+            offline_parameters: table.offline_parameters.map(strings),
             max_age: table.max_age,
             check_interval: table.check_interval.value,
             require_refresh_token: table.require_refresh_token,
@@ -203,6 +225,9 @@ impl Exporter<'_> {
             scopes,
             name_claim,
             groups_claim,
+            domain_claim,
+            trust_email,
+            offline_parameters,
             max_age,
             check_interval,
             require_refresh_token,
@@ -230,6 +255,9 @@ impl Exporter<'_> {
             scopes: typed(scopes, Scope),
             name_claim: Label(name_claim),
             groups_claim: Label(groups_claim),
+            domain_claim: domain_claim.map(Label),
+            trust_email,
+            offline_parameters: offline_parameters.map(|all| typed(all, Parameter)),
             max_age,
             check_interval: Tracked::set(check_interval),
             require_refresh_token,

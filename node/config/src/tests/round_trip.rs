@@ -87,7 +87,7 @@ remote = { ipseckey = true, id = "gw.test" }
 "#;
 
 /// Texts of all kinds. A key with a new kind of text needs a sample here.
-const TEXTS: [&str; 34] = [
+const TEXTS: [&str; 35] = [
     "a.test",
     "*.test",
     "Bob@A.test",
@@ -122,6 +122,7 @@ const TEXTS: [&str; 34] = [
     "two\nlines",
     "local",
     "2031-03-31",
+    "prompt=consent",
 ];
 
 pub(super) static FILES: LazyLock<NamedFiles> = LazyLock::new(|| {

@@ -54,6 +54,9 @@ texts! {
     /// A scope of OAuth (RFC 6749 §3.3).
     Scope: ["scope", "scopes"], "one scope such as \"email\", without blanks",
         |text| printable(text, 255).filter(|text| is_ascii_without(text, "\"\\"));
+    /// A further parameter of an authorisation request (RFC 6749 §8.2).
+    Parameter: ["parameter", "parameters"],
+        "one \"NAME=VALUE\", with a name that the request does not have anyway", parameter;
     /// An origin, as [`https_origin`] gives it.
     Origin: ["URL", "URLs"], "\"https://HOST\" or \"https://HOST:PORT\", without a path",
         |text| https_origin(text).map(|(origin, _)| origin);
@@ -83,6 +86,23 @@ fn is_ascii_without(text: &str, excluded: &str) -> bool {
 
 fn domain(text: &str) -> Option<String> {
     (is_host_name(text) && !text.ends_with('.')).then(|| text.to_ascii_lowercase())
+}
+
+fn parameter(text: &str) -> Option<String> {
+    const TAKEN: [&str; 10] = [
+        "",
+        "response_type",
+        "client_id",
+        "redirect_uri",
+        "scope",
+        "state",
+        "nonce",
+        "code_challenge",
+        "code_challenge_method",
+        "max_age",
+    ];
+    let (name, value) = text.split_once('=')?;
+    printable(text, 255).filter(|_| !TAKEN.contains(&name) && !value.contains('='))
 }
 
 fn issuer(text: &str) -> Option<String> {

@@ -21,6 +21,7 @@ mod listed;
 mod log_level;
 mod losses;
 mod observed;
+mod oidc;
 mod overview;
 mod people;
 mod portal;
@@ -124,6 +125,9 @@ enum CtlCommand {
     /// Set up the portal, at which people sign in and add their devices
     #[command(subcommand)]
     Portal(portal::PortalCommand),
+    /// Test the settings of an OpenID provider
+    #[command(subcommand)]
+    Oidc(oidc::OidcCommand),
     /// Manage the users' CA that the cluster keeps
     #[command(subcommand)]
     Ca(ca::CaCommand),
@@ -347,6 +351,7 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
             initiate(&mut client, arguments, connection, child.as_deref()).await
         }
         CtlCommand::Site(command) => return site::run(&mut client, arguments, command).await,
+        CtlCommand::Oidc(command) => return oidc::run(&mut client, arguments, command).await,
         CtlCommand::Portal(command) => return portal::run(&mut client, arguments, command).await,
         CtlCommand::RemoteAccess(command) => {
             return remote_access::run(&mut client, arguments, command).await;

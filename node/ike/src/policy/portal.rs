@@ -67,6 +67,13 @@ pub struct OidcProvider {
     pub name_claim: String,
     /// The claim with a person's groups. Dots lead into nested objects.
     pub groups_claim: String,
+    /// A claim without which no domain admits a person.
+    pub domain_claim: Option<String>,
+    /// Whether an e-mail address counts as verified, whatever the provider says.
+    pub trust_email: bool,
+    /// The parameters of the authorisation request that ask for a refresh token, each as
+    /// `NAME=VALUE`; `None` for those of OpenID Connect Core 1.0 §11.
+    pub offline_parameters: Option<Vec<String>>,
     /// The longest time since the person last authenticated at the provider (OpenID Connect Core
     /// 1.0 §3.1.2.1); `None` leaves that to the provider.
     pub max_age: Option<Duration>,

@@ -189,7 +189,8 @@ structs! {
     ProfileSettings { connect trusted_ssids trusted_domains };
     OidcProvider[name] {
         issuer client_id client_secret authorities scopes name_claim groups_claim max_age
-        check_interval require_refresh_token admission console
+        check_interval require_refresh_token admission console domain_claim trust_email
+        offline_parameters
     };
     Admission { groups domains everybody };
     ConsoleGroups { readers operators administrators };

@@ -1,0 +1,156 @@
+//! `ctl oidc test`: one sign-in and one refresh, judged as the portal and the console would.
+
+use super::{
+    Access,
+    providers::{failed, gives_roles, role_of},
+    sessions,
+};
+use crate::{
+    AdminError, config,
+    portal::provider::{redirect_uri, serves_portal, user_of},
+};
+use evergate_ike::policy::{AccessPolicy, OidcProvider};
+use evergate_oidc::{OidcError, Purpose, Times, Verdict, Verified};
+use evergate_proto::admin::{
+    BeginProviderSignInRequest, BeginProviderSignInResponse, FinishProviderSignInRequest,
+    ProviderAnswer, ProviderConclusion, ProviderTest,
+};
+
+/// A result in words. An error is one that an operator would want to change.
+type Conclusion = Result<String, String>;
+
+fn find<'a>(access: &'a AccessPolicy, name: &str) -> Result<&'a OidcProvider, AdminError> {
+    let unknown = || AdminError::NotFound(format!("there is no provider {name:?}"));
+    access.provider(name).ok_or_else(unknown)
+}
+
+impl Access {
+    pub(crate) async fn begin_provider_test(
+        &self,
+        request: BeginProviderSignInRequest,
+    ) -> Result<BeginProviderSignInResponse, AdminError> {
+        let policy = config::current(&self.node);
+        let provider = find(&policy.access, &request.provider)?;
+        let given = Some(request.redirect_uri).filter(|uri| !uri.is_empty());
+        let uri = given.or(policy.access.portal.as_ref().map(redirect_uri));
+        let uri = uri.ok_or_else(|| {
+            AdminError::field("redirect_uri", "is needed, since there is no portal")
+        })?;
+        let begun = self
+            .providers
+            .begin(provider, &uri, sessions::now(&self.node));
+        let begun = begun.await.map_err(failed)?;
+        Ok(BeginProviderSignInResponse {
+            url: begun.url,
+            transaction: begun.transaction,
+        })
+    }
+
+    pub(crate) async fn finish_provider_test(
+        &self,
+        request: FinishProviderSignInRequest,
+    ) -> Result<ProviderTest, AdminError> {
+        let policy = config::current(&self.node);
+        let (access, providers) = (&policy.access, &self.providers);
+        let times = Times {
+            cluster: sessions::now(&self.node),
+            calendar: self.node.gateways.parts.local.clock.calendar(),
+        };
+        let finished = providers.finish(
+            access,
+            Purpose::Test,
+            &request.transaction,
+            &request.query,
+            times,
+        );
+        let mut person = finished.await.map_err(failed)?;
+        let provider = find(access, &person.provider)?;
+        let groups = format!(
+            "{:?}, from the claim {:?} (groups_claim)",
+            person.groups, provider.groups_claim
+        );
+        let mut found = vec![("groups", Ok(groups))];
+        if serves_portal(provider) {
+            let user = self.node.replica.read(|state| user_of(state, &person));
+            let user = user.map(|user| {
+                format!(
+                    "{user}; a new user is named by the claim {:?} (name_claim)",
+                    provider.name_claim
+                )
+            });
+            found.insert(0, ("name", user.map_err(|error| error.to_string())));
+            found.push(("portal", admission(&person)));
+            let verdict = providers
+                .refresh_once(access, provider, &mut person, times.calendar)
+                .await;
+            found.push(("refresh", refresh(provider, &person, verdict)));
+        }
+        if let Some(error) = &person.obstacle {
+            let why = format!("the ID token lacks a claim that decides, and {error}");
+            found.insert(0, ("claims", Err(why)));
+        }
+        if gives_roles(provider) {
+            found.push(("console", role(provider, &person)));
+        }
+        let answers = person.answers.into_iter().map(|answer| ProviderAnswer {
+            source: answer.source.to_owned(),
+            remark: answer.claims.clone().err().unwrap_or_default(),
+            claims: answer.claims.unwrap_or_default(),
+        });
+        let conclusions = found
+            .into_iter()
+            .map(|(subject, result)| ProviderConclusion {
+                subject: subject.to_owned(),
+                is_failure: result.is_err(),
+                text: result.unwrap_or_else(|text| text),
+            });
+        Ok(ProviderTest {
+            answers: answers.collect(),
+            conclusions: conclusions.collect(),
+        })
+    }
+}
+
+fn admission(person: &Verified) -> Conclusion {
+    match person.is_admitted {
+        Ok(true) => Ok("admitted".into()),
+        Ok(false) => Err(
+            "not admitted (see allow_groups, and allow_domains with trust_email and domain_claim)"
+                .into(),
+        ),
+        Err(doubt) => Err(format!("not admitted: the provider {doubt}")),
+    }
+}
+
+fn role(provider: &OidcProvider, person: &Verified) -> Conclusion {
+    let none = "no role (see console_readers, console_operators and console_administrators)";
+    match role_of(&provider.console, &person.groups) {
+        Some(role) => Ok(role.to_string()),
+        None if serves_portal(provider) => Ok(none.into()),
+        None => Err(none.into()),
+    }
+}
+
+fn refresh(
+    provider: &OidcProvider,
+    person: &Verified,
+    verdict: Result<Verdict, OidcError>,
+) -> Conclusion {
+    match verdict {
+        Ok(Verdict::Holds(Some(groups))) if groups == person.groups => {
+            Ok("the sign-in holds, with the same groups".into())
+        }
+        Ok(Verdict::Holds(Some(groups))) => Err(format!(
+            "the first check would change the groups to {groups:?}"
+        )),
+        Ok(Verdict::Holds(None)) => Ok(
+            "the sign-in holds, but a change of groups counts only from the next sign-in".into(),
+        ),
+        Ok(Verdict::NotAdmitted) => Err("the claims of the refresh do not admit the person".into()),
+        Ok(Verdict::Ended(why)) => Err(format!("the first check would end the sign-in: {why}")),
+        Err(_) if person.grant.refresh_token.is_none() && !provider.require_refresh_token => {
+            Ok("there is no refresh token, so the sign-in is never checked".into())
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
