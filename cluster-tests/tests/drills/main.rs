@@ -84,6 +84,7 @@ mod health;
 mod hooks;
 mod ikev1;
 mod import;
+mod import_keywords;
 mod initiation;
 mod installed;
 mod ipseckey;

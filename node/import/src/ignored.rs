@@ -2,21 +2,11 @@
 //! traffic alike. Tests add each to a source, and compare what results.
 
 use crate::{
-    Format::{self, Libreswan, StrongSwan, Swanctl},
-    NoteKind,
+    Format, NoteKind,
+    keywords::{Place, ROWS, Row, Treatment},
     tree::Section,
 };
-
-/// The part of a source that a key is in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// `config setup`; for [`Format::Swanctl`], the section `charon` of any strongswan.conf.
-    Daemon,
-    /// A connection, or a `conn`.
-    Connection,
-    /// A `conn`, after the `left` or `right` that stands for the peer.
-    Peer,
-}
+use std::sync::LazyLock;
 
 /// Keys that have no effect on peers and traffic, for the same reason.
 #[derive(Clone, Copy, Debug)]
@@ -31,50 +21,17 @@ pub struct IgnoredKeys {
     pub reason: &'static str,
 }
 
-const IKEV1: &str = "only for IKEv1";
-const LOGS: &str = "this concerns only the old daemon's logs";
-const TUNING: &str = "this concerns only the old daemon's process";
-const OTHER_END: &str = "this takes effect only on the peer";
-
 /// All keys that get a note of the kind [`NoteKind::Ignored`].
-#[rustfmt::skip]
-pub const IGNORED: &[IgnoredKeys] = &[
-    keys(Swanctl, Place::Connection, IKEV1, "aggressive=yes dpd_timeout=1s pull=no"),
-    keys(Swanctl, Place::Daemon, IKEV1,
-        "accept_unencrypted_mainmode_messages=yes max_ikev1_exchanges=1 \
-         i_dont_care_about_security_and_use_aggressive_mode_psk=yes"),
-    keys(Swanctl, Place::Daemon, LOGS,
-        "filelog.stderr.default=0 syslog.daemon.default=-1 journal.ike=-1"),
-    keys(Swanctl, Place::Daemon, TUNING, "threads=24 ikesa_table_size=32 ikesa_table_segments=4"),
-    keys(StrongSwan, Place::Daemon, LOGS, "charondebug=all"),
-    keys(StrongSwan, Place::Connection, IKEV1,
-        "aggressive=yes dpdtimeout=1s modeconfig=push pfs=yes xauth=server xauth_identity=a"),
-    keys(StrongSwan, Place::Connection, "no end uses EAP", "eap_identity=a aaa_identity=a"),
-    keys(StrongSwan, Place::Peer, OTHER_END, "updown=/bin/false"),
-    keys(StrongSwan, Place::Peer, OTHER_END, "firewall=yes hostaccess=yes"),
-    keys(Libreswan, Place::Daemon, IKEV1, "ikev1-policy=accept virtual-private=%v4:10.0.0.0/8"),
-    keys(Libreswan, Place::Daemon, LOGS,
-        "plutodebug=base logfile=/dev/stderr logappend=no logtime=no logip=no audit-log=no"),
-    keys(Libreswan, Place::Daemon, TUNING, "nhelpers=1 dumpdir=/run protostack=xfrm"),
-    keys(Libreswan, Place::Connection, IKEV1,
-        "dpdtimeout=1 modecfgpull=yes nat-ikev1-method=drafts ikepad=no xauthby=alwaysok \
-         xauthfail=soft"),
-    keys(Libreswan, Place::Peer, OTHER_END, "updown=/bin/false nexthop=192.0.2.9"),
-];
-
-const fn keys(
-    format: Format,
-    place: Place,
-    reason: &'static str,
-    examples: &'static str,
-) -> IgnoredKeys {
-    IgnoredKeys {
-        format,
-        place,
-        examples,
-        reason,
-    }
-}
+pub static IGNORED: LazyLock<Vec<IgnoredKeys>> = LazyLock::new(|| {
+    let is_ignored = |row: &&Row| row.treatment == Treatment::Note(NoteKind::Ignored);
+    let keys = |row: &Row| IgnoredKeys {
+        format: row.format,
+        place: row.place,
+        examples: row.entries,
+        reason: row.detail,
+    };
+    ROWS.iter().filter(is_ignored).map(keys).collect()
+});
 
 impl IgnoredKeys {
     /// Each key, with a value for tests.

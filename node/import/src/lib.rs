@@ -2,7 +2,7 @@
 //!
 //! Every format is first read into a tree in the vocabulary of swanctl.conf (`swanctl`, `ipsec`).
 //! `charon` adds what strongswan.conf sets. `translate` turns that tree into tables, and `document`
-//! has them validated and writes them.
+//! has them validated and writes them. `keywords.txt` says what becomes of each keyword.
 //!
 //! A setting is consumed when it is translated, and each that remains gets a [`Note`]. One that is
 //! not known to be harmless comments its table out, so that an omission cannot admit more peers or
@@ -14,6 +14,7 @@ mod error;
 mod files;
 mod ignored;
 mod ipsec;
+mod keywords;
 mod note;
 mod options;
 mod output;
@@ -24,7 +25,8 @@ mod tree;
 mod values;
 
 pub use error::ImportError;
-pub use ignored::{IGNORED, IgnoredKeys, Place};
+pub use ignored::{IGNORED, IgnoredKeys};
+pub use keywords::{Place, has_keyword};
 pub use note::{Note, NoteKind, SourceLocation};
 pub use options::{Format, Options};
 pub use output::{Import, POLICY_FILE};

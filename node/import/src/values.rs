@@ -8,8 +8,8 @@ const TIME_UNITS: [(&str, u32); 4] = [("d", 86_400), ("h", 3600), ("m", 60), ("s
 
 pub(crate) fn boolean(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
-        "yes" | "true" | "enabled" | "1" => Some(true),
-        "no" | "false" | "disabled" | "0" => Some(false),
+        "yes" | "true" | "enabled" | "on" | "1" => Some(true),
+        "no" | "false" | "disabled" | "off" | "0" => Some(false),
         _ => None,
     }
 }

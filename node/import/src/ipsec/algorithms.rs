@@ -67,14 +67,9 @@ pub(super) fn reword(conn: &mut Conn) {
 
 fn libreswan(conn: &mut Conn) {
     let common = &mut conn.common;
-    let has_pfs = common.take_as("pfs", values::boolean).unwrap_or(true);
-    let esn = match common.take("esn").as_ref().map(|s| s.value.as_str()) {
-        Some("yes") => "esn",
-        Some("no") => "noesn",
-        _ => "esn-noesn",
-    };
+    let has_pfs = common.take_as("pfs", values::boolean) == Some(true);
+    let esn = common.take("esn").map(|s| s.value).unwrap_or_default();
     let (ike, esp) = (common.take("ike"), common.take("esp"));
-    let esp = esp.or_else(|| common.take("phase2alg"));
     let origin = &common.origin;
     let ike = ike.unwrap_or_else(|| Setting::new("ike (default)", CIPHERS, origin.clone()));
     let esp = esp.unwrap_or_else(|| Setting::new("esp (default)", CIPHERS, origin.clone()));

@@ -9,7 +9,6 @@ use crate::{
     store::{CertificateFile, CredentialStore},
     translate::identity,
     tree::{Section, Setting},
-    values,
 };
 use evergate_ike::identity::{IdPattern, Identity};
 use std::net::IpAddr;
@@ -68,18 +67,11 @@ pub(super) fn reword(conn: &mut Conn, context: &Context<'_>) {
 }
 
 fn certificate_payloads(conn: &mut Conn) {
-    if let Some(setting) = conn.local.take("sendcert") {
-        let when = match setting.value.as_str() {
-            "yes" => "always",
-            "no" => "never",
-            "sendifasked" => "ifasked",
-            other => other,
-        };
-        conn.connection.set(setting.reworded("send_cert", when));
-    }
+    let keys = [("sendcert", "send_cert")];
+    rename(&mut conn.local, &mut conn.connection, &keys);
     // strongSwan does not ask a peer for what it never sends.
     if let Some(setting) = conn.remote.take("sendcert")
-        && matches!(setting.value.as_str(), "no" | "never")
+        && setting.value == "never"
         && !conn.is_libreswan
     {
         conn.connection.set(setting.reworded("send_certreq", "no"));
@@ -88,8 +80,7 @@ fn certificate_payloads(conn: &mut Conn) {
 
 fn ppk(conn: &mut Conn) {
     let ids = conn.common.take("ppk-ids");
-    let wanted = conn.common.take("ppk");
-    let Some(wanted) = wanted.filter(|s| !values::is_off(&s.value) && s.value != "never") else {
+    let Some(wanted) = conn.common.take("ppk") else {
         return;
     };
     if wanted.value == "insist" {
@@ -141,13 +132,7 @@ fn strongswan(
     store: &CredentialStore<'_>,
 ) -> Vec<Section> {
     if let Some(authby) = authby.filter(|_| end.get("auth").is_none()) {
-        let is_signature = matches!(&*authby.value, "rsasig" | "ecdsasig" | "rsa" | "ecdsa");
-        let method = if is_signature {
-            "pubkey"
-        } else {
-            &authby.value
-        };
-        end.set(authby.reworded("auth", method));
+        end.set(authby.reworded("auth", &authby.value));
     }
     end.imply("auth", "pubkey");
     if end.get("id").is_none() {

@@ -1,10 +1,11 @@
 //! A `conn` as a connection with its children.
 
-use super::{algorithms, authentication, keywords, lifetimes, rename};
+use super::{algorithms, authentication, lifetimes, rename};
 use crate::{
     Format,
     NoteKind::{Changed, LeftOut},
-    ignored::{self, Place},
+    ignored,
+    keywords::{self, Place},
     store::CredentialStore,
     translate::interfaces::{DEVICE, DEVICE_ADDRESSES, DEVICE_IS_ROUTED, DEVICE_MTU},
     tree::{Section, Setting},
@@ -19,42 +20,6 @@ use std::{
 /// Children made of one `conn`, which has one for each pair of its `leftsubnets` and
 /// `rightsubnets`.
 const MAX_CHILDREN: usize = 1024;
-
-const OF_CONNECTION: &[(&str, &str)] = &[
-    ("forceencaps", "encap"),
-    ("fragmentation", "fragmentation"),
-    ("ike-frag", "fragmentation"),
-    ("mobike", "mobike"),
-    ("ikedscp", "dscp"),
-    ("enable-tcp", "enable_tcp"),
-    ("tcp-remoteport", "tcp_remote_port"),
-    ("session-resumption", "session_resumption"),
-    ("send-supported-auth-methods", "send_supported_auth_methods"),
-    ("mediation", "mediation"),
-    ("mediated_by", "mediated_by"),
-    ("me_peerid", "mediation_peer"),
-];
-
-const OF_CHILD: &[(&str, &str)] = &[
-    ("ah", "ah_proposals"),
-    ("compress", "ipcomp"),
-    ("inactivity", "inactivity"),
-    ("installpolicy", "policies"),
-    ("reqid", "reqid"),
-    ("priority", "priority"),
-    ("tfc", "tfc_padding"),
-    ("sha256_96", "sha256_96"),
-    ("sha2-truncbug", "sha256_96"),
-    ("replay_window", "replay_window"),
-    ("replay-window", "replay_window"),
-    ("policy-label", "label"),
-    ("nic-offload", "hw_offload"),
-    ("closeaction", "close_action"),
-    ("mark_in", "mark_in"),
-    ("mark-in", "mark_in"),
-    ("mark_out", "mark_out"),
-    ("mark-out", "mark_out"),
-];
 
 /// Context shared by all connections of a file.
 pub(super) struct Context<'a> {
@@ -78,22 +43,36 @@ pub(super) struct Conn {
 
 pub(super) fn reword(section: Section, context: &Context<'_>, pools: &mut Section) -> Section {
     let mut conn = Conn::orient(section, context);
+    let format = context.store.format;
+    keywords::normalise(&mut conn.common, format, Place::Connection);
+    keywords::normalise(&mut conn.local, format, Place::End);
+    keywords::normalise(&mut conn.remote, format, Place::End);
     conn.mode();
     conn.actions();
     conn.source_addresses();
     let selectors = [&mut conn.local, &mut conn.remote].map(selectors);
     if matches!(conn.child.value("mode"), Some("pass" | "drop")) {
+        let marks = conn
+            .common
+            .settings
+            .iter()
+            .filter(|s| s.key.starts_with("mark"));
+        let why = "the policy applies to packets with any mark";
+        conn.child.notes.extend(marks.map(|s| s.note(Changed, why)));
         conn.add_children(selectors);
         conn.connection.notes.append(&mut conn.common.notes);
         return conn.connection;
     }
-    rename(&mut conn.common, &mut conn.connection, OF_CONNECTION);
     if let Some(mark) = conn.common.take("mark") {
         conn.child.set(mark.reworded("mark_in", &mark.value));
         conn.child.set(mark.reworded("mark_out", &mark.value));
     }
-    rename(&mut conn.common, &mut conn.child, OF_CHILD);
-    conn.version();
+    for (to, part) in [
+        (&mut conn.connection, Place::Connection),
+        (&mut conn.child, Place::Child),
+    ] {
+        keywords::transfer(&mut conn.common, format, Place::Connection, to, part);
+    }
     algorithms::reword(&mut conn);
     lifetimes::reword(&mut conn);
     authentication::reword(&mut conn, context);
@@ -108,13 +87,14 @@ pub(super) fn reword(section: Section, context: &Context<'_>, pools: &mut Sectio
         conn.interface();
     }
     conn.add_children(selectors);
-    let format = context.store.format;
     ignored::take(&mut conn.common, format, Place::Connection);
     ignored::take(&mut conn.remote, format, Place::Peer);
+    let of_conn = keywords::unsupported(format, Place::Connection);
+    let of_end = keywords::unsupported(format, Place::End);
     let mut connection = conn.connection;
-    connection.notes.extend(conn.common.finish(keywords::CONN));
-    connection.notes.extend(conn.local.finish(keywords::END));
-    connection.notes.extend(conn.remote.finish(keywords::END));
+    connection.notes.extend(conn.common.finish(&of_conn));
+    connection.notes.extend(conn.local.finish(&of_end));
+    connection.notes.extend(conn.remote.finish(&of_end));
     connection
 }
 
@@ -161,14 +141,7 @@ impl Conn {
     }
 
     fn mode(&mut self) {
-        if let Some(setting) = self.common.take("type") {
-            let mode = match setting.value.as_str() {
-                "passthrough" => "pass",
-                "reject" => "drop",
-                other => other,
-            };
-            self.child.set(setting.reworded("mode", mode));
-        }
+        rename(&mut self.common, &mut self.child, &[("type", "mode")]);
         // The second is the name in Openswan, and in strongSwan 4.
         for key in ["phase2", "auth"] {
             if let Some(protocol) = self.common.take(key).filter(|s| s.value != "esp") {
@@ -181,7 +154,6 @@ impl Conn {
     /// Libreswan has a switch beside the mode, and ignores the settings without it.
     fn iptfs(&mut self) {
         let switch = self.common.take("iptfs");
-        let switch = switch.filter(|s| values::boolean(&s.value) == Some(true));
         for key in ["fragmentation", "packet-size", "reorder-window"] {
             let setting = self.common.take(&format!("iptfs-{key}"));
             if let Some(setting) = setting.filter(|_| switch.is_some()) {
@@ -195,32 +167,12 @@ impl Conn {
         }
     }
 
-    fn version(&mut self) {
-        for key in ["keyexchange", "ikev2"] {
-            let Some(setting) = self.common.take(key) else {
-                continue;
-            };
-            let version = match &*setting.value {
-                "ikev1" | "no" | "never" | "permit" => "1",
-                // In Libreswan this word only says that keys are not set by hand.
-                "ike" if !self.is_libreswan => "0",
-                _ => continue,
-            };
-            self.connection.set(setting.reworded("version", version));
-        }
-    }
-
     fn actions(&mut self) {
         let Some(auto) = self.common.take("auto") else {
             return;
         };
-        let start = match auto.value.as_str() {
-            "add" | "keep" => "none",
-            "ondemand" | "route" => "trap",
-            "up" => "start",
-            other => other,
-        };
-        self.child.set(auto.reworded("start_action", start));
+        let start = auto.value.replace("keep", "none");
+        self.child.set(auto.reworded("start_action", &start));
         // Libreswan revives what it started.
         if self.is_libreswan && (start == "start" || auto.value == "keep") {
             self.child.set(auto.reworded("close_action", "start"));
@@ -231,15 +183,15 @@ impl Conn {
         }
         let tries = self.common.take("keyingtries").map(|s| s.value);
         if tries.is_some() || start != "none" {
-            let tries = tries.as_deref().unwrap_or("3").replace("%forever", "0");
-            self.connection.imply("keyingtries", &tries);
+            let tries = tries.as_deref().unwrap_or("3");
+            self.connection.imply("keyingtries", tries);
         }
     }
 
     /// Libreswan 5 goes by `auto` alone. The keys of its older versions may say something else.
     fn revival(&mut self) {
         let revives = self.child.get("dpd_action").is_some();
-        let is_limited = |tries: &Setting| !matches!(&*tries.value, "0" | "%forever");
+        let is_limited = |tries: &Setting| tries.value != "0";
         if let Some(tries) = self.common.take("keyingtries").filter(is_limited) {
             let why = "attempts are not limited, as in Libreswan 5";
             self.common.note(&tries, Changed, why);
@@ -387,12 +339,11 @@ impl Conn {
     fn liveness(&mut self) {
         // In strongSwan, only an action switches the checks on.
         if !self.is_libreswan {
-            let Some(action) = self.common.take("dpdaction").filter(|s| s.value != "none") else {
+            let Some(action) = self.common.take("dpdaction") else {
                 self.common.take("dpddelay");
                 return;
             };
             self.child.set(action.reworded("dpd_action", &action.value));
-            self.common.imply("dpddelay", "30s");
         }
         let delay = [("dpddelay", "dpd_delay")];
         rename(&mut self.common, &mut self.connection, &delay);
@@ -419,8 +370,7 @@ impl Conn {
 
     fn libreswan_extensions(&mut self) {
         let (common, connection) = (&mut self.common, &mut self.connection);
-        connection.imply("mobike", "no");
-        if let Some(setting) = common.take("encapsulation").filter(|s| s.value != "auto") {
+        if let Some(setting) = common.take("encapsulation") {
             match values::is_off(&setting.value) {
                 true => common.note(&setting, Changed, "ESP is in UDP whenever there is a NAT"),
                 false => connection.set(setting.reworded("encap", &setting.value)),

@@ -3,10 +3,6 @@
 use super::connection::Conn;
 use crate::{NoteKind::Changed, tree::Section, values};
 
-const HOUR: u64 = 3600;
-/// The default margin of both programs, in seconds.
-const MARGIN: u64 = 9 * 60;
-
 /// The thresholds at which an SA is replaced, in seconds, bytes or packets.
 struct Schedule {
     life: u64,
@@ -37,20 +33,14 @@ impl Schedule {
 
 pub(super) fn reword(conn: &mut Conn) {
     let (common, is_libreswan) = (&mut conn.common, conn.is_libreswan);
-    let mut time = |keys: &[&str], default| {
-        let given = keys
-            .iter()
-            .filter_map(|k| common.take_as(k, values::seconds));
-        given.min().unwrap_or(default)
-    };
-    let (ike_hours, child_hours) = if is_libreswan { (8, 8) } else { (3, 1) };
-    let ike_life = time(&["ikelifetime"], ike_hours * HOUR);
-    let child_keys = ["lifetime", "keylife", "salifetime", "ipsec-lifetime"];
-    let child_life = time(&child_keys, child_hours * HOUR);
-    let margin = time(&["margintime", "rekeymargin"], MARGIN);
+    // The table of keywords has added the defaults, so only a malformed value is missing.
+    let mut time = |key| common.take_as(key, values::seconds).unwrap_or_default();
+    let ike_life = time("ikelifetime");
+    let child_life = time("lifetime");
+    let margin = time("margintime");
     let percentage = |text: &str| text.trim_end_matches('%').parse().ok();
-    let fuzz = common.take_as("rekeyfuzz", percentage).unwrap_or(100);
-    let rekeys = common.take_as("rekey", values::boolean).unwrap_or(true);
+    let fuzz = common.take_as("rekeyfuzz", percentage).unwrap_or_default();
+    let rekeys = common.take_as("rekey", values::boolean) == Some(true);
     let reauth = common.take_as("reauth", values::boolean);
     volumes(common, &mut conn.child, fuzz);
     if !rekeys {
@@ -72,7 +62,7 @@ pub(super) fn reword(conn: &mut Conn) {
     }
     Schedule::new(child_life, margin, fuzz).write(&mut conn.child, "time");
     let ike = Schedule::new(ike_life, margin, fuzz);
-    let renewal = match reauth.unwrap_or(!is_libreswan) {
+    let renewal = match reauth.unwrap_or_default() {
         true => "reauth_time",
         false => "rekey_time",
     };

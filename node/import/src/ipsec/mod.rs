@@ -3,7 +3,7 @@
 mod algorithms;
 mod authentication;
 mod connection;
-mod keywords;
+mod dialect;
 mod lifetimes;
 mod merge;
 mod secrets;
@@ -14,10 +14,10 @@ use crate::{
     NoteKind::Changed,
     Options, SourceLocation, charon,
     files::{self, Files},
-    ignored::{self, Place},
+    ignored,
+    keywords::{self, Place},
     store::CredentialStore,
     tree::Section,
-    values,
 };
 use connection::Context;
 use std::path::Path;
@@ -43,7 +43,7 @@ pub(crate) fn read<'a>(
         None => {
             let has_settings = options.strongswan_conf.is_some()
                 || charon::find(file, Format::StrongSwan).is_some();
-            keywords::dialect(
+            dialect::recognise(
                 &syntax::read(files, file, Format::StrongSwan)?,
                 has_settings,
             )?
@@ -60,13 +60,14 @@ pub(crate) fn read<'a>(
         (None, None) => Some(file.with_file_name("ipsec.secrets")).filter(|path| path.exists()),
     };
     let context = Context {
-        defaults: defaults(&mut setup),
+        defaults: defaults(&mut setup, format),
         addresses: &options.addresses,
         store: &store,
     };
     ignored::take(&mut setup, format, Place::Daemon);
     let unknown = (Changed, "this setting of the daemon is not translated");
-    root.notes.extend(setup.finish_or(keywords::SETUP, unknown));
+    let unsupported = keywords::unsupported(format, Place::Daemon);
+    root.notes.extend(setup.finish_or(&unsupported, unknown));
     let [mut connections, mut pools, mut authorities] =
         ["connections", "pools", "authorities"].map(|name| Section::new(name, &root.origin));
     let conns = source.loaded("conn", &mut root.notes)?.into_iter();
@@ -81,13 +82,18 @@ pub(crate) fn read<'a>(
 }
 
 /// Takes the settings of `config setup` that belong to each connection here.
-fn defaults(setup: &mut Section) -> Section {
+fn defaults(setup: &mut Section, format: Format) -> Section {
     let mut defaults = Section::new("", &setup.origin);
-    if let Some(unique) = setup.take("uniqueids").filter(|s| s.value != "yes") {
-        defaults.set(unique.reworded("unique", &unique.value));
-    }
+    keywords::normalise(setup, format, Place::Daemon);
+    keywords::transfer(
+        setup,
+        format,
+        Place::Daemon,
+        &mut defaults,
+        Place::Connection,
+    );
     for key in ["strictcrlpolicy", "crl-strict", "ocsp-strict"] {
-        let Some(setting) = setup.take(key).filter(|s| !values::is_off(&s.value)) else {
+        let Some(setting) = setup.take(key) else {
             continue;
         };
         if key != "strictcrlpolicy" {
@@ -97,12 +103,7 @@ fn defaults(setup: &mut Section) -> Section {
                 "either a CRL or OCSP may vouch for a peer",
             );
         }
-        let policy = if setting.value == "ifuri" {
-            "ifuri"
-        } else {
-            "strict"
-        };
-        defaults.set(setting.reworded("revocation", policy));
+        defaults.set(setting.reworded("revocation", &setting.value));
     }
     defaults
 }

@@ -1,31 +1,18 @@
 //! The authentication rounds of a connection.
 
-use super::{Same, copy, eap, identity, radius, users};
+use super::{Same, copy, copy_listed, eap, finish, identity, radius, users};
 use crate::{
     NoteKind::{Changed, LeftOut},
     document::Table,
+    keywords::Place,
     store::{self, CertificateFile, CredentialStore},
-    tree::{Section, Unsupported},
+    tree::Section,
 };
 use evergate_ike::{
     identity::{IdPattern, Identity},
     signature::Constraint,
 };
 use std::path::PathBuf;
-
-const UNSUPPORTED: &[Unsupported] = &[
-    ("groups", LeftOut, "group membership cannot be checked"),
-    (
-        "cert_policy",
-        LeftOut,
-        "certificate policies cannot be checked",
-    ),
-    (
-        "eap_id=%any aaa_id xauth_id",
-        Changed,
-        "this identity is neither sent nor checked in this round",
-    ),
-];
 
 /// The credentials that rounds can refer to.
 pub(super) struct Context<'a> {
@@ -78,7 +65,7 @@ pub(super) fn translate(
                 ("local", _) => {}
                 (_, id) => peer = peer.or(Some(id)),
             }
-            connection.notes.extend(round.finish(UNSUPPORTED));
+            connection.notes.extend(finish(round, Place::Round));
         }
     }
     let peer = peer.unwrap_or(IdPattern::Any);
@@ -167,9 +154,7 @@ fn files(
     let mut settings = Vec::from_iter(round.take(list));
     for mut section in round.take_sections(list.trim_end_matches('s')) {
         settings.extend(section.take("file"));
-        round
-            .notes
-            .extend(section.finish(super::credentials::TOKENS));
+        round.notes.extend(finish(section, Place::Certificate));
     }
     let names = settings.iter().flat_map(|setting| setting.items());
     names.map(|name| store.path(directory, name)).collect()
@@ -229,8 +214,7 @@ fn trust(round: &mut Section, table: &mut Table, context: &Context<'_>, logs_in:
     write_files(table, "certs", &certs);
     write_files(table, "pubkeys", &pubkeys);
     write_files(table, "cacerts", &cacerts);
-    let revocation = Same::Word("strict ifuri relaxed");
-    copy(round, table, &[("revocation", revocation)]);
+    copy_listed(round, table, Place::Round);
 }
 
 fn ignore_certificates(round: &mut Section) {

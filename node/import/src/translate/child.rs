@@ -1,64 +1,21 @@
 //! The children of connections.
 
 use super::{
-    Same, copy,
+    Same, copy, copy_listed, finish,
     interfaces::{DEVICE, PRIORITY},
     proposals,
 };
 use crate::{
     NoteKind::{Changed, LeftOut},
     document::Table,
-    tree::{Section, Setting, Unsupported},
+    keywords::Place,
+    tree::{Section, Setting},
     values,
 };
 use evergate_model::selector::SelectorTemplate;
 use ipnet::IpNet;
 
-const UNLIKE_IDS: &str = "an interface needs one fixed ID in both directions, and without one all traffic within the selectors would enter this tunnel";
-
-const SAME: &[(&str, Same)] = &[
-    ("local_ts remote_ts", Same::List),
-    ("mode", Same::Word("tunnel transport iptfs")),
-    ("iptfs_fragmentation", Same::Boolean),
-    ("iptfs_packet_size iptfs_reorder_window", Same::Amount),
-    ("rekey_time life_time rand_time inactivity", Same::Time),
-    ("rekey_bytes life_bytes rand_bytes", Same::Amount),
-    ("rekey_packets life_packets rand_packets", Same::Amount),
-    ("copy_df copy_ecn", Same::Boolean),
-    ("copy_dscp", Same::Word("out in yes no")),
-    ("hw_offload", Same::Word("no auto crypto yes")),
-    (MARKS, Same::Text),
-];
-
 const MARKS: &str = "mark_in mark_out set_mark_in set_mark_out";
-
-const UNSUPPORTED: &[Unsupported] = &[
-    ("ah_proposals", LeftOut, "AH is not supported"),
-    ("sha256_96", LeftOut, "96-bit truncation is not supported"),
-    ("if_id_in if_id_out", LeftOut, UNLIKE_IDS),
-    ("interface", LeftOut, "policies apply to all interfaces"),
-    ("label", LeftOut, "security labels are not supported"),
-    ("tfc_padding", Changed, "packets are not padded"),
-    ("priority", Changed, "the narrowest selectors win"),
-    (
-        "reqid",
-        Changed,
-        "firewall rules that match this reqid no longer apply",
-    ),
-    ("mark_in_sa", Changed, "marks are set on policies only"),
-    (
-        "hostaccess policies_fwd_out",
-        Changed,
-        "the host's firewall is left alone",
-    ),
-    ("ipcomp", Changed, "packets are not compressed"),
-    (
-        "label_mode=system",
-        Changed,
-        "security labels are not supported",
-    ),
-    ("icmp=yes", Changed, "ICMP errors are always forwarded"),
-];
 
 /// Whether a child is a bypass or drop policy.
 pub(super) fn is_shunt(child: &Section) -> bool {
@@ -102,7 +59,7 @@ pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bo
         marks(&mut section);
         per_cpu_sas(&mut section, &mut table);
         let is_mesh = !can_initiate && traps_hosts(&section);
-        copy(&mut section, &mut table, SAME);
+        copy_listed(&mut section, &mut table, Place::Child);
         if let Some(device) = section.take(DEVICE) {
             table.text("interface", &device.value);
         }
@@ -123,7 +80,7 @@ pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bo
             "policies are always installed, unless the child is route-based",
         );
     }
-    table.notes = section.finish(UNSUPPORTED);
+    table.notes = finish(section, Place::Child);
     table
 }
 
@@ -175,10 +132,16 @@ fn per_cpu_sas(section: &mut Section, table: &mut Table) {
     }
 }
 
-/// Derives `rekey_time` from a `life_time` that its default would exceed.
+/// Derives `rekey_time` from a `life_time` that its default would exceed, and likewise for volumes.
 fn rekey_before_expiry(section: &mut Section) {
     if let Some(life @ 1..=3600) = section.value("life_time").and_then(values::seconds) {
         section.imply("rekey_time", &(life * 10 / 11).to_string());
+    }
+    for unit in ["bytes", "packets"] {
+        let life = section.value(&format!("life_{unit}"));
+        if let Some(life @ 1..) = life.and_then(values::amount) {
+            section.imply(&format!("rekey_{unit}"), &(life / 11 * 10).to_string());
+        }
     }
 }
 
@@ -205,7 +168,7 @@ fn marks(section: &mut Section) {
 /// Whether traffic to any host of `remote_ts` sets up a Child SA with that host.
 fn traps_hosts(child: &Section) -> bool {
     let is_fixed = |ts: &str| matches!(ts.trim().parse(), Ok(SelectorTemplate::Fixed(_)));
-    matches!(child.value("start_action"), Some("trap" | "route"))
+    child.value("start_action") == Some("trap")
         && child.value("mode") == Some("transport")
         && (child.value("remote_ts")).is_some_and(|list| list.split(',').all(is_fixed))
 }
@@ -231,14 +194,9 @@ fn actions(section: &mut Section, table: &mut Table, can_initiate: bool) {
         .is_some_and(|a| a.contains("trap"));
     let mut read = |key| {
         let setting = section.take(key)?;
-        let action = match setting.value.replace(' ', "").as_str() {
-            "none" | "clear" => return None,
-            "trap" | "route" | "hold" => "trap",
-            "start" | "restart" | "trap|start" | "start|trap" => "start",
-            _ => {
-                section.note(&setting, LeftOut, "the value is not understood");
-                return None;
-            }
+        let action = match setting.value.as_str() {
+            "trap" => "trap",
+            _ => "start",
         };
         if !can_initiate {
             let why = "the peer has no fixed address, so it is left to connect";

@@ -1,59 +1,21 @@
 //! Connections.
 
 use super::{
-    Same,
     authentication::{self, Context},
-    child, copy, proposals, selectors,
+    child, copy_listed, finish, proposals, selectors,
 };
 use crate::{
     Format,
     NoteKind::{Changed, LeftOut},
     document::Table,
-    ignored::{self, Place},
-    tree::{Section, Setting, Unsupported},
+    ignored,
+    keywords::{self, Place},
+    tree::{Section, Setting},
     values,
 };
 use evergate_ike::identity::{IdPattern, Identity};
 use ipnet::{IpNet, IpSubnets, Ipv4Subnets, Ipv6Subnets};
 use std::net::IpAddr;
-
-/// Some of these keys are not swanctl's, but stand for settings of Libreswan.
-const SAME: &[(&str, Same)] = &[
-    (
-        "remote_port keyingtries tcp_remote_port fragment_size",
-        Same::Amount,
-    ),
-    ("vips pools", Same::List),
-    (
-        "rekey_time reauth_time over_time rand_time dpd_delay",
-        Same::Time,
-    ),
-    (
-        "encap mobike send_certreq ppk_required follow_redirects session_resumption",
-        Same::Boolean,
-    ),
-    ("send_supported_auth_methods", Same::Boolean),
-    ("enable_tcp", Same::Word("no fallback yes")),
-    ("fragmentation", Same::Word("yes accept no force")),
-    ("childless", Same::Word("allow prefer force never")),
-    ("send_cert", Same::Word("always ifasked never")),
-    ("unique", Same::Word("no keep replace never")),
-];
-
-const UNSUPPORTED: &[Unsupported] = &[
-    ("dscp", Changed, "IKE messages are sent without a DSCP"),
-    (
-        "local_port=500",
-        Changed,
-        "the port is the same for all connections: ike_port in [member]",
-    ),
-    ("ocsp=never", Changed, "OCSP inside IKE is not supported"),
-    (
-        "mediation mediated_by mediation_peer",
-        LeftOut,
-        "mediation is not supported",
-    ),
-];
 
 /// A translated connection.
 pub(super) struct Connection {
@@ -67,7 +29,11 @@ pub(super) struct Connection {
 
 pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connection {
     let mut table = Table::new("connections", &section.name, &section.origin);
-    let children = section.take_group("children");
+    keywords::normalise(&mut section, Format::Swanctl, Place::Connection);
+    let mut children = section.take_group("children");
+    for child in &mut children {
+        keywords::normalise(child, Format::Swanctl, Place::Child);
+    }
     if !children.is_empty() && children.iter().all(child::is_shunt) {
         return shunts(section, table, children);
     }
@@ -87,7 +53,7 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
         section.imply("keyingtries", "1");
     }
     super::radius::without_pool(&mut section);
-    copy(&mut section, &mut table, SAME);
+    copy_listed(&mut section, &mut table, Place::Connection);
     match section.take("ppk_id") {
         Some(id) if id.value.contains('*') || id.value == "%any" => {
             section.note(&id, Changed, "peers may use any of the keys in [ppks]");
@@ -106,7 +72,7 @@ pub(super) fn translate(mut section: Section, context: &Context<'_>) -> Connecti
         let child = child::translate(child, &table.key, can_initiate);
         table.children.push(child);
     }
-    table.notes = section.finish(UNSUPPORTED);
+    table.notes = finish(section, Place::Connection);
     let by_identity = match &ids.peer {
         IdPattern::Exact(_) => usize::MAX,
         IdPattern::Any => 0,

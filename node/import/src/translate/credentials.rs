@@ -1,14 +1,15 @@
 //! Secrets, private keys and certification authorities.
 
-use super::identity;
+use super::{finish, identity};
 use crate::{
     Format,
     NoteKind::{Changed, LeftOut},
     SourceLocation,
     document::{Names, SecretFile, Table},
+    keywords::Place,
     output::SECRETS_DIRECTORY,
     store::{CertificateFile, CredentialStore, KEY_DIRECTORIES},
-    tree::{Section, Setting, Unsupported},
+    tree::{Section, Setting},
     values,
 };
 use evergate_ike::{
@@ -27,11 +28,6 @@ evergate_catalog::limits! {
     /// is too long for a policy must still find its authority, which is then left out.
     const MAX_CRL: u64 = 64 << 20;
 }
-
-pub(super) const TOKENS: &[Unsupported] = &[
-    ("handle slot module", LeftOut, "tokens are not supported"),
-    ("cert_uri_base", Changed, "certificates are sent whole"),
-];
 
 /// Translates the secrets, and adds the private keys that are loaded without being named. `ours`
 /// are our identities.
@@ -225,7 +221,7 @@ pub(super) fn authorities(
                  anchor";
             section.remark(Changed, why);
         }
-        table.notes = section.finish(TOKENS);
+        table.notes = finish(section, Place::Certificate);
         tables.push(table);
     }
     let mut has_list = BTreeSet::new();

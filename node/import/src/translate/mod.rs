@@ -16,8 +16,9 @@ mod selectors;
 mod users;
 
 use crate::{
-    NoteKind,
+    Format, Note, NoteKind,
     document::{Document, Table},
+    keywords::{self, Place, Treatment},
     store::CredentialStore,
     tree::Section,
     values,
@@ -70,8 +71,8 @@ pub(crate) fn translate(
 }
 
 /// The type of a setting that has the same name and meaning here.
-#[derive(Clone, Copy)]
-enum Same {
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Same {
     Boolean,
     Time,
     Amount,
@@ -79,6 +80,22 @@ enum Same {
     /// One of these words, separated by spaces.
     Word(&'static str),
     Text,
+}
+
+/// Moves the settings of a place that the table of keywords lists with a type.
+fn copy_listed(section: &mut Section, table: &mut Table, place: Place) {
+    for row in keywords::rows(Format::Swanctl, place) {
+        if let Treatment::Same(kind) = row.treatment {
+            for key in row.keys() {
+                copy_one(section, table, key, kind);
+            }
+        }
+    }
+}
+
+/// The notes of a section, with one for each setting that was not translated.
+fn finish(section: Section, place: Place) -> Vec<Note> {
+    section.finish(&keywords::unsupported(Format::Swanctl, place))
 }
 
 /// Moves settings that differ only in notation. Each group has keys separated by spaces.

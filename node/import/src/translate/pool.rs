@@ -1,11 +1,7 @@
 //! Pools, with their attributes.
 
-use super::{Same, copy};
-use crate::{
-    NoteKind,
-    document::Table,
-    tree::{Section, Unsupported},
-};
+use super::{copy_listed, finish};
+use crate::{document::Table, keywords::Place, tree::Section};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A setting that no source can spell: ARP requests for leased addresses are answered.
@@ -16,12 +12,6 @@ pub(crate) const DHCP: &str = "dhcp";
 
 /// A setting that no source can spell: the server of that pool.
 pub(crate) const DHCP_SERVER: &str = "= DHCP server";
-
-const UNSUPPORTED: &[Unsupported] = &[(
-    "split_include split_exclude",
-    NoteKind::Changed,
-    "these are for IKEv1 clients; local_ts and subnet decide what others send through the tunnel",
-)];
 
 /// The attributes that the source names and we number, for IPv4 and for IPv6.
 const NUMBERED: [(&str, [u16; 2]); 3] = [
@@ -40,7 +30,7 @@ const LISTS: [(&str, &str); 4] = [
 
 pub(super) fn translate(mut section: Section) -> Table {
     let mut table = Table::new("pools", &section.name, &section.origin);
-    copy(&mut section, &mut table, &[("addrs netmask", Same::Text)]);
+    copy_listed(&mut section, &mut table, Place::Pool);
     table.list("dhcp.servers", section.take(DHCP_SERVER).map(|s| s.value));
     for (list, keys) in LISTS {
         let given: Vec<_> = keys
@@ -75,6 +65,6 @@ pub(super) fn translate(mut section: Section) -> Table {
     for (number, values) in attributes {
         table.list(&format!("attributes.{number}"), values);
     }
-    table.notes = section.finish(UNSUPPORTED);
+    table.notes = finish(section, Place::Pool);
     table
 }

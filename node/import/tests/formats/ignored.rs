@@ -35,7 +35,7 @@ fn in_effect(done: &Outcome) -> Vec<&str> {
 
 #[test]
 fn each_gets_its_note_and_changes_nothing_else() {
-    for keys in IGNORED {
+    for keys in IGNORED.iter() {
         let without = with(keys, None);
         assert_eq!(without.import.connections, 1);
         for setting in keys.examples() {
