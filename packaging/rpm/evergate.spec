@@ -66,6 +66,7 @@ fi
 /usr/lib/tmpfiles.d/evergate.conf
 /usr/share/bash-completion/completions/evergate
 /usr/share/fish/vendor_completions.d/evergate.fish
+/usr/share/polkit-1/rules.d/60-evergate.rules
 /usr/share/zsh/site-functions/_evergate
 /usr/share/evergate
 %doc /usr/share/man/man1/evergate*
