@@ -158,6 +158,21 @@ impl Hosts {
         Ok(())
     }
 
+    /// Installs packages of Debian on one host, and starts their services. This machine only
+    /// downloads them.
+    pub fn add_packages(&mut self, name: &str, packages: &str) -> Result<()> {
+        let directory = self.home(name)?.join("packages");
+        fs::create_dir_all(directory.join("partial"))?;
+        let download = format!(
+            "apt-get install -qq --download-only --reinstall --no-install-recommends -o Debug::NoLocking=1 \
+             -o APT::Sandbox::User=root -o Dir::Cache::archives={} {packages}",
+            directory.display()
+        );
+        run(&["sh", "-c", &download])?;
+        let install = "DEBIAN_FRONTEND=noninteractive apt-get install -qq --reinstall ./packages/*.deb >/dev/null";
+        self.run(name, install).map(drop)
+    }
+
     /// A host's `/root`, which outlasts the host.
     pub fn home(&self, name: &str) -> Result<PathBuf> {
         self.lab.dir_of(&format!("{name}/root"))

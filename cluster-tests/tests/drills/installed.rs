@@ -1,5 +1,7 @@
 //! The package on three hosts with systemd, and the commands of the manual as they are printed.
 
+mod clients;
+mod lemonldap;
 mod years;
 
 use crate::health::{ACCEPT_CALLS, DROP_CALLS};
