@@ -21,6 +21,14 @@ class Device:
     fragment_size: int = 1280
     vendors: tuple = ()
     hashes: bytes = struct.pack("!3H", 2, 3, 4)
+    # The seconds that it waits after each transmission, if there is evidence of them.
+    waits: tuple = None
+    # Whether its EAP identity is empty.
+    is_anonymous: bool = False
+    # Whether it sends a wrong hash of its address, so that ESP is in UDP.
+    feigns_nat: bool = False
+    # Whether it takes a new SPI after INVALID_KE_PAYLOAD, and so needs another cookie.
+    starts_over: bool = False
     # The number of authorities in its CERTREQ.
     authorities: int = 1
     # The gateway's address, and its name or address as the user has typed it.
@@ -96,6 +104,7 @@ _AEAD = "chacha20poly1305-" + _aes(("gcm16", "gcm12", "gcm8"))
 _REST = (
     "modp4096-x25519-modp3072-modp2048-prfsha512-prfsha384-prfsha256-prfaesxcbc-prfaescmac-prfsha1"
 )
+# As seen of the library of Android 15. session.py has the rest of its behaviour.
 ANDROID = Device(
     ike=[f"{_PLAIN}-{_REST}", f"{_AEAD}-{_REST}"],
     esp=[f"{_PLAIN}-noesn", f"{_AEAD}-noesn"],
@@ -103,6 +112,10 @@ ANDROID = Device(
     auth="IDi IDr MOBIKE CERT AUTH SA TSi TSr CP",
     attributes=(1, 8, 3, 10, 7),
     hashes=struct.pack("!4H", 1, 2, 3, 4),
+    waits=(0.5, 1, 2, 4, 8),
+    is_anonymous=True,
+    feigns_nat=True,
+    starts_over=True,
 )
 ANDROID_IPV6 = replace(
     ANDROID,

@@ -9,8 +9,9 @@ import time
 
 import wire
 
+SLOWNESS = int(os.environ.get("EVERGATE_PATIENCE", "1"))
 # Seconds that the gateway has for an answer, which may include a takeover on a busy machine.
-PATIENCE = 60 * int(os.environ.get("EVERGATE_PATIENCE", "1"))
+PATIENCE = 60 * SLOWNESS
 INITIATOR, RESPONSE = 0x08, 0x20
 
 
@@ -34,8 +35,22 @@ def echo_request(source, destination, data):
 class Channel:
     """Sends as the initiator of an IKE SA. `answer` maps a request of the gateway to payloads."""
 
-    def __init__(self, gateway, fragment_size, answer):
-        self.gateway, self.port = ipaddress.ip_address(gateway), 500
+    def __init__(self, gateway, fragment_size, answer, waits=None):
+        self.udp = self.raw = None
+        self.open(gateway, 500)
+        self.waits, self.role = waits, INITIATOR
+        self.fragment_size, self.answer = fragment_size, answer
+        self.spis, self.next_id = os.urandom(8) + bytes(8), 0
+        self.protection = self.keys_out = self.keys_in = None
+        self.fragments, self.answers = {}, {}
+        # The latest request and response, as far as AUTH covers them.
+        self.sent = self.received = None
+
+    def open(self, gateway, port):
+        """Replaces the sockets by a new one for this address and port of the gateway."""
+        for old in filter(None, (self.udp, self.raw)):
+            old.close()
+        self.gateway, self.port = ipaddress.ip_address(gateway), port
         self.family = socket.AF_INET if self.gateway.version == 4 else socket.AF_INET6
         with socket.socket(self.family, socket.SOCK_DGRAM) as probe:
             probe.connect((gateway, 500))
@@ -43,12 +58,6 @@ class Channel:
         self.udp = socket.socket(self.family, socket.SOCK_DGRAM)
         self.udp.bind((str(self.address), 0))
         self.raw = None
-        self.fragment_size, self.answer = fragment_size, answer
-        self.spis, self.next_id = os.urandom(8) + bytes(8), 0
-        self.protection = self.keys_out = self.keys_in = None
-        self.fragments, self.answers = {}, {}
-        # The latest request and response, as far as AUTH covers them.
-        self.sent = self.received = None
 
     def use_plain_esp(self):
         self.raw = socket.socket(self.family, socket.SOCK_RAW, socket.IPPROTO_ESP)
@@ -108,9 +117,9 @@ class Channel:
             marker = bytes(4 if self.port == 4500 else 0)
             self.udp.sendto(marker + datagram, (str(self.gateway), self.port))
 
-    def receive(self):
+    def receive(self, seconds=0.5):
         """Serves the sockets for a moment. Yields ESP packets, and the payloads of the response."""
-        end = time.monotonic() + 0.5
+        end = time.monotonic() + seconds
         sockets = [self.udp] + ([self.raw] if self.raw else [])
         while ready := select.select(sockets, [], [], max(0, end - time.monotonic()))[0]:
             data, source = ready[0].recvfrom(65535)
@@ -123,35 +132,38 @@ class Channel:
 
     def _handle(self, datagram):
         head = exchange, flags, number = struct.unpack_from("!BBI", datagram, 18)
+        if datagram[:8] != self.spis[:8]:
+            return None
         if flags & RESPONSE:
             if number == self.next_id and not self.protection:
                 self.spi_r = datagram[8:16]
             return self._open(head, datagram) if number == self.next_id else None
         if self.protection and (request := self._open(head, datagram)) is not None:
             if number not in self.answers:
-                reply = (exchange, INITIATOR | RESPONSE, number)
+                reply = (exchange, self.role | RESPONSE, number)
                 self.answers[number] = self._seal(reply, self.answer(exchange, request))
             self._send(self.answers[number])
         return None
 
-    def exchange(self, kind, payloads, accept=lambda response: True):
+    def exchange(self, kind, payloads, accept=lambda response: True, waits=None):
         """Sends a request until its response arrives, and returns that."""
-        datagrams = self._seal((kind, INITIATOR, self.next_id), payloads)
-        for _ in range(2 * PATIENCE):
+        datagrams = self._seal((kind, self.role, self.next_id), payloads)
+        waits = [wait * SLOWNESS for wait in waits or self.waits or ()]
+        for wait in waits or [0.5] * 2 * PATIENCE:
             self._send(datagrams)
-            for response in self.receive():
+            for response in self.receive(wait):
                 if isinstance(response, list) and accept(response):
                     self.next_id += 1
                     return response
         raise TimeoutError(f"request {self.next_id} is not answered")
 
-    def ping(self, child, source, destination):
+    def ping(self, child, source, destination, seconds=PATIENCE):
         """Sends echo requests through the Child SA until the reply to one comes through it."""
         data, cipher = os.urandom(1000), child.protection
         packet = echo_request(source, destination, data)
         padding = -(len(packet) + 2) % cipher.block
         packet += bytes([*range(1, padding + 1), padding, 4 if source.version == 4 else 41])
-        for _ in range(2 * PATIENCE):
+        for _ in range(2 * seconds):
             child.sequence += 1
             esp = cipher.seal(
                 child.keys_out, child.spi_out + child.sequence.to_bytes(4, "big"), packet

@@ -38,7 +38,7 @@ class Client:
 
     def __init__(self, device, midway):
         self.device, self.midway = device, midway
-        self.channel = Channel(device.gateway, device.fragment_size, self._answer)
+        self.channel = Channel(device.gateway, device.fragment_size, self._answer, device.waits)
         self.nonce, self.intermediate = os.urandom(32), (b"", b"")
         self.child = SimpleNamespace(spi_in=b"\xc0" + os.urandom(3), sequence=0)
         self.refusals = self.naks = 0
@@ -54,11 +54,12 @@ class Client:
         child.protection = cipher = crypto.Protection(child.suite)
         keys = self.prf.keys(self.sk_d, self.nonces, [cipher.key_size, cipher.mac_size] * 2)
         child.keys_out, child.keys_in = keys[:2], keys[2:]
+        return response
 
-    def ping(self, host):
+    def ping(self, host, seconds=PATIENCE):
         host = ipaddress.ip_address(host)
         own = self.attributes[1 if host.version == 4 else 8][:16]
-        self.channel.ping(self.child, ipaddress.ip_address(own), host)
+        self.channel.ping(self.child, ipaddress.ip_address(own), host, seconds)
 
     def refuse_rekeys(self, count):
         """Waits until the gateway has asked for so many."""
@@ -77,6 +78,8 @@ class Client:
         return [wire.notify("MS_STATUS", struct.pack("!I", 13863))]
 
     def _nat_hash(self, address, port):
+        if self.device.feigns_nat and address == self.channel.address:
+            return os.urandom(20)
         return hashlib.sha1(self.channel.spis + address.packed + struct.pack("!H", port)).digest()
 
     def _payloads(self, names, known):
@@ -93,12 +96,13 @@ class Client:
             "SA": (wire.SA, wire.proposals(device.ike, 1)),
             "No": (wire.NONCE, self.nonce),
             "NAT_SOURCE": wire.notify("NAT_SOURCE", self._nat_hash(*own)),
-            "NAT_DESTINATION": wire.notify("NAT_DESTINATION", self._nat_hash(channel.gateway, 500)),
             "HASH_ALGORITHMS": wire.notify("HASH_ALGORITHMS", device.hashes),
         }
         vendors, cookie, seen = [(wire.VENDOR, vendor) for vendor in device.vendors], [], []
         for _ in range(8):
             known["KE"] = wire.KE, struct.pack("!HH", number, 0) + public
+            there = self._nat_hash(channel.gateway, 500)
+            known["NAT_DESTINATION"] = wire.notify("NAT_DESTINATION", there)
             request = cookie + self._payloads(device.init, known) + vendors
             channel.next_id = 0
             # A response to an earlier attempt may arrive twice.
@@ -110,6 +114,8 @@ class Client:
             elif "INVALID_KE_PAYLOAD" in said:
                 number = int.from_bytes(said["INVALID_KE_PAYLOAD"], "big")
                 public, agree = crypto.key_exchange(offered[wire.GROUP, number])
+                if device.starts_over:
+                    channel.spis, cookie = os.urandom(8) + bytes(8), []
             else:
                 break
         [answer] = wire.bodies(_without_error(response), wire.SA)
@@ -212,7 +218,7 @@ class Client:
         is_address = "IDr" in device.auth and wire.identity(device.server)[0] != 2
         names = extension(x509.SubjectAlternativeName).value
         names = names.get_values_for_type(x509.IPAddress if is_address else x509.DNSName)
-        assert device.server in map(str, names), f"the certificate is for {names}"
+        assert device.server.lower() in map(str, names), f"the certificate is for {names}"
         [auth] = wire.bodies(response, wire.AUTH)
         # Without RFC 7427, a client has no way to learn of any hash but SHA-1.
         if "HASH_ALGORITHMS" in device.init:
@@ -233,7 +239,7 @@ class Client:
             if packet[0] != 1:
                 raise Refused("EAP-Failure")
             if packet[4] == IDENTITY:
-                data = bytes([IDENTITY]) + user.encode()
+                data = bytes([IDENTITY]) + (b"" if self.device.is_anonymous else user.encode())
             elif packet[4] != MSCHAPV2:
                 data, self.naks = bytes([NAK, MSCHAPV2]), self.naks + 1
             elif packet[5] == 1:

@@ -38,7 +38,7 @@ def by_certificate(device, has_subject_as_id=False):
 
 def by_key(device):
     identity = wire.identity("phone.psk.example")
-    return replace(device, psk=PASSWORD.encode(), identity=identity)
+    return replace(device, psk=PASSWORD.encode(), identity=identity, server=device.server.upper())
 
 
 def profile(name):

@@ -14,6 +14,7 @@ ENCR, PRF, INTEG, GROUP, ESN, ADDKE1 = range(1, 7)
 NOTIFIES = {
     "NO_PROPOSAL_CHOSEN": 14,
     "INVALID_KE_PAYLOAD": 17,
+    "TEMPORARY_FAILURE": 43,
     "MS_STATUS": 12345,
     "INITIAL_CONTACT": 16384,
     "NAT_SOURCE": 16388,
@@ -102,10 +103,10 @@ def notifies(payloads):
     return found
 
 
-def proposals(texts, protocol, spi=b""):
+def proposals(texts, protocol, spi=b"", first=1):
     """The body of an SA payload."""
     encoded = []
-    for number, text in enumerate(texts, 1):
+    for number, text in enumerate(texts, first):
         transforms = []
         for kind, transform, bits in map(TRANSFORMS.get, text.split("-")):
             attribute = struct.pack("!HH", 0x800E, bits) if bits else b""
@@ -124,6 +125,25 @@ def chosen(body, offered):
         kind, _, number = struct.unpack_from("!BBH", transform)
         suite[kind] = keywords[kind, number, int.from_bytes(transform[6:8], "big") or None]
     return spi, suite
+
+
+def offered(body):
+    """The number, the SPI and the known keywords of each proposal of a request."""
+    keywords = {transform: word for word, transform in TRANSFORMS.items()}
+    for _, proposal in unchain(2, body):
+        spi, words = proposal[4 : 4 + proposal[2]], set()
+        for _, transform in unchain(3, proposal[4 + len(spi) :]):
+            kind, _, number = struct.unpack_from("!BBH", transform)
+            words.add(keywords.get((kind, number, int.from_bytes(transform[6:8], "big") or None)))
+        yield proposal[0], spi, words
+
+
+def protocols(body):
+    """The IP protocol of each selector of a TS payload."""
+    rest = body[4:]
+    while rest:
+        yield rest[1]
+        rest = rest[int.from_bytes(rest[2:4], "big") :]
 
 
 def identity(text):

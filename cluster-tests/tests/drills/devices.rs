@@ -1,6 +1,9 @@
 //! The devices of people, set up by the commands of docs/how-to/clients.md: scripts that send
 //! what built-in clients do (cluster-tests/devices), and strongSwan.
 
+mod sessions;
+mod windows;
+
 use anyhow::{Context, ensure};
 use evergate_cluster_tests::cluster::Pace;
 use evergate_cluster_tests::crowd::Crowd;

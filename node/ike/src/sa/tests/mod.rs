@@ -9,6 +9,7 @@ mod clients;
 mod collisions;
 mod contest;
 mod coverage;
+mod days;
 mod downgrade;
 mod eap;
 mod ending;
