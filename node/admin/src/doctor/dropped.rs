@@ -22,8 +22,9 @@ const REASONS: [(&str, &str); 7] = [
     (
         "no_child",
         "no Child SA matches the packets: check local_ts and remote_ts at both ends, and look \
-         for a source NAT rule (masquerade) that applies before the tunnel; the kernel's data \
-         plane also needs the packets routed to the gateway's owner",
+         for a source NAT rule (masquerade) that applies before the tunnel; a masqueraded pool \
+         keeps its addresses towards a site, whose child needs it in local_ts or snat; the \
+         kernel's data plane also needs the packets routed to the gateway's owner",
     ),
     (
         "selector_mismatch",
