@@ -23,15 +23,19 @@ fn an_outage_ages_the_tokens_and_shifts_no_date() -> Result<()> {
     }
     calendar.set(45)?;
     trio.start_members(&calendar.environment())?;
-    let expect_expired = |names: &[&str]| {
-        until(secs(60), &format!("just {names:?} have expired"), || {
-            let tokens = ctl(&trio, "token list")?;
-            let expired = tokens.lines().filter(|line| line.contains("has expired"));
-            let found = expired.filter_map(|line| line.split_whitespace().next());
-            Ok(BTreeSet::from_iter(found) == names.iter().copied().collect())
-        })
+    let expect_expired = |seconds, names: &[&str]| {
+        until(
+            secs(seconds),
+            &format!("just {names:?} have expired"),
+            || {
+                let tokens = ctl(&trio, "token list")?;
+                let expired = tokens.lines().filter(|line| line.contains("has expired"));
+                let found = expired.filter_map(|line| line.split_whitespace().next());
+                Ok(BTreeSet::from_iter(found) == names.iter().copied().collect())
+            },
+        )
     };
-    expect_expired(&["brief"])?;
+    expect_expired(60, &["brief"])?;
     let after = past(&trio)?;
     ensure!(after == before, "{before}\nhas become\n{after}");
 
@@ -40,12 +44,12 @@ fn an_outage_ages_the_tokens_and_shifts_no_date() -> Result<()> {
         calendar.set(days)?;
         let create = format!("token create at-{n} --role reader --valid-for 1d");
         trio.members[n].ctl(&Vec::from_iter(create.split(' ')))?;
-        expect_expired(&["brief", "at-0", "at-1"][..=n])?;
+        expect_expired(30, &["brief", "at-0", "at-1"][..=n])?;
     }
 
     // The last two steps were mistakes.
     calendar.set(50)?;
     ctl(&trio, "token revoke lasting")?;
-    expect_expired(&["brief"])?;
+    expect_expired(30, &["brief"])?;
     trio.finish().map(drop)
 }

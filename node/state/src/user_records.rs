@@ -65,6 +65,8 @@ pub(crate) struct UserRecords {
     /// The end of the month that `volumes` are for.
     month_end: UnixMillis,
     volumes: BTreeMap<Bucket, u64>,
+    /// The end and the volumes of the last other month with traffic, in case that the date is wrong.
+    other_month: (UnixMillis, BTreeMap<Bucket, u64>),
     /// The epoch and the number of each gateway's latest report.
     reports: BTreeMap<GatewayId, (u32, u64)>,
     pub(crate) history: AddressHistory,
@@ -75,7 +77,21 @@ impl UserRecords {
     pub(crate) fn forget(&mut self, user: &str) {
         self.expiries.remove(user);
         self.last_logins.remove(user);
-        self.volumes.remove(&Bucket::User(user.to_owned()));
+        let bucket = Bucket::User(user.to_owned());
+        self.volumes.remove(&bucket);
+        self.other_month.1.remove(&bucket);
+    }
+
+    /// Begins to count for the month with this end, or resumes if a wrong date has interrupted it.
+    fn change_month(&mut self, end: UnixMillis) {
+        let left = (self.month_end, std::mem::take(&mut self.volumes));
+        self.month_end = end;
+        if self.other_month.0 == end {
+            self.volumes = std::mem::take(&mut self.other_month.1);
+        }
+        if !left.1.is_empty() {
+            self.other_month = left;
+        }
     }
 
     pub(crate) fn on_cluster_clock(&self, calendar: UnixMillis) -> UnixMillis {
@@ -175,6 +191,7 @@ impl State {
             }
             RecordOrder::SetCalendarOffset { offset, since } => {
                 self.correct_calendar(*offset, *since);
+                self.review_month();
                 self.review_expiries();
             }
         }
@@ -218,13 +235,17 @@ impl State {
         self.body.people.records.next_expiry = next;
     }
 
-    fn add_volumes(&mut self, volumes: &[(Bucket, u64)]) {
+    fn review_month(&mut self) {
         let month_end = end_of_month(self.calendar_time(self.clock()));
         let people = &mut self.body.people;
-        if std::mem::replace(&mut people.records.month_end, month_end) != month_end {
-            people.records.volumes.clear();
+        if people.records.month_end != month_end {
+            people.records.change_month(month_end);
             people.changes += 1;
         }
+    }
+
+    fn add_volumes(&mut self, volumes: &[(Bucket, u64)]) {
+        self.review_month();
         for (bucket, bytes) in volumes {
             let known = &self.records().volumes;
             let is_stranger = matches!(bucket, Bucket::User(n) if self.user_entry(n).is_none());

@@ -123,6 +123,33 @@ fn a_report_counts_once_and_only_in_its_month() {
 }
 
 #[test]
+fn a_wrong_date_costs_no_volume_of_the_real_month() {
+    const NOW: u64 = 1000 * DAY;
+    let report = |number, bytes| {
+        order(RecordOrder::AddVolumes {
+            gateway: GW,
+            epoch: 1,
+            number,
+            volumes: vec![(Bucket::User("alice".into()), bytes)],
+        })
+    };
+    for days in [-900, 900] {
+        let mut state = upgraded();
+        let wrong = calendar::set_offset(days * DAY.cast_signed(), NOW);
+        for command in [
+            report(1, 70),
+            wrong,
+            report(2, 5),
+            calendar::set_offset(0, NOW),
+        ] {
+            apply_at(&mut state, NOW, command);
+        }
+        let alice = state.principal_of_user("alice");
+        assert_eq!(state.volume_used(None, &alice, UnixMillis(NOW)), 70);
+    }
+}
+
+#[test]
 fn months_follow_the_calendar() {
     // The 29th of February 2028, the last day of 2026, and the 1st of February 2100.
     for (day, end) in [(21_243, 21_244), (20_818, 20_819), (47_513, 47_541)] {
