@@ -51,11 +51,19 @@ const COOKIE_LEN: usize = 16;
 
 /// The next MOBIKE request to send once nothing is pending.
 pub(super) fn wanted(e: &Established, path: &Path, runtime: &SaRuntime) -> Option<MobikePurpose> {
-    let mobike = e.mobike.as_ref().filter(|_| e.replaced_by.is_none())?;
+    if e.replaced_by.is_some() {
+        return None;
+    }
+    let is_rebinding = runtime
+        .roaming
+        .as_ref()
+        .is_some_and(|r| r.rebinding.is_some());
+    let Some(mobike) = &e.mobike else {
+        return is_rebinding.then_some(MobikePurpose::Check);
+    };
     if mobike.pending_update {
         return Some(MobikePurpose::Update);
     }
-    let is_rebinding = (runtime.roaming.as_ref()).is_some_and(|r| r.rebinding.is_some());
     if mobike.children_path.is_some() || is_rebinding {
         return Some(MobikePurpose::Check);
     }
@@ -146,6 +154,7 @@ impl EstablishedContext<'_, '_> {
     /// Sends a MOBIKE request on the record's path.
     fn ask_on_path(&mut self, purpose: MobikePurpose) {
         let path = self.record.path;
+        let has_mobike = self.mobike().is_some();
         let encap = self.forces_encapsulation();
         let waits = self.record.children_path() != path;
         let others = self.runtime.roaming.as_ref().and_then(|r| r.others(&path));
@@ -155,7 +164,7 @@ impl EstablishedContext<'_, '_> {
         }
         // Libreswan echoes COOKIE2 only alongside NAT detection notifies, which any INFORMATIONAL
         // request may carry (RFC 4555 §3.8).
-        if purpose != MobikePurpose::Announce {
+        if has_mobike && purpose != MobikePurpose::Announce {
             let header = header(&self.record, ExchangeType::INFORMATIONAL, false, 0);
             payloads.extend(nat::notifies(
                 &header,
@@ -171,7 +180,7 @@ impl EstablishedContext<'_, '_> {
             payloads.extend(notifies::complete(others));
         }
         let checks = purpose == MobikePurpose::Check || (purpose == MobikePurpose::Update && waits);
-        let cookie = checks.then(|| {
+        let cookie = (has_mobike && checks).then(|| {
             let mut cookie = vec![0; COOKIE_LEN];
             self.env.rng.fill(&mut cookie);
             cookie

@@ -1,16 +1,19 @@
-//! A NAT has given a MOBIKE peer another public address, which the peer cannot announce because it
-//! does not know of it (RFC 4555 §3.8).
+//! A NAT has given the peer another public address, which the peer cannot announce because it does
+//! not know of it (RFC 7296 §2.23, RFC 4555 §3.8).
 //!
 //! Fresh, authentic ESP from there may also be an attacker's copy. Neither IKE nor ESP therefore
 //! leaves the present path until the peer has echoed a COOKIE2 that went to the new address alone.
 //! All else is sent to both addresses, so that a wrong address cannot end the SA (invariant 10).
+//!
+//! A peer without MOBIKE echoes no COOKIE2. Its check is an empty request, which a third party
+//! cannot answer either.
 
 use super::super::{
-    IkeEvent,
+    Failure, IkeEvent,
     context::{EstablishedContext, StepContext},
 };
 use crate::record::{MobikePurpose, MobikeRequest};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// A new source of ESP that has not passed its check. It is not committed: the data plane
 /// repeats its report.
@@ -44,6 +47,17 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
+    /// Reports a new source that `remote_addrs` does not allow.
+    pub(super) fn refuse_rebinding(&mut self, remote: IpAddr) {
+        let path = self.record.path;
+        // The counters of both directions go on, so only a probe shows the outage.
+        self.runtime.observation_due |= !super::watches_nat(&self.record.phase, &path);
+        if self.runtime.roaming().refused_source.replace(remote) != Some(remote) {
+            let local = path.local.ip();
+            self.fail(Failure::UnacceptableAddresses { local, remote });
+        }
+    }
+
     /// Sends a MOBIKE request: the check of a new source of ESP to that source, and any other on
     /// the present path.
     pub(in crate::sa) fn ask_mobike(&mut self, purpose: MobikePurpose) {
@@ -69,7 +83,7 @@ impl EstablishedContext<'_, '_> {
         }
     }
 
-    /// Moves the SA if this request, whose COOKIE2 has returned, was the check of the new source.
+    /// Moves the SA if this request, which the peer has answered, was the check of the new source.
     pub(super) fn finish_rebinding(&mut self, asked: &MobikeRequest) {
         let has_passed =
             |known: &mut Rebinding| known.is_check_valid && known.remote == asked.sent.1;

@@ -190,7 +190,7 @@ impl EstablishedContext<'_, '_> {
         }
         let path = self.record.path;
         if newest && same && path.nat_remote && path.remote != remote {
-            self.follow_to(remote);
+            self.follow_nat(remote);
         }
     }
 
@@ -234,19 +234,25 @@ impl EstablishedContext<'_, '_> {
             self.runtime.roaming().rebinding = None;
             return;
         }
-        if !path.nat_remote || path.remote.is_ipv4() != remote.is_ipv4() {
+        if path.nat_remote {
+            self.follow_nat(remote);
+        }
+    }
+
+    /// Follows the peer's NAT to a new port at once, and to a new address after a check.
+    fn follow_nat(&mut self, remote: SocketAddr) {
+        let path = self.record.path;
+        if path.remote.is_ipv4() != remote.is_ipv4() {
             return;
         }
-        let is_initiator = self.mobike().map(|m| m.initiator);
-        let is_new_port = is_initiator == Some(false) && remote.ip() == path.remote.ip();
-        if is_initiator.is_some() && !is_new_port && !self.is_remapped(path.local, remote) {
-            let connection = self.env.policy.connection(&self.record.connection);
+        let chooses_path = self.mobike().is_some_and(|m| m.initiator);
+        let is_new_port = !chooses_path && remote.ip() == path.remote.ip();
+        if !is_new_port && !self.is_remapped(path.local, remote) {
             if !self.may_move_to(remote.ip()) {
-                // The counters of both directions go on, so only a probe shows the outage.
-                self.runtime.observation_due |= !super::watches_nat(&self.record.phase, &path);
-                return;
+                return self.refuse_rebinding(remote.ip());
             }
-            if self.runtime.roaming().is_late(remote.ip(), now) {
+            let connection = self.env.policy.connection(&self.record.connection);
+            if self.runtime.roaming().is_late(remote.ip(), self.env.now) {
                 return;
             }
             if connection.is_none_or(|c| c.return_routability) {

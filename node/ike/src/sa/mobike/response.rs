@@ -38,10 +38,9 @@ impl EstablishedContext<'_, '_> {
             mobike.announced = Some(announced);
         }
         match returned {
-            Some(_) => self.finish_rebinding(asked),
             // After a refusal, only further ESP leads to another check.
             None if asked.cookie.is_some() => self.runtime.roaming().rebinding = None,
-            None => {}
+            _ => self.finish_rebinding(asked),
         }
         let path = self.record.path;
         if asked.sent != (path.local, path.remote) {

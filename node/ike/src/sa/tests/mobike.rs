@@ -544,8 +544,9 @@ const MAPPING: &str = "198.51.100.1:7777";
 const REBOUND: &str = "203.0.113.1:5555";
 
 /// Connected, with `a` behind a NAT.
-fn behind_a_nat() -> Pair {
+fn behind_a_nat(has_mobike: bool) -> Pair {
     let mut pair = Pair::with(mobile, mobile);
+    pair.a.policy.connections[0].mobike = has_mobike;
     pair.a.policy.connections[0].local_addrs = vec!["0.0.0.0/0".parse().unwrap()];
     pair.a.nat = MAPPING.parse().ok();
     pair.start_from("192.0.2.1");
@@ -578,8 +579,8 @@ fn a_new_address_of_the_nat_is_followed_after_a_check() {
         esp_from(pair, REBOUND);
     };
     for (disturb, seconds) in [(undisturbed, 1), (lose_check, 6), (take_over, 6)] {
-        for is_busy in [false, true] {
-            let mut pair = behind_a_nat();
+        for (is_busy, has_mobike) in [(false, false), (false, true), (true, false), (true, true)] {
+            let mut pair = behind_a_nat(has_mobike);
             pair.a.nat = REBOUND.parse().ok();
             if is_busy {
                 pair.command(true, SaCommand::RekeyChild(pair.b.children()[0].spi_in));
@@ -597,28 +598,55 @@ fn a_new_address_of_the_nat_is_followed_after_a_check() {
 
 #[test]
 fn a_copy_of_esp_from_elsewhere_moves_and_ends_nothing() {
-    let mut pair = behind_a_nat();
-    let before = pair.sent.len();
-    esp_from(&mut pair, REBOUND);
-    for _ in 0..300 {
-        pair.settle();
-        pair.pass(Duration::from_secs(1));
-        sends_to(&pair.b, MAPPING);
+    for has_mobike in [false, true] {
+        let mut pair = behind_a_nat(has_mobike);
+        let before = pair.sent.len();
+        esp_from(&mut pair, REBOUND);
+        for _ in 0..300 {
+            pair.settle();
+            pair.pass(Duration::from_secs(1));
+            sends_to(&pair.b, MAPPING);
+        }
+        assert!(pair.b.established().outbound.pending.is_empty());
+        assert!(pair.sent.len() - before <= 4);
     }
-    assert!(pair.b.established().outbound.pending.is_empty());
-    assert!(pair.sent.len() - before <= 4);
 }
 
 #[test]
 fn esp_is_not_followed_out_of_remote_addrs() {
-    let mut pair = behind_a_nat();
-    pair.b.policy.connections[0].remote_addrs = vec!["198.51.100.0/24".parse().unwrap()];
-    pair.a.nat = REBOUND.parse().ok();
-    esp_from(&mut pair, REBOUND);
-    pair.settle();
-    sends_to(&pair.b, MAPPING);
-    assert!(
-        pair.b.sas.values().any(|sa| sa.contact().is_waiting),
-        "no probe shows the outage"
-    );
+    for has_mobike in [false, true] {
+        let mut pair = behind_a_nat(has_mobike);
+        pair.b.policy.connections[0].remote_addrs = vec!["198.51.100.0/24".parse().unwrap()];
+        pair.a.nat = REBOUND.parse().ok();
+        esp_from(&mut pair, REBOUND);
+        pair.settle();
+        sends_to(&pair.b, MAPPING);
+        assert!(
+            pair.b.sas.values().any(|sa| sa.contact().is_waiting),
+            "no probe shows the outage"
+        );
+        pair.pass(Duration::from_secs(2));
+        esp_from(&mut pair, REBOUND);
+        let reported = super::certificates::failures(&pair.b.events);
+        assert!(matches!(
+            reported[..],
+            [Failure::UnacceptableAddresses { .. }]
+        ));
+    }
+}
+
+#[test]
+fn without_mobike_a_request_moves_the_sa_only_to_where_the_peer_answers() {
+    for real in [MAPPING, REBOUND] {
+        let mut pair = behind_a_nat(false);
+        pair.a.nat = REBOUND.parse().ok();
+        pair.command(false, SaCommand::CreateChild("net".into()));
+        let request = pair.wire.pop_front().unwrap();
+        pair.deliver(&request);
+        sends_to(&pair.b, MAPPING);
+        pair.a.nat = real.parse().ok();
+        pair.settle();
+        pair.pass(Duration::from_secs(30));
+        sends_to(&pair.b, real);
+    }
 }
