@@ -112,7 +112,7 @@ pub async fn initiate(
             ..
         } if *n == name => Some(Ok((sa, *spi_in))),
         IkeEvent::Failed {
-            what: Failure::Uncovered(missing),
+            what: Failure::Uncovered(missing) | Failure::SingleChildSa(missing),
         } if missing.child != name => None,
         IkeEvent::Failed { what } if *what == ENOUGH_CPUS => None,
         IkeEvent::Failed { what } => Some(Err(OperationError::Failed(what.clone()))),
@@ -233,7 +233,9 @@ pub async fn renew(service: &GatewayService, sa: SaId, renewal: RekeyKind) -> Op
             Some(Err(OperationError::ChildClosed))
         }
         (IkeEvent::Failed { what }, _) if *what == ENOUGH_CPUS => None,
-        (IkeEvent::Failed { what }, _) if !matches!(what, Failure::Uncovered(_)) => {
+        (IkeEvent::Failed { what }, _)
+            if !matches!(what, Failure::Uncovered(_) | Failure::SingleChildSa(_)) =>
+        {
             Some(Err(OperationError::Failed(what.clone())))
         }
         (IkeEvent::IkeClosed { .. }, _) => Some(Err(OperationError::IkeClosed)),

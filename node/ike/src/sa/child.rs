@@ -594,6 +594,9 @@ impl<'e> EstablishedContext<'_, 'e> {
         });
         if reason == CloseReason::DeletedByPeer {
             self.offer_if_rejected(&gone);
+            if gone.state == ChildState::Live && successor.is_none() {
+                self.pair_deleted(&gone);
+            }
         } else if reason == CloseReason::Withdrawn {
             self.expect_child();
         }

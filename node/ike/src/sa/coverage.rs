@@ -17,13 +17,26 @@ use crate::{
     record::{ChildOffer, ChildRecord, ChildState, Established},
     wire::NotifyType,
 };
-use evergate_model::selector::{SelectorTemplate, TrafficSelector};
-use std::{fmt, net::IpAddr};
+use evergate_model::{
+    UnixMillis,
+    selector::{SelectorTemplate, TrafficSelector},
+};
+use std::{fmt, net::IpAddr, time::Duration};
 
 evergate_catalog::limits! {
     /// Missing pairs of networks that are requested per child. As many as an IKE SA has Child SAs.
     const MAX_MISSING: usize = 256;
+
+    /// Time in which only `ctl initiate` asks for further pairs of networks, if the peer deletes
+    /// one Child SA for each that it grants. One pair then works, instead of each now and then.
+    const DISPLACEMENT_PAUSE: Duration = Duration::from_secs(900);
 }
+
+/// Time after our request for a pair in which a Delete of another pair counts as its result.
+const DISPLACEMENT_WINDOW: Duration = Duration::from_secs(3);
+
+/// Displacements in a row that show a peer with one Child SA. One may be a coincidence.
+const DISPLACEMENTS: u8 = 2;
 
 /// Child SAs of an IKE SA beyond which no pair is asked for, so that rekeys find room.
 const FULL: usize = MAX_CHILDREN - 16;
@@ -154,6 +167,11 @@ struct ChildCoverage {
     asked: Vec<SelectorPair>,
     /// Whether more pairs are to be requested, or the remaining pairs reported.
     is_due: bool,
+    /// The time of our last request for a pair, and the inbound SPIs that the IKE SA had then.
+    last_request: Option<(UnixMillis, Vec<u32>)>,
+    /// The requests in a row after which the peer has deleted an older Child SA.
+    displacements: u8,
+    paused_until: UnixMillis,
 }
 
 impl Coverage {
@@ -185,6 +203,9 @@ impl Coverage {
                 name: name.to_owned(),
                 asked: Vec::new(),
                 is_due: false,
+                last_request: None,
+                displacements: 0,
+                paused_until: UnixMillis(0),
             });
             self.0.len() - 1
         });
@@ -196,10 +217,53 @@ impl EstablishedContext<'_, '_> {
     /// Handles the command to create a child. A child that is partly established is completed
     /// instead, since the same offer would only be narrowed to the same pair again.
     pub(super) fn create_child(&mut self, name: &str) {
-        if self.runtime.has_flow(name) || self.missing_pairs(name).is_none() {
+        let Some(missing) = self.missing_pairs(name) else {
             return self.start_child(name, None);
+        };
+        if !self.runtime.has_flow(name) {
+            self.runtime.coverage.of(name).paused_until = UnixMillis(0);
+            self.ask_for_all_pairs(name);
+        } else if self.env.now < self.runtime.coverage.of(name).paused_until {
+            self.runtime.forget_flow(name);
+            self.fail(Failure::SingleChildSa(Box::new(missing)));
+        } else {
+            self.note_request(name);
+            self.start_child(name, None);
         }
-        self.ask_for_all_pairs(name);
+    }
+
+    fn note_request(&mut self, name: &str) {
+        let spis = self.record.children().iter().map(|c| c.spi_in).collect();
+        let child = self.runtime.coverage.of(name);
+        child.last_request = Some((self.env.now, spis));
+    }
+
+    /// Handles the peer's Delete of a Child SA that no rekey has replaced.
+    pub(super) fn pair_deleted(&mut self, gone: &ChildRecord) {
+        let now = self.env.now;
+        let remaining = self
+            .record
+            .children()
+            .iter()
+            .filter(|c| c.name == gone.name)
+            .count();
+        let mut known = self.runtime.coverage.0.iter_mut();
+        let Some(child) = known.find(|c| c.name == gone.name) else {
+            return;
+        };
+        let is_displaced = child.last_request.as_ref().is_some_and(|(at, older)| {
+            now <= *at + DISPLACEMENT_WINDOW && older.contains(&gone.spi_in)
+        });
+        if !is_displaced {
+            child.displacements = 0;
+        } else if remaining <= 1 {
+            child.last_request = None;
+            child.displacements = child.displacements.saturating_add(1);
+            if child.displacements >= DISPLACEMENTS {
+                child.paused_until = now + DISPLACEMENT_PAUSE;
+                child.is_due = true;
+            }
+        }
     }
 
     /// Starts to ask for the missing pairs of a child, also for those that were refused before.
@@ -226,13 +290,17 @@ impl EstablishedContext<'_, '_> {
         let has_room = self.record.children().len() < FULL;
         let child = self.runtime.coverage.of(name);
         let next = missing.as_ref().and_then(|missing| child.next(missing));
-        if let Some(pair) = next.filter(|_| has_room) {
+        let is_paused = self.env.now < child.paused_until;
+        if let Some(pair) = next.filter(|_| has_room && !is_paused) {
             child.asked.push(pair);
+            self.note_request(name);
             return self.start_child_for(name, None, Some(pair));
         }
         child.is_due = false;
-        if let Some(missing) = missing {
-            self.fail(Failure::Uncovered(Box::new(missing)));
+        match missing.map(Box::new) {
+            Some(missing) if is_paused => self.fail(Failure::SingleChildSa(missing)),
+            Some(missing) => self.fail(Failure::Uncovered(missing)),
+            None => {}
         }
     }
 

@@ -248,6 +248,7 @@ impl Failure {
             Self::NoSelectors(_)
             | Self::Narrowed
             | Self::Uncovered(_)
+            | Self::SingleChildSa(_)
             | Self::SecurityLabel(_)
             | Self::NotItsOwn(_) => FailureReason::Selectors,
             Self::UnknownIdentity { .. } => FailureReason::UnknownIdentity,
@@ -295,9 +296,11 @@ impl Failure {
                 None
             }
             Self::Login { why, .. } if **why == EapError::Refused.into() => Some("peer"),
-            Self::PeerRefused(_) | Self::Windows(_) | Self::Narrowed | Self::Uncovered(_) => {
-                Some("peer")
-            }
+            Self::PeerRefused(_)
+            | Self::Windows(_)
+            | Self::Narrowed
+            | Self::Uncovered(_)
+            | Self::SingleChildSa(_) => Some("peer"),
             _ => Some("us"),
         }
     }
@@ -357,9 +360,14 @@ impl Failure {
             | Self::PeerRefused(NotifyType::TS_UNACCEPTABLE) => {
                 "make local_ts of each end the remote_ts of the other"
             }
+            Self::SingleChildSa(_) => {
+                "give each side one network that contains the others, or use a route-based tunnel"
+            }
             Self::SecurityLabel(_) => "remove label or policy-label at the peer",
             Self::NotItsOwn(_) => "take that address out of the peer's selectors",
-            Self::NoConnection { .. } => "add these addresses to local_addrs and remote_addrs",
+            Self::NoConnection { .. } | Self::UnacceptableAddresses { .. } => {
+                "add these addresses to local_addrs and remote_addrs"
+            }
             Self::UnknownIdentity { .. } => "make local.id of each end the remote.id of the other",
             Self::NoSecret { .. } => "add a secret whose ids match both identities",
             Self::KeysDiffer { .. } => "give both ends the same key, and the same PPK if any",

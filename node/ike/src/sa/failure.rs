@@ -128,6 +128,9 @@ pub enum Failure {
     /// The peer grants a child only some of its pairs of networks.
     #[error("the peer does not grant all networks: {0}")]
     Uncovered(Box<MissingPairs>),
+    /// The peer deletes the Child SA of one pair of networks whenever it grants another pair.
+    #[error("the peer keeps only one Child SA at a time: {0}")]
+    SingleChildSa(Box<MissingPairs>),
     /// The peer's selectors have a security label (RFC 9478), of which this is the beginning.
     #[error(
         "the peer's traffic selectors have the security label \"{0}\", and labels are not supported"

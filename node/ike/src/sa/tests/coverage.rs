@@ -3,7 +3,7 @@
 use super::bench::Pair;
 use crate::{
     policy::Connection,
-    sa::{Failure, IkeEvent, SaCommand},
+    sa::{Failure, IkeEvent, SaCommand, TriggerFlow},
 };
 use evergate_model::selector::SelectorTemplate;
 use std::time::Duration;
@@ -89,6 +89,29 @@ fn what_the_peer_lacks_is_named_once_and_comes_when_asked_for_again() {
     grant(&mut pair.b.policy.connections[0], &ALL);
     pair.command(false, SaCommand::CreateChild("net".into()));
     assert_eq!(settled(&mut pair), ["1-1", "1-2", "2-1", "2-2"]);
+}
+
+#[test]
+fn a_peer_with_one_child_sa_keeps_one_pair_and_is_named() {
+    let mut pair = starting(&[(1, 1), (1, 2)]);
+    pair.settle();
+    for _ in 0..10 {
+        if let [older, _] = pair.a.children().to_vec().as_slice() {
+            pair.command(true, SaCommand::DeleteChild(older.spi_out));
+            pair.settle();
+            let flow = TriggerFlow {
+                local: older.local_ts[0],
+                remote: older.remote_ts[0],
+            };
+            pair.command(false, SaCommand::CreateChildFor("net".into(), flow));
+            pair.command(false, SaCommand::CompleteChild("net".into()));
+            pair.settle();
+        }
+    }
+    assert_eq!(settled(&mut pair).len(), 1);
+    assert!(failures(&pair).pop().unwrap().contains("only one Child SA"));
+    pair.command(false, SaCommand::CreateChild("net".into()));
+    assert_eq!(settled(&mut pair).len(), 2);
 }
 
 #[test]

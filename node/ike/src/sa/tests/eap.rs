@@ -663,3 +663,21 @@ fn a_client_that_gives_up_silently_leaves_a_reason() {
         );
     }
 }
+
+#[test]
+fn a_key_for_another_name_of_ours_is_not_blamed_on_the_method_of_people() {
+    let mut gateway = pair(Mschapv2).b.policy;
+    let mut pair = Pair::new();
+    let mut by_key = pair.b.policy.connections.remove(0);
+    by_key.name = "keys".into();
+    by_key.local_id = None;
+    gateway.connections.push(by_key);
+    pair.b.policy = gateway;
+    pair.start();
+    pair.settle();
+    let said = failures(&pair.b.events);
+    assert!(
+        matches!(said[..], [Failure::UnknownIdentity { asked: Some(_), .. }]),
+        "{said:?}"
+    );
+}

@@ -122,3 +122,18 @@ fn a_selector_for_no_address_or_an_old_one_stands_for_the_leased_one() {
         );
     }
 }
+
+#[test]
+fn only_an_own_pool_is_to_be_enlarged() {
+    let mut pair = Pair::new();
+    pair.connect();
+    let advice = |pair: &Pair| {
+        let record = pair.b.established();
+        let failure = Failure::NoAddress(Identity::Fqdn("a.test".into()));
+        let diagnosis = failure.diagnose(&pair.b.policy, record.path.ends(), Some(record));
+        diagnosis.advice.unwrap()
+    };
+    assert!(advice(&pair).starts_with("give the connection a pool"));
+    pair.b.policy.connections[0].pools = vec!["p".into()];
+    assert!(advice(&pair).starts_with("enlarge the pool"));
+}
