@@ -30,6 +30,9 @@ macro_rules! drop_reasons {
 drop_reasons! {
     /// Outbound: no sending Child SA matches.
     NoChild = "no_child",
+    /// Outbound: multicast or link-local, and no Child SA matches. The host's own programs send such
+    /// packets on every device.
+    Multicast = "multicast",
     /// In either direction: the virtual gateway's lease has expired.
     NoLease = "no_lease",
     /// Outbound: no sequence number is reserved.

@@ -457,9 +457,12 @@ impl TxWorker {
 
     fn no_child(&mut self, packet: &PacketSelectors, count: usize) {
         let traffic = &self.shared.traffic;
-        traffic.dropped_many(DropReason::NoChild, count);
         let (src, dst) = (packet.source, packet.destination);
-        if is_housekeeping(dst) || !self.limit.admit_packet(packet, self.clock.instant) {
+        if is_housekeeping(dst) {
+            return traffic.dropped_many(DropReason::Multicast, count);
+        }
+        traffic.dropped_many(DropReason::NoChild, count);
+        if !self.limit.admit_packet(packet, self.clock.instant) {
             return;
         }
         // Advisory: the next packet reports it again.
