@@ -376,8 +376,8 @@ fn groups_give_roles_at_the_console(company: &Company) -> Result<()> {
     is_signed_out(&alice)
 }
 
-/// `ctl oidc test` shows what would become of Alice, and adds no user.
-fn the_operator_tests_the_provider(company: &Company) -> Result<()> {
+/// Runs `ctl oidc test` as Alice. Returns whether it passes, and its output.
+fn test_provider(company: &Company) -> Result<(bool, String)> {
     let mut test = Command::new(binary()?)
         .args(["ctl", "oidc", "test", "company"])
         .env("EVERGATE_SOCKET", company.member().dir().join("admin.sock"))
@@ -397,8 +397,21 @@ fn the_operator_tests_the_provider(company: &Company) -> Result<()> {
     writeln!(test.stdin.take().context("no pipe")?, "{callback}")?;
     let done = test.wait_with_output()?;
     let said = String::from_utf8(done.stdout)? + &String::from_iter(prompt);
+    Ok((done.status.success(), said))
+}
+
+fn the_test_fails_for_a_disabled_user(company: &Company) -> Result<()> {
+    ctl(company.member(), &format!("user disable {ALICE}"))?;
+    let (passes, said) = test_provider(company)?;
+    ensure!(!passes && said.contains("is disabled"), "{said}");
+    Ok(())
+}
+
+/// `ctl oidc test` shows what would become of Alice, and adds no user.
+fn the_operator_tests_the_provider(company: &Company) -> Result<()> {
+    let (passes, said) = test_provider(company)?;
     ensure!(
-        done.status.success() && said.contains(ALICE) && said.contains("the same groups"),
+        passes && said.contains(ALICE) && said.contains("the same groups"),
         "{said}"
     );
     ensure!(!ctl(company.member(), "user list")?.contains(ALICE));
@@ -425,6 +438,7 @@ fn a_person_signs_in_with_a_company_account_and_reaches_what_the_rules_allow() -
     losing_her_last_group_ends_her_tunnel(&company, &laptop).context("no group")?;
     a_removed_device_is_out(&company, &laptop, &login).context("removal")?;
     groups_give_roles_at_the_console(&company).context("the console")?;
+    the_test_fails_for_a_disabled_user(&company).context("a disabled user")?;
     company.trio.lab.passed();
     Ok(())
 }

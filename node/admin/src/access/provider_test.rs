@@ -72,6 +72,9 @@ impl Access {
         let mut found = vec![("groups", Ok(groups))];
         if serves_portal(provider) {
             let user = self.node.replica.read(|state| user_of(state, &person));
+            let is_barred = user
+                .as_ref()
+                .is_ok_and(|user| self.node.replica.read(|state| state.is_barred(user)));
             let user = user.map(|user| {
                 format!(
                     "{user}; a new user is named by the claim {:?} (name_claim)",
@@ -79,7 +82,7 @@ impl Access {
                 )
             });
             found.insert(0, ("name", user.map_err(|error| error.to_string())));
-            found.push(("portal", admission(&person)));
+            found.push(("portal", admission(&person, is_barred)));
             let verdict = providers
                 .refresh_once(access, provider, &mut person, times.calendar)
                 .await;
@@ -111,8 +114,11 @@ impl Access {
     }
 }
 
-fn admission(person: &Verified) -> Conclusion {
+fn admission(person: &Verified, is_barred: bool) -> Conclusion {
     match person.is_admitted {
+        _ if is_barred => {
+            Err("not admitted: the user is disabled or has expired (see `ctl user list`)".into())
+        }
         Ok(true) => Ok("admitted".into()),
         Ok(false) => Err(
             "not admitted (see allow_groups, and allow_domains with trust_email and domain_claim)"
