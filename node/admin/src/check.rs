@@ -4,7 +4,7 @@ use crate::{access::ApiTls, host, subject::Subject};
 use anyhow::Context;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
 use evergate_interconnect::{TlsError, enrolment::Invitation};
-use evergate_member::{ports, reload};
+use evergate_member::{ports, reload, resolver};
 use evergate_ownership::paths::split;
 use evergate_proto::admin::{Finding, Severity};
 use evergate_store::KeyRing;
@@ -22,6 +22,12 @@ pub fn check_host(config: &Config, member: &MemberTable) -> Vec<String> {
     let mut found = ports::taken(&[member.ike_port, member.nat_port]);
     let others = check_host_environment(config, member).into_iter();
     found.extend(others.map(|finding| finding.text));
+    let is_client = config.policy.connections.iter().any(|c| !c.vips.is_empty());
+    if is_client && let Some(why) = resolver::needs_root(member.resolver) {
+        found.push(format!(
+            "evergate.service cannot use the DNS servers of peers: {why}"
+        ));
+    }
     found
 }
 

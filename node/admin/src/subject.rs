@@ -93,6 +93,10 @@ subjects! {
     /// closed](data-planes.md#routes-and-failing-closed).
     Kernel = "kernel",
         "Make the other program leave Evergate's rules, routes, addresses and tables alone.";
+    /// On a client, names behind the tunnel are unknown. The host's resolver has refused the DNS
+    /// servers that the peer has sent.
+    Resolver = "resolver",
+        "Install systemd-resolved and polkit, or set `resolver = \"none\"` in `[member]`.";
     /// Neighbouring hosts cannot reach the gateway. A `remote_ts` contains their network. Exempt it
     /// with a `mode = "pass"` child.
     Network = "network",
@@ -167,7 +171,8 @@ subjects! {
         "Enable Landlock and seccomp in the kernel or the container runtime.";
     /// No symptom yet. A restart would fail: the configuration, the cluster key or a TLS file is
     /// invalid, or the member's user cannot use it or a file of the state. Or a change of the
-    /// configuration file is not in force: in a cluster, use `ctl config apply`.
+    /// configuration file is not in force: in a cluster, use `ctl config apply`. Or the members write
+    /// a [shared setting](../reference/files.md#settings) differently.
     File = "file",
         "Correct the file or its permissions before the next restart.";
     /// A member stops serving. The disk with its state is nearly full, is slow, or hangs.

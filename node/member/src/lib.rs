@@ -50,7 +50,7 @@ pub mod recovery;
 mod registration;
 pub mod relay;
 pub mod reload;
-mod resolver;
+pub mod resolver;
 mod routed;
 pub mod running;
 mod secrets;

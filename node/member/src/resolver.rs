@@ -17,6 +17,7 @@ use evergate_ike::{
 };
 use evergate_model::selector::TrafficSelector;
 use evergate_state::State;
+use evergate_sync::Mutex;
 use std::{
     env, fs,
     net::{IpAddr, SocketAddr},
@@ -91,6 +92,26 @@ impl Wanted {
     }
 }
 
+/// The outcome of the last change of the resolver's settings.
+#[derive(Clone, Debug, Default)]
+pub struct ResolverStatus(Arc<Mutex<Option<String>>>);
+
+impl ResolverStatus {
+    /// The reason why the resolver has not taken the DNS servers of our peers, if any.
+    pub fn failure(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+}
+
+/// The reason why a member that is not root could not configure this host's resolver, if any.
+pub fn needs_root(kind: ResolverKind) -> Option<&'static str> {
+    match Tool::choose(kind).filter(|_| has_programs(kind))? {
+        Tool::Resolvconf => Some("resolvconf needs root"),
+        Tool::Resolvectl if is_installed("pkcheck") => None,
+        Tool::Resolvectl => Some("systemd-resolved needs root or polkit"),
+    }
+}
+
 /// This host's resolver.
 pub(crate) struct Resolver {
     kind: ResolverKind,
@@ -102,11 +123,17 @@ pub(crate) struct Resolver {
     guard: Option<Child>,
     /// Whether the device may have been set to DNS over TLS.
     has_tls: bool,
+    status: ResolverStatus,
 }
 
 impl Resolver {
     /// Describes the resolver of a member with this tunnel device. Changes nothing yet.
-    pub(crate) fn new(member: &MemberTable, tun: &str, launcher: Option<Launcher>) -> Self {
+    pub(crate) fn new(
+        member: &MemberTable,
+        tun: &str,
+        launcher: Option<Launcher>,
+        status: ResolverStatus,
+    ) -> Self {
         Self {
             kind: member.resolver,
             launcher,
@@ -114,6 +141,7 @@ impl Resolver {
             in_use: member.state_dir.join(IN_USE),
             guard: None,
             has_tls: false,
+            status,
         }
     }
 
@@ -168,11 +196,14 @@ impl Resolver {
             true => timeout(RUN_TIMEOUT, self.withdraw(&launcher, tool)).await,
             false => timeout(RUN_TIMEOUT, self.give(&launcher, tool, &wanted)).await,
         };
-        if let Err(e) = done
+        let error = done
             .context("the resolver's program timed out")
-            .and_then(|done| done)
-        {
-            log!(ResolverFailed, "cannot configure the resolver: {e:#}");
+            .flatten()
+            .err();
+        let failure = error.map(|e| format!("cannot configure the resolver: {e:#}"));
+        self.status.0.lock().clone_from(&failure);
+        if let Some(failure) = failure {
+            log!(ResolverFailed, "{failure}");
             return None;
         }
         log!(

@@ -8,6 +8,7 @@ use crate::{
     health::Health,
     hooks::MemberHooks,
     radius::Radius,
+    resolver::ResolverStatus,
     streamed::Streams,
 };
 use evergate_catalog::log;
@@ -39,6 +40,8 @@ pub struct RunningMember {
     pub radius: Arc<Radius>,
     /// Tracks outside changes to our kernel configuration.
     pub drift: Arc<DriftTracker>,
+    /// Whether the host uses the DNS servers of our peers.
+    pub resolver: ResolverStatus,
     /// The state that is replicated outside the log.
     pub streams: Streams,
     /// Whether the member may still serve gateways.
@@ -75,6 +78,7 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
         gateways,
         credentials,
         radius,
+        resolver,
         drift,
         streams,
         health,
@@ -88,6 +92,7 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
     Box::new((
         (name, replica, coordinator, gateways, credentials, radius),
         (
+            resolver,
             drift,
             streams,
             health,

@@ -89,7 +89,12 @@ pub async fn start(
         // Tunnels matter more than their log.
         log!(FlowLogUnavailable, "no flows are logged: {error:#}");
     }
-    let resolver = resolver::Resolver::new(member, &tun, privileges.resolver.clone());
+    let resolver = resolver::Resolver::new(
+        member,
+        &tun,
+        privileges.resolver.clone(),
+        running.resolver.clone(),
+    );
     Task::essential("resolver").until(stop).spawn_tracked(
         tasks,
         resolver.keep(Arc::clone(&running.gateways), stop.clone()),
@@ -214,6 +219,7 @@ pub async fn start_on(
         credentials: own.credentials,
         radius: own.radius,
         drift: context.drift,
+        resolver: resolver::ResolverStatus::default(),
         streams,
         health: context.health,
         state_dir: member.state_dir.clone(),

@@ -5,6 +5,7 @@ use anyhow::ensure;
 use evergate_cluster_tests::hosts::{Hosts, PASSWORD};
 use evergate_cluster_tests::{Result, secs, until};
 
+const RESOLVED: &str = "systemd-resolved polkitd";
 const PING: &str = "ping -c1 -W1 10.10.2.10";
 
 /// A gateway with the user carol on `m1`, and a laptop `m2` that is only on the outer network.
@@ -16,12 +17,14 @@ fn office_and_laptop(packages: &str) -> Result<Hosts> {
         hosts.follow("m1", PHONE, heading)?;
     }
     hosts.run("m2", "ip link del in0; ip route add default via 192.0.2.1")?;
-    hosts.add_packages("m2", &format!("systemd-resolved polkitd {packages}"))?;
-    // The message bus has started before the resolver's user existed.
-    hosts.run(
-        "m2",
-        "systemctl reload dbus; systemctl restart systemd-resolved",
-    )?;
+    hosts.add_packages("m2", packages)?;
+    if packages.contains(RESOLVED) {
+        // The message bus has started before the resolver's user existed.
+        hosts.run(
+            "m2",
+            "systemctl reload dbus; systemctl restart systemd-resolved",
+        )?;
+    }
     Ok(hosts)
 }
 
@@ -39,7 +42,9 @@ fn resolves(hosts: &mut Hosts, domains: &str) -> Result<()> {
 
 #[drill(everything, long)]
 fn network_manager_connects_by_its_profile_and_sends_no_dns_past_a_full_tunnel() -> Result<()> {
-    let mut hosts = office_and_laptop("network-manager network-manager-strongswan")?;
+    let mut hosts = office_and_laptop(&format!(
+        "{RESOLVED} network-manager network-manager-strongswan"
+    ))?;
     // The kernel may have no ESP.
     hosts.run("m2", include_str!("network_manager.sh"))?;
     for (network, domains) in [
@@ -59,9 +64,9 @@ fn network_manager_connects_by_its_profile_and_sends_no_dns_past_a_full_tunnel()
     Ok(())
 }
 
-#[drill(everything, long)]
-fn as_a_client_under_its_unit_a_member_sets_dns() -> Result<()> {
-    let mut hosts = office_and_laptop("")?;
+/// The same with a member on the laptop, which calls the office.
+fn office_and_client(packages: &str) -> Result<Hosts> {
+    let mut hosts = office_and_laptop(packages)?;
     install(&mut hosts, "m2")?;
     hosts.run(
         "m1",
@@ -84,7 +89,37 @@ fn as_a_client_under_its_unit_a_member_sets_dns() -> Result<()> {
         "m2",
         "evergate init --standalone; evergate ctl config apply client.toml",
     )?;
+    Ok(hosts)
+}
+
+#[drill(everything, long)]
+fn check_and_the_doctor_say_that_resolvconf_refuses_the_service() -> Result<()> {
+    let mut hosts = office_and_client("openresolv")?;
+    let said = hosts.run(
+        "m2",
+        "cat /etc/evergate/evergate.toml client.toml | evergate check -",
+    )?;
+    ensure!(said.contains("resolvconf needs root"), "{said}");
+    until(secs(60), "the doctor names the resolver", || {
+        let said = hosts.run("m2", "evergate ctl doctor || true")?;
+        Ok(said.contains("cannot configure the resolver"))
+    })?;
+    hosts.finish();
+    Ok(())
+}
+
+#[drill(everything, long)]
+fn as_a_client_under_its_unit_a_member_sets_dns() -> Result<()> {
+    let mut hosts = office_and_client(RESOLVED)?;
     resolves(&mut hosts, "~corp.example")?;
+    // The resolver sends multicast on the tunnel device.
+    let status = hosts.run("m2", "evergate ctl status")?;
+    ensure!(status.contains("multicast"), "{status}");
+    let said = hosts.run("m2", "evergate ctl doctor || true")?;
+    ensure!(
+        !said.contains("no_child") && !said.contains("resolver"),
+        "{said}"
+    );
     hosts.run("m2", "evergate ctl delete connection office --force")?;
     until(secs(30), "the server is withdrawn", || {
         Ok(!hosts.run("m2", "resolvectl dns")?.contains("10.10.2.53"))

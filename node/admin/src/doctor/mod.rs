@@ -70,8 +70,10 @@ pub(crate) struct Doctor {
 }
 
 /// The settings that a new member would get from this member's file.
-fn shared_settings(doctor: &Doctor) -> Option<SharedSettings> {
-    let file = std::fs::read(doctor.environment.as_ref()?.file.as_ref()?).ok()?;
+async fn shared_settings(doctor: &Doctor) -> Option<SharedSettings> {
+    let file = tokio::fs::read(doctor.environment.as_ref()?.file.as_ref()?)
+        .await
+        .ok()?;
     let settings = InheritedSettings::of(toml::from_slice(&file).ok()?, false);
     Some(SharedSettings {
         values: settings.values().collect(),
@@ -81,6 +83,7 @@ fn shared_settings(doctor: &Doctor) -> Option<SharedSettings> {
 /// Runs this member's self-checks.
 pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> Examination {
     let findings = own::findings(node, doctor).await;
+    let shared_settings = shared_settings(doctor).await;
     let cluster = node.replica.cluster();
     let leader = cluster.leader().borrow().clone();
     let (lease, remaining) = node.coordinator.headroom(&node.gateways);
@@ -116,7 +119,7 @@ pub(crate) async fn examine(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) -> 
             .map_or(0, |own| own.1.0),
         kernel: node.drift.failures(),
         cut_off: cut_off(node, doctor),
-        shared_settings: shared_settings(doctor),
+        shared_settings,
         findings,
     }
 }

@@ -60,6 +60,11 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     );
     add(Subject::Kernel, leak_filter_failure(node));
     add(Subject::Kernel, fast_path_failures(node));
+    let unused_dns = node
+        .resolver
+        .failure()
+        .map(|text| (Severity::Warning, text));
+    add(Subject::Resolver, Vec::from_iter(unused_dns));
     add(Subject::Link, uplinks(node));
     add(Subject::Streaming, not_streamed(node));
     let failing = node.route_hook_failures().into_values();
@@ -165,8 +170,15 @@ fn uncovered(node: &RunningMember) -> Vec<(Severity, String)> {
     let all = services
         .iter()
         .flat_map(|s| s.initiator.incomplete.lasting(TUNNEL_GRACE));
+    let failures = node.gateways.parts.events.failures.connections.all();
     all.map(|((connection, _), what)| {
-        let text = format!("in connection {connection:?}, {what}: the peer does not grant them");
+        let cause = failures
+            .iter()
+            .find(|(name, last)| **name == *connection && last.text.contains(&what));
+        let text = match cause {
+            Some((_, last)) => format!("in connection {connection:?}, {}", last.text),
+            None => format!("in connection {connection:?}, {what}: the peer does not grant them"),
+        };
         (Severity::Warning, text)
     })
     .collect()
