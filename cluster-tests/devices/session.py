@@ -15,8 +15,10 @@ import ipaddress
 import json
 import os
 import select
+import socket
 import struct
 import sys
+import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -26,7 +28,7 @@ from cryptography import x509
 import catalogue
 import crypto
 import wire
-from channel import INITIATOR, RESPONSE, SLOWNESS, Channel
+from channel import INITIATOR, PATIENCE, RESPONSE, SLOWNESS, Channel
 from client import Client, Refused, _without_error
 
 IKE, ESP = 1, 3
@@ -98,6 +100,7 @@ class Session(Client):
         self.channel.udp.close()
         self.channel = IkeSa(device.gateway, device.fragment_size, self._answer, device.waits)
         self.now = self.heard = self.child_made = self.ike_made = 0
+        self.next_ike_rekey = self.collisions = 0
         self.is_rekeying = self.is_ike_replaced = False
         # The Child SA of the gateway's rekey, which sends only after the gateway's Delete.
         self.next_child = None
@@ -138,7 +141,21 @@ class Session(Client):
         self.child = self._child(spis, nonce + response[wire.NONCE], is_ours=True)
         self._ask(wire.INFORMATIONAL, [_delete(old)])
 
+    def collide(self, rekey):
+        """Begins a rekey at the moment at which a request of the gateway for one has arrived."""
+        udp = self.channel.udp
+        while select.select([udp], [], [], PATIENCE)[0]:
+            head = udp.recv(32, socket.MSG_PEEK)
+            if head[:4] == bytes(4) and head[22] == wire.CREATE_CHILD_SA:
+                return self._bear_postponement(rekey)
+            if (datagram := udp.recv(65535))[:4] == bytes(4):
+                self.channel._handle(datagram[4:])
+        raise TimeoutError("the gateway does not rekey")
+
     def rekey_ike(self):
+        # The gateway limits IKE rekeys in real time.
+        list(self.channel.receive(self.next_ike_rekey - time.monotonic()))
+        self.next_ike_rekey = time.monotonic() + 2
         spi, nonce, offer = os.urandom(8), os.urandom(32), ["-".join(self.suite.values())]
         public, agree = _key_exchange(self.suite[wire.GROUP])
         first = self.habits.first_proposal
@@ -153,6 +170,7 @@ class Session(Client):
         if wire.TSI in dict(request) and self.habits.refuses_child_rekeys:
             return super()._answer(exchange, request)
         if exchange == wire.CREATE_CHILD_SA:
+            self.collisions += self.is_rekeying
             busy = [wire.notify("TEMPORARY_FAILURE")]
             return busy if self.is_rekeying else self._accept_rekey(dict(request))
         deleted = dict(request).get(wire.DELETE)
@@ -236,6 +254,7 @@ class Phone:
 
     def __init__(self, directory, kind, identifier):
         self.session, self.habits = None, HABITS[kind]
+        self.colliding = None
         self.settings = {
             "authority": x509.load_pem_x509_certificate((directory / "pki/ca.pem").read_bytes()),
             "identity": wire.identity(identifier),
@@ -260,6 +279,14 @@ class Phone:
     def roam(self, gateway):
         self.session.roam(gateway)
 
+    def collide(self, kind):
+        """Has a rekey of the "child" or the "ike" SA cross the gateway's next rekey."""
+        self.colliding = getattr(self.session, f"rekey_{kind}")
+
+    def collisions(self):
+        """Returns the number of the gateway's rekeys that were refused for a collision."""
+        return self.session.collisions
+
     def live(self, seconds):
         """Returns the number of rekeys that the gateway has put off."""
         self.session.live(int(seconds))
@@ -269,6 +296,9 @@ class Phone:
 def main():
     phone = Phone(Path(sys.argv[1]), *sys.argv[2:])
     while True:
+        if phone.colliding:
+            phone.session.collide(phone.colliding)
+            phone.colliding = None
         while phone.session and not select.select([sys.stdin], [], [], 0)[0]:
             list(phone.session.channel.receive(0.05))
         if not (words := sys.stdin.readline().split()):

@@ -105,6 +105,61 @@ fn devices_are_followed_through_roams_rekeys_a_kill_and_a_holdover() -> Result<(
     Ok(())
 }
 
+#[drill(everything)]
+fn android_keeps_its_session_through_each_collision_of_rekeys() -> Result<()> {
+    let office = LeaderView::start()?;
+    let member = &office.crowd.members[office.asked];
+    let mut phone = office.phone("peer3", "android", "my-phone")?;
+    for (theirs, ours) in [
+        ("child", "child"),
+        ("child", "ike"),
+        ("ike", "child"),
+        ("ike", "ike"),
+    ] {
+        phone.ask(CONNECT)?;
+        office.has_tunnels(1)?;
+        phone.ask(&format!("collide {theirs}"))?;
+        // The command may report the phone's refusal.
+        let outcome = match ours {
+            "child" => member.rekey_child("office"),
+            _ => member.rekey_ike("people"),
+        };
+        let case = format!("its {theirs} rekey and our {ours} rekey ({outcome:?})");
+        ensure!(phone.ask("collisions")? == 1, "{case} have not crossed");
+        office.has_tunnels(1)?;
+        phone.ask(PING).context(case)?;
+    }
+    office.finish();
+    Ok(())
+}
+
+#[drill(everything, long)]
+fn one_login_lasts_a_day_of_each_devices_timers() -> Result<()> {
+    let mut office = LeaderView::start()?;
+    let mut devices = Vec::new();
+    for kind in ["android", "apple", "windows"] {
+        let mut device = office.phone("peer3", kind, kind)?;
+        device.ask(CONNECT)?;
+        devices.push((kind, device));
+    }
+    for hour in 0..24 {
+        if hour == 12 {
+            let owner = office.crowd.active()?;
+            office.crowd.members[owner].kill9()?;
+            office.asked = office.crowd.active()?;
+        }
+        for (kind, device) in &mut devices {
+            let case = || format!("{kind}, hour {hour}");
+            let refusals = device.ask("live 3600").with_context(case)?;
+            ensure!(refusals == 0, "{}: a rekey was put off", case());
+            device.ask(PING).with_context(case)?;
+        }
+    }
+    office.has_tunnels(3)?;
+    office.finish();
+    Ok(())
+}
+
 #[drill]
 fn a_phone_that_returns_has_its_address_and_evicts_no_living_device() -> Result<()> {
     let office = LeaderView::start()?;

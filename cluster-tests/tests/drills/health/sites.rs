@@ -69,6 +69,25 @@ fn a_site_that_is_set_up_late_gets_one_tunnel() -> Result<()> {
     Ok(())
 }
 
+#[drill(everything)]
+fn strongswan_6_gets_the_hybrid_key_exchange_by_the_line_in_its_file() -> Result<()> {
+    let mut lab = Lab::new(1500)?;
+    let host = lab.add_peer(1)?;
+    let member = Member::start_with(&lab, "gw", &[], &[], &[])?;
+    let file = member.ctl(&words(
+        "site add branch --peer 192.0.2.1 --remote-net 10.10.1.0/24 --local-net 10.10.2.0/24",
+    ))?;
+    let file = file.replace("# proposals = ", "proposals = ");
+    let branch = StrongSwan::shipped(&lab, &host, Esp::Plain, &file)?;
+    until(secs(60), "the tunnel is up", || {
+        Ok(!Spis::of(&member.sas()?).child.is_empty())
+    })?;
+    has(&member.ctl(&words("sas --json"))?, "mlkem768")?;
+    drop((branch, member));
+    lab.passed();
+    Ok(())
+}
+
 /// The branch has a wrong key for a while.
 fn after_a_failed_login(site: Site) -> Result<()> {
     site.branch
