@@ -1,4 +1,4 @@
-//! Reporting of cluster activity to operators: by events, and by `ctl top`.
+//! Reporting of cluster activity to operators: by events, and by listings.
 
 use crate::mobike::relocate;
 use anyhow::{Context, ensure};
@@ -124,7 +124,7 @@ fn a_reader_that_was_away_for_too_long_is_told_how_much_it_has_missed() -> Resul
 }
 
 #[drill]
-fn top_shows_the_traffic_of_another_member_and_a_takeover() -> Result<()> {
+fn listings_show_the_traffic_of_another_member_and_a_takeover() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     trio.up(G)?;
     let flow = trio.traffic(V4, 10)?;
@@ -136,26 +136,25 @@ fn top_shows_the_traffic_of_another_member_and_a_takeover() -> Result<()> {
     let server = Process::start(&[&terminal[..], &["-D"]].concat(), &[], &log)?;
     // `-N` keeps a client from starting a server of its own.
     let tmux = |arguments: &[&str]| run(&[&terminal[..], &["-N"], arguments].concat());
-    let top = format!("{} ctl --socket {} top", binary()?, asked.display());
+    let watch = format!(
+        "{} ctl --socket {} takeovers --watch",
+        binary()?,
+        asked.display()
+    );
     until(secs(30), "there is a terminal", || {
-        tmux(&["new-session", "-d", "-x", "120", "-y", "40", &top]).map(|_| true)
+        tmux(&["new-session", "-d", "-x", "120", "-y", "40", &watch]).map(|_| true)
     })?;
     let shows_line = |words: &[&str]| {
-        until(secs(60), "top shows a line", || {
+        until(secs(60), "the terminal shows a line", || {
             let screen = tmux(&["capture-pane", "-p"])?;
             let has_all = |line: &str| words.iter().all(|word| line.contains(word));
             ensure!(screen.lines().any(has_all), "no {words:?} in\n{screen}");
             Ok(true)
         })
     };
-    shows_line(&["1 IKE SAs", "1 Child SAs"])?;
-    shows_line(&["In ", "kbit/s", "Handshakes"])?;
-    let row = |n: usize| format!("{}      ", name(n));
-    shows_line(&[&row(owner), "kbit/s"])?;
     trio.members[owner].kill9()?;
     let successor = trio.active(G)?;
-    shows_line(&[&format!("gateway-served g1 {}", name(successor))])?;
-    shows_line(&[&row(successor), "kbit/s"])?;
+    shows_line(&[G, &name(owner), &name(successor)])?;
     for survivor in [1, 2].map(|n| &trio.members[(owner + n) % MEMBERS]) {
         let list = |command: &str| -> Result<Value> {
             Ok(serde_json::from_str(&survivor.ctl(&[command, "--json"])?)?)
@@ -176,8 +175,10 @@ fn top_shows_the_traffic_of_another_member_and_a_takeover() -> Result<()> {
             Ok(steps.any(|step| step["bits_in_per_second"].as_u64() > Some(0)))
         })?;
     }
-    tmux(&["send-keys", "q"])?;
-    until(secs(30), "top ends", || Ok(tmux(&["has-session"]).is_err()))?;
+    tmux(&["send-keys", "C-c"])?;
+    until(secs(30), "the watch ends", || {
+        Ok(tmux(&["has-session"]).is_err())
+    })?;
     drop((server, flow));
     trio.finish().map(drop)
 }

@@ -1,6 +1,6 @@
 //! Passwords from a terminal, a pipe or a file. An argument would show in the list of processes.
 
-use ratatui::crossterm::{
+use crossterm::{
     event::{self, Event, KeyCode, KeyModifiers},
     terminal,
 };

@@ -54,8 +54,6 @@ pub(super) enum CtlError {
     Unhealthy(String),
     #[error("--watch only repeats commands that list something")]
     NotAListing,
-    #[error("top needs a terminal and has no JSON: use status --watch, or events --follow")]
-    NoTerminal,
 }
 
 impl CtlError {

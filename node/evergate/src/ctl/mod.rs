@@ -32,7 +32,6 @@ mod remote_access;
 mod resources;
 mod site;
 mod tables;
-mod top;
 mod upgrade;
 mod users;
 mod wait;
@@ -93,8 +92,6 @@ pub(crate) struct CtlArgs {
 enum CtlCommand {
     /// Show the member's status
     Status,
-    /// Show members, gateways, throughput, handshakes and takeovers live in the terminal
-    Top,
     /// List IKE SAs with their Child SAs
     Sas(Sas),
     /// Show what has happened in the cluster
@@ -337,7 +334,6 @@ async fn call(arguments: &CtlArgs) -> Result<String, CtlError> {
     };
     let called = match &arguments.command {
         CtlCommand::Status => status(&mut client, arguments).await,
-        CtlCommand::Top => return top::run(arguments).await,
         CtlCommand::Sas(wanted) => sas(&mut client, arguments, wanted).await,
         CtlCommand::Events(wanted) => return events::run(client, arguments, wanted).await,
         CtlCommand::Inventory(command) => inventory::run(&mut client, arguments, command).await,

@@ -8,7 +8,7 @@ use super::{
     error::CtlError,
     inventory::InventoryCommand,
 };
-use ratatui::crossterm::{
+use crossterm::{
     cursor::MoveTo,
     queue,
     style::Print,
@@ -25,7 +25,7 @@ pub(super) struct WatchArgs {
     /// Repeat a listing until interrupted; into a pipe, print it whenever it has changed
     #[arg(long, global = true)]
     pub(super) watch: bool,
-    /// Pause between the updates of --watch and top
+    /// Pause between the updates of --watch
     #[arg(long, global = true, default_value = "1s", value_parser = interval)]
     pub(super) interval: Duration,
 }
