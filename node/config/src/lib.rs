@@ -27,7 +27,6 @@
 
 mod advice;
 pub mod changes;
-pub mod dates;
 mod document;
 pub mod edit;
 mod empty_lists;

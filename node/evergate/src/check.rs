@@ -1,9 +1,10 @@
 //! `evergate check`.
 
-use crate::{ctl::counted, run::DEFAULT_CONFIG};
+use crate::run::DEFAULT_CONFIG;
 use evergate_admin::check::{check_host, wrong_credentials};
 use evergate_config::{Config, ConfigLoadError, Sources, parse_local, render, review};
 use evergate_gateway::clock::calendar;
+use evergate_text::counted;
 use std::{io::Write, path::PathBuf, process::ExitCode};
 
 /// The limits of a cluster with two voters.

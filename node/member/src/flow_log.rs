@@ -11,6 +11,7 @@ use evergate_host::conntrack::{FlowDump, FlowEvents, FlowKey, FlowNotice, Readin
 use evergate_model::UnixMillis;
 use evergate_state::{AddressHolder, Owner};
 use evergate_tasks::Task;
+use evergate_text::precise_moment;
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +22,6 @@ use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
-use time::OffsetDateTime;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -220,7 +220,7 @@ fn line(notice: &FlowNotice, holder: &AddressHolder, member: &str, now: UnixMill
     let (original, translated) = (notice.key.original, notice.state.reply.destination);
     let event = if notice.has_ended { "end" } else { "begin" };
     let mut line = json!({
-        "time": rfc3339(now), "event": event, "member": member,
+        "time": precise_moment(now.0), "event": event, "member": member,
         "user": holder.user, "device": holder.device, "protocol": notice.key.protocol,
         "source": original.source.0.to_string(), "source_port": original.source.1,
         "destination": original.destination.0.to_string(),
@@ -237,14 +237,6 @@ fn line(notice: &FlowNotice, holder: &AddressHolder, member: &str, now: UnixMill
         }
     }
     line
-}
-
-fn rfc3339(at: UnixMillis) -> String {
-    let time = OffsetDateTime::from_unix_timestamp((at.0 / 1000).cast_signed());
-    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let ((hour, minute, second), millis) = (time.to_hms(), at.0 % 1000);
-    let date = time.date();
-    format!("{date}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 
 #[cfg(test)]

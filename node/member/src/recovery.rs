@@ -460,12 +460,10 @@ fn ago(then_ms: u64) -> String {
     if then_ms > now + 60_000 {
         return "in the future, so this clock or that member's is WRONG".to_owned();
     }
-    let minutes = now.saturating_sub(then_ms) / 60_000;
-    match (minutes / 1440, minutes / 60 % 24, minutes % 60) {
-        (0, 0, minutes) => format!("{minutes} min ago"),
-        (0, hours, minutes) => format!("{hours} h {minutes} min ago"),
-        (days, hours, _) => format!("{days} d {hours} h ago"),
-    }
+    format!(
+        "{} ago",
+        evergate_text::duration(now.saturating_sub(then_ms))
+    )
 }
 
 fn say(text: &str) -> anyhow::Result<()> {

@@ -7,7 +7,8 @@ mod log_events;
 pub mod member;
 pub mod server;
 pub mod session;
-pub mod show;
+
+pub use evergate_text::show;
 
 /// The address and port of the client of a request. The server adds this to the request's
 /// extensions.

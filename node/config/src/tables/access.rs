@@ -3,7 +3,6 @@
 
 use super::child::iptfs::Bandwidth;
 use crate::{
-    dates::{moment, parse_moment},
     exporter::Exporter,
     schema::{Named, Shape, Textual, items, table},
     validator::Validator,
@@ -19,6 +18,7 @@ use evergate_model::{
     UnixMillis,
     selector::{ICMP, SelectorTemplate, TrafficSelector},
 };
+use evergate_text::{moment, parse_moment};
 use toml::Spanned;
 
 evergate_catalog::limits! {

@@ -1,7 +1,7 @@
 //! Code shared by the listing commands.
 
 use super::{CtlArgs, tables};
-pub(super) use evergate_config::dates::{moment, parse_moment};
+pub(super) use evergate_text::{moment, parse_moment};
 use serde_json::Value;
 use tonic::{Response, Status, Streaming};
 

@@ -37,7 +37,7 @@ mod users;
 mod wait;
 mod watch;
 
-pub(crate) use tables::{counted, table};
+pub(crate) use tables::table;
 
 use connect::{Client, connect};
 use error::{CtlArgumentError, CtlError};

@@ -3,11 +3,9 @@
 
 use super::{commits, relaying};
 use evergate_proto::admin::{ChildSa, ChildSaState, GetStatusResponse, IkePhase, IkeSa};
+pub(super) use evergate_text::{counted, duration};
 use serde_json::{Value, json};
-use std::{
-    collections::BTreeMap,
-    fmt::{Display, Write},
-};
+use std::{collections::BTreeMap, fmt::Write};
 
 /// Formats an IKE SPI in the canonical form.
 pub(super) fn spi64(spi: u64) -> String {
@@ -17,14 +15,6 @@ pub(super) fn spi64(spi: u64) -> String {
 /// An SPI of a Child SA.
 pub(super) fn spi32(spi: u32) -> String {
     format!("0x{spi:08x}")
-}
-
-/// Returns a number with a noun, which gets an "s" unless the number is one.
-pub(crate) fn counted(number: impl Display, noun: &str) -> String {
-    match number.to_string().as_str() {
-        "1" => format!("1 {noun}"),
-        number => format!("{number} {noun}s"),
-    }
 }
 
 /// Returns the output in the requested format.
@@ -453,17 +443,6 @@ fn child_state(c: &ChildSa) -> &'static str {
         ChildSaState::Standby => "standby",
         ChildSaState::Live => "live",
         ChildSaState::Replaced => "replaced",
-    }
-}
-
-/// Formats milliseconds with the two largest units.
-pub(super) fn duration(ms: u64) -> String {
-    let s = ms / 1000;
-    match (s / 86_400, s / 3600 % 24, s / 60 % 60, s % 60) {
-        (0, 0, 0, s) => format!("{s}s"),
-        (0, 0, m, s) => format!("{m}m {s}s"),
-        (0, h, m, _) => format!("{h}h {m}m"),
-        (d, h, ..) => format!("{d}d {h}h"),
     }
 }
 

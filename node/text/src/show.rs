@@ -1,7 +1,6 @@
 //! Numbers and times in words. Times are in UTC, like those of the log.
 
 use std::time::{SystemTime, UNIX_EPOCH};
-use time::OffsetDateTime;
 
 /// A number, behind however many references a template has put before it.
 pub trait Number {
@@ -64,8 +63,7 @@ pub fn count(number: impl Number) -> String {
 
 /// A number and a noun whose plural ends with "s".
 pub fn counted(number: impl Number, noun: &str) -> String {
-    let plural = if number.get() == 1 { "" } else { "s" };
-    format!("{} {noun}{plural}", count(number))
+    crate::counted(count(number), noun)
 }
 
 /// Two or three significant digits, in the largest unit that leaves a whole part.
@@ -124,9 +122,7 @@ pub fn relative(unix_ms: impl Number) -> String {
 
 /// Date and time, to the second.
 pub fn moment(unix_ms: impl Number) -> String {
-    let Ok(at) = OffsetDateTime::from_unix_timestamp((unix_ms.get() / 1000).cast_signed()) else {
-        return "never".to_owned();
-    };
-    let (hour, minute, second) = at.to_hms();
-    format!("{} {hour:02}:{minute:02}:{second:02} UTC", at.date())
+    crate::moment(unix_ms.get())
+        .replace('T', " ")
+        .replace('Z', " UTC")
 }

@@ -11,6 +11,11 @@ pub fn moment(unix_ms: u64) -> String {
     format!("{}T{hour:02}:{minute:02}:{second:02}Z", at.date())
 }
 
+/// A time in UTC, to the millisecond, as in RFC 3339.
+pub fn precise_moment(unix_ms: u64) -> String {
+    moment(unix_ms).replace('Z', &format!(".{:03}Z", unix_ms % 1000))
+}
+
 /// Reads a date, or a date and a time as in RFC 3339, into milliseconds since the Unix epoch. What
 /// is left out is zero, and the zone is UTC.
 ///
@@ -47,6 +52,7 @@ mod tests {
     #[test]
     fn times_are_in_utc() {
         assert_eq!(moment(1_000_000_000_999), "2001-09-09T01:46:40Z");
+        assert_eq!(precise_moment(7), "1970-01-01T00:00:00.007Z");
         assert_eq!(moment(u64::MAX), "never");
     }
 
