@@ -2,6 +2,7 @@
 
 use crate::{DropReason, Drops, PlaneEvent, Totals};
 use evergate_esp::packet::PacketSelectors;
+use evergate_limiter::{Rate, TokenBucket};
 use evergate_model::Endpoints;
 use std::{
     cell::Cell,
@@ -208,9 +209,7 @@ impl PlaneEventSender {
 pub(crate) struct EventRateLimit {
     hasher: RandomState,
     slots: Vec<Option<(u64, Instant)>>,
-    second: Instant,
-    in_second: u32,
-    per_second: u32,
+    total: TokenBucket,
 }
 
 impl EventRateLimit {
@@ -220,22 +219,20 @@ impl EventRateLimit {
     const PORT_CLASSES: u16 = 7;
     const PERIOD: Duration = Duration::from_secs(1);
 
-    pub(crate) fn new(now: Instant) -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             hasher: RandomState::new(),
             slots: vec![None; Self::SLOTS],
-            second: now,
-            in_second: 0,
-            per_second: Self::PER_SECOND,
+            total: TokenBucket::new(Rate::per_second(Self::PER_SECOND)),
         }
     }
 
     /// Creates one of `of` limiters that share the overall rate.
-    pub(crate) fn share(now: Instant, of: usize) -> Self {
+    pub(crate) fn share(of: usize) -> Self {
         let of = u32::try_from(of.max(1)).unwrap_or(u32::MAX);
         Self {
-            per_second: (Self::PER_SECOND / of).max(1),
-            ..Self::new(now)
+            total: TokenBucket::new(Rate::per_second((Self::PER_SECOND / of).max(1))),
+            ..Self::new()
         }
     }
 
@@ -247,13 +244,9 @@ impl EventRateLimit {
         if matches!(slot, Some((h, at)) if *h == hash && recent(*at)) {
             return false;
         }
-        if !recent(self.second) {
-            (self.second, self.in_second) = (now, 0);
-        }
-        if self.in_second >= self.per_second {
+        if self.total.take(now).is_err() {
             return false;
         }
-        self.in_second += 1;
         *slot = Some((hash, now));
         true
     }
@@ -277,7 +270,7 @@ mod tests {
     #[test]
     fn events_are_limited_by_subject_and_in_total() {
         let start = Instant::now();
-        let mut limit = EventRateLimit::new(start);
+        let mut limit = EventRateLimit::new();
         assert!(limit.admit(1, start));
         assert!(!limit.admit(1, start + Duration::from_millis(999)));
         assert!(limit.admit(1, start + Duration::from_secs(1)));

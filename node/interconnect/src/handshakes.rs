@@ -62,10 +62,7 @@ pub struct HandshakePermit {
 
 /// The accounting key for an address. One host can own a whole /64.
 fn source(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) & (u128::MAX << 64)).into()),
-        v4 @ IpAddr::V4(_) => v4,
-    }
+    evergate_model::source::host(address).addr()
 }
 
 impl HandshakeLimiter {

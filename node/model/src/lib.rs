@@ -14,6 +14,7 @@ pub mod rights;
 mod secret;
 pub mod selector;
 mod short_list;
+pub mod source;
 mod time;
 mod transport;
 pub mod wire;

@@ -18,12 +18,10 @@ use evergate_ike::{
     record::{AnyPhase, Phase, Record},
 };
 use evergate_model::UnixMillis;
+use evergate_model::source;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
-
-/// Prefix length of an IPv6 source: what a provider gives one customer.
-const IPV6_SOURCE: u8 = 56;
 
 /// Interval at which counts that have drained to zero are removed.
 const SWEEP_INTERVAL_MS: u64 = 60_000;
@@ -66,14 +64,6 @@ pub(crate) struct LoginLimits {
 }
 
 impl LoginScope {
-    /// The source that an address counts for: itself in IPv4, and its /56 in IPv6.
-    pub fn source_of(address: IpAddr) -> IpNet {
-        match address.to_canonical() {
-            v6 @ IpAddr::V6(_) => IpNet::new_assert(v6, IPV6_SOURCE).trunc(),
-            v4 => v4.into(),
-        }
-    }
-
     /// The number of failures that are allowed without delay, and the time between further
     /// attempts.
     fn allowance(&self) -> (u32, Duration) {
@@ -100,10 +90,7 @@ impl LoginLimits {
 
     /// The counts that apply to an attempt.
     fn scopes(&self, attempt: &LoginAttempt) -> Vec<LoginScope> {
-        let (user, source) = (
-            Some(&attempt.user),
-            attempt.address.map(LoginScope::source_of),
-        );
+        let (user, source) = (Some(&attempt.user), attempt.address.map(source::site));
         let scope = |user: Option<&String>, source| LoginScope {
             user: user.cloned(),
             source,
@@ -220,10 +207,7 @@ impl State {
             let familiar = &mut self.body.logins.familiar;
             // Attempts count under the name that the peer claims.
             let claimed = login.enrolled_device().unwrap_or(&login.user);
-            familiar.insert(
-                local_user(claimed),
-                LoginScope::source_of(record.path.remote.ip()),
-            );
+            familiar.insert(local_user(claimed), source::site(record.path.remote.ip()));
             if familiar.len() > MAX_USERS {
                 familiar.pop_first();
             }

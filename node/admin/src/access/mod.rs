@@ -23,7 +23,7 @@ pub(crate) use tls::ApiTls;
 use crate::{AdminError, audit, background};
 use connection::ApiClient;
 use evergate_catalog::log;
-use evergate_gateway::admission::rate::PerSecondLimit;
+use evergate_limiter::{RateLimit, make_room};
 use evergate_member::running::RunningMember;
 use evergate_oidc::Providers;
 use evergate_state::ApiRole;
@@ -70,8 +70,8 @@ evergate_catalog::limits! {
 const REFUSALS_PER_SECOND: u32 = 5;
 
 evergate_catalog::limits! {
-    /// Callers whose denied API calls are rate-limited separately. With more of them, all counts
-    /// start over.
+    /// Callers whose denied API calls are rate-limited separately. With more of them, the least
+    /// active are forgotten.
     const MAX_DENIED_CALLERS: usize = 256;
 }
 
@@ -108,9 +108,9 @@ pub(crate) struct Access {
     console_calls: console::ConsoleCalls,
     restricted: Mutex<sessions::Restricted>,
     /// Limits the log lines about unauthenticated clients.
-    unauthenticated: PerSecondLimit,
+    unauthenticated: RateLimit,
     /// Limits the audit entries about roles that are too low, for each caller.
-    denials: Mutex<HashMap<String, PerSecondLimit>>,
+    denials: Mutex<HashMap<String, RateLimit>>,
 }
 
 impl Access {
@@ -123,7 +123,7 @@ impl Access {
             calls: Places::new(MAX_CALLS),
             console_calls: console::ConsoleCalls::new(),
             restricted: Mutex::default(),
-            unauthenticated: PerSecondLimit::new(REFUSALS_PER_SECOND),
+            unauthenticated: RateLimit::per_second(REFUSALS_PER_SECOND),
             denials: Mutex::default(),
         })
     }
@@ -139,12 +139,11 @@ impl Access {
     /// not audited.
     fn pass_denial(&self, caller: &str) -> Option<u64> {
         let mut all = self.denials.lock();
-        if all.len() >= MAX_DENIED_CALLERS && !all.contains_key(caller) {
-            all.clear();
-        }
-        let new = || PerSecondLimit::new(REFUSALS_PER_SECOND);
+        let now = Instant::now();
+        make_room(&mut all, MAX_DENIED_CALLERS, |limit| Some(limit.used(now)));
+        let new = || RateLimit::per_second(REFUSALS_PER_SECOND);
         let own = all.entry(caller.to_owned()).or_insert_with(new);
-        own.pass(Instant::now())
+        own.pass(now)
     }
 
     /// Admits or denies a call. A call over TCP or from a console gets a slot, which it must hold

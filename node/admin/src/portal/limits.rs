@@ -2,8 +2,8 @@
 //! outsiders cannot take those of the people who are signed in.
 
 use crate::AdminError;
-use evergate_model::UnixMillis;
-use evergate_state::LoginScope;
+use evergate_limiter::{Rate, TokenBucket, make_room};
+use evergate_model::{UnixMillis, source};
 use evergate_sync::Mutex;
 use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -28,7 +28,8 @@ evergate_catalog::limits! {
     /// long.
     const CHANGE_INTERVAL: Duration = Duration::from_secs(10);
 
-    /// People whose changes at the portal are counted. With more of them, all counts start over.
+    /// People whose changes at the portal are counted. With more of them, the least active are
+    /// forgotten.
     const MAX_PACED_PEOPLE: usize = 4096;
 }
 
@@ -50,24 +51,21 @@ impl Slots {
     }
 }
 
-/// A leaky bucket for each person or source, kept as the time at which it will be empty.
+/// A rate limit for each person or source.
 #[derive(Default)]
-pub(super) struct Pace(Mutex<HashMap<String, UnixMillis>>);
+pub(super) struct RateLimits(Mutex<HashMap<String, TokenBucket<UnixMillis>>>);
 
-impl Pace {
+impl RateLimits {
     /// Counts a change, unless the person has to wait.
     pub(super) fn pass(&self, user: &str, now: UnixMillis) -> Result<(), AdminError> {
         let mut all = self.0.lock();
-        if all.len() >= MAX_PACED_PEOPLE && !all.contains_key(user) {
-            all.clear();
-        }
-        let empty_at = all.entry(user.to_owned()).or_default();
-        if empty_at.since(now) > CHANGE_INTERVAL * (MAX_CHANGES_AT_ONCE - 1) {
-            let wait = "there were too many attempts or changes: try again in a minute";
-            return Err(AdminError::Exhausted(wait.into()));
-        }
-        *empty_at = (*empty_at).max(now) + CHANGE_INTERVAL;
-        Ok(())
+        make_room(&mut all, MAX_PACED_PEOPLE, |bucket| Some(bucket.used(now)));
+        let full = TokenBucket::new(Rate::with_burst(MAX_CHANGES_AT_ONCE, CHANGE_INTERVAL));
+        let bucket = all.entry(user.to_owned()).or_insert(full);
+        let wait = "there were too many attempts or changes: try again in a minute";
+        bucket
+            .take(now)
+            .map_err(|_| AdminError::Exhausted(wait.into()))
     }
 
     /// Counts an attempt against its source, an IPv4 address or a /56, unless it succeeds. One
@@ -79,13 +77,13 @@ impl Pace {
         now: UnixMillis,
         attempt: impl Future<Output = Result<T, AdminError>>,
     ) -> Result<T, AdminError> {
-        let Some(source) = from.map(|from| LoginScope::source_of(from).to_string()) else {
+        let Some(source) = from.map(|from| source::site(from).to_string()) else {
             return attempt.await;
         };
         self.pass(&source, now)?;
         let done = attempt.await?;
-        if let Some(empty_at) = self.0.lock().get_mut(&source) {
-            *empty_at = now + empty_at.since(now).saturating_sub(CHANGE_INTERVAL);
+        if let Some(bucket) = self.0.lock().get_mut(&source) {
+            bucket.refund();
         }
         Ok(done)
     }
@@ -97,8 +95,8 @@ mod tests {
 
     #[test]
     fn a_person_in_a_loop_is_slowed_and_nobody_else() {
-        let (pace, now) = (Pace::default(), UnixMillis(1_000_000));
-        let passed = |user, at| (0..100).filter(|_| pace.pass(user, at).is_ok()).count();
+        let (limits, now) = (RateLimits::default(), UnixMillis(1_000_000));
+        let passed = |user, at| (0..100).filter(|_| limits.pass(user, at).is_ok()).count();
         assert_eq!(passed("alice", now), MAX_CHANGES_AT_ONCE as usize);
         assert_eq!(passed("alice", now + CHANGE_INTERVAL), 1);
         assert_eq!(passed("bob", now), MAX_CHANGES_AT_ONCE as usize);
@@ -106,7 +104,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_failures_of_a_source_count() {
-        let (pace, now) = (Pace::default(), UnixMillis(1_000_000));
+        let (limits, now) = (RateLimits::default(), UnixMillis(1_000_000));
         let made = async |from: &str, succeeds: bool| {
             let mut made = 0;
             for _ in 0..100 {
@@ -116,7 +114,7 @@ mod tests {
                         .then_some(())
                         .ok_or(AdminError::Denied(String::new()))
                 };
-                let _ = pace
+                let _ = limits
                     .attempt(
                         from.parse().ok().map(|at: std::net::SocketAddr| at.ip()),
                         now,

@@ -15,12 +15,13 @@ pub(crate) mod tokens;
 pub(crate) use service::PortalSocket;
 
 use crate::{AdminError, access::Access, people};
-use evergate_gateway::{admission::rate::PerSecondLimit, clock::ClusterClock};
+use evergate_gateway::clock::ClusterClock;
 use evergate_ike::policy::Portal;
+use evergate_limiter::RateLimit;
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
 use evergate_state::{Command, Outcome, PeopleOrder, Refusal, SignInRefusal, State};
-use limits::{Pace, Slots};
+use limits::{RateLimits, Slots};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
@@ -48,12 +49,12 @@ struct PortalApi {
     at_provider: Slots,
     logging_out: Slots,
     watches: Slots,
-    sign_ins: Pace,
-    new_devices: Pace,
-    callbacks: Pace,
-    logouts: Pace,
-    refusals: PerSecondLimit,
-    warnings: PerSecondLimit,
+    sign_ins: RateLimits,
+    new_devices: RateLimits,
+    callbacks: RateLimits,
+    logouts: RateLimits,
+    refusals: RateLimit,
+    warnings: RateLimit,
 }
 
 impl PortalApi {
@@ -68,12 +69,12 @@ impl PortalApi {
             at_provider: Slots::for_calls(),
             logging_out: Slots::for_calls(),
             watches: Slots::for_calls(),
-            sign_ins: Pace::default(),
-            new_devices: Pace::default(),
-            callbacks: Pace::default(),
-            logouts: Pace::default(),
-            refusals: PerSecondLimit::new(REFUSALS_PER_SECOND),
-            warnings: PerSecondLimit::new(1),
+            sign_ins: RateLimits::default(),
+            new_devices: RateLimits::default(),
+            callbacks: RateLimits::default(),
+            logouts: RateLimits::default(),
+            refusals: RateLimit::per_second(REFUSALS_PER_SECOND),
+            warnings: RateLimit::per_second(1),
         }
     }
 

@@ -64,7 +64,7 @@ impl Monitor {
         Ok(Self {
             shared,
             socket,
-            limit: EventRateLimit::new(Instant::now()),
+            limit: EventRateLimit::new(),
             armed: (0, true),
         })
     }

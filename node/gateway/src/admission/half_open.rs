@@ -1,12 +1,13 @@
 //! Limits on half-open IKE SAs, per process and per source.
 
-use crate::admission::rate::PerSecondLimit;
+use evergate_limiter::RateLimit;
+use evergate_model::source;
 use evergate_sync::{Mutex, MutexGuard};
 use ipnet::IpNet;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, hash_map::Entry},
     fmt,
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -95,23 +96,17 @@ struct SourceCount {
     last: Option<Instant>,
 }
 
-/// An IPv4 address, or an IPv6 network that a single host may control, with its prefix length.
-type Source = (IpAddr, u32);
+/// An IPv4 address, or an IPv6 network that a single host may control.
+type Source = IpNet;
 
 /// A source, or a shared address with the port that tells its peers apart.
 type Origin = (Source, Option<u16>);
 
 /// Returns the sources an address counts towards, each with its limit multiplier.
 fn sources(address: IpAddr) -> impl Iterator<Item = (Source, usize)> {
-    let network = |address: Ipv6Addr, len: u32| {
-        let bits = u128::from(address) & (u128::MAX << (128 - len));
-        (IpAddr::V6(bits.into()), len)
-    };
-    let (first, second) = match address.to_canonical() {
-        IpAddr::V4(_) => ((address.to_canonical(), 32), None),
-        IpAddr::V6(v6) => (network(v6, 64), Some(network(v6, 56))),
-    };
-    std::iter::once((first, 1)).chain(second.map(|site| (site, PER_SITE)))
+    let host = source::host(address);
+    let site = source::site(address);
+    std::iter::once((host, 1)).chain((site != host).then_some((site, PER_SITE)))
 }
 
 /// A permit for one half-open IKE SA, released on drop.
@@ -122,7 +117,7 @@ pub(crate) struct Permit {
     remote: SocketAddr,
     number: u64,
     failed: bool,
-    messages: PerSecondLimit,
+    messages: RateLimit,
 }
 
 fn reached(limit: usize, count: usize) -> bool {
@@ -261,7 +256,7 @@ impl HalfOpenLimits {
             remote,
             number,
             failed: false,
-            messages: PerSecondLimit::new(MESSAGES_PER_SECOND),
+            messages: RateLimit::per_second(MESSAGES_PER_SECOND),
         }
     }
 
@@ -279,19 +274,19 @@ impl HalfOpenLimits {
     /// The sources that are at their limit, each with its number of SAs.
     pub(crate) fn blocked(&self) -> Vec<(IpNet, usize)> {
         let counts = self.counts();
-        let full = counts.by_source.iter().filter(|((_, len), of_source)| {
-            let times = if *len == 56 { PER_SITE } else { 1 };
+        let full = counts.by_source.iter().filter(|(source, of_source)| {
+            let times = if source.prefix_len() == 56 {
+                PER_SITE
+            } else {
+                1
+            };
             reached(
                 self.limits.block_threshold.saturating_mul(times),
                 of_source.count,
             )
         });
-        let full: Vec<(Source, usize)> = full.map(|(source, of)| (*source, of.count)).collect();
+        let mut all: Vec<_> = full.map(|(source, of)| (*source, of.count)).collect();
         drop(counts);
-        let network = |((address, len), count): (Source, usize)| {
-            Some((IpNet::new(address, len.try_into().ok()?).ok()?, count))
-        };
-        let mut all: Vec<_> = full.into_iter().filter_map(network).collect();
         all.sort_unstable();
         all
     }

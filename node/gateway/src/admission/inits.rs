@@ -1,6 +1,6 @@
 //! Tracks the IKE_SA_INIT requests that already have an IKE SA.
 
-use crate::admission::rate::PerSecondLimit;
+use evergate_limiter::RateLimit;
 use evergate_model::SaId;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{
@@ -37,7 +37,7 @@ type Digest = u64;
 struct InitEntry {
     sa: SaId,
     /// Rate limit for retransmissions.
-    repetitions: Option<Box<PerSecondLimit>>,
+    repetitions: Option<Box<RateLimit>>,
 }
 
 /// Binds an IKE_SA_INIT request to its IKE SA until dropped.
@@ -56,7 +56,7 @@ impl InitTable {
     pub(crate) fn find(&self, key: InitKey, now: Instant) -> Option<(SaId, bool)> {
         let mut all = self.known();
         let known = all.get_mut(&self.hasher.hash_one(key))?;
-        let limit = || Box::new(PerSecondLimit::new(RETRANSMITS_PER_SECOND));
+        let limit = || Box::new(RateLimit::per_second(RETRANSMITS_PER_SECOND));
         let repetitions = known.repetitions.get_or_insert_with(limit);
         Some((known.sa, repetitions.pass(now).is_some()))
     }

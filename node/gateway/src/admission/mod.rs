@@ -4,18 +4,18 @@ pub mod counters;
 pub mod exchanges;
 pub mod half_open;
 pub(crate) mod inits;
-pub mod rate;
 pub mod redirects;
+pub(crate) mod truncation;
 
 use crate::admission::{
     counters::{IkeDrop, IkeDrops},
     half_open::{HalfOpenConfig, HalfOpenLimits},
-    rate::PerSecondLimit,
     redirects::RedirectCounters,
 };
 use arc_swap::ArcSwap;
 use evergate_catalog::log;
 use evergate_ike::sa::CookieSecrets;
+use evergate_limiter::RateLimit;
 use ipnet::IpNet;
 use std::{
     fmt::Display,
@@ -40,9 +40,9 @@ pub struct AdmissionControl {
     /// The secrets of stateless cookies.
     pub cookies: ArcSwap<CookieSecrets>,
     /// Bounds answers to requests of another major version.
-    pub(crate) version_answers: PerSecondLimit,
+    pub(crate) version_answers: RateLimit,
     /// Limits log lines caused by unauthenticated peers.
-    pub(crate) unauth_log_limit: Arc<PerSecondLimit>,
+    pub(crate) unauth_log_limit: Arc<RateLimit>,
     /// Number of failed logins that are proposed and not yet applied.
     pub(crate) uncommitted_failures: AtomicUsize,
     /// Drop counters.
@@ -62,8 +62,8 @@ impl AdmissionControl {
         Self {
             half_open: HalfOpenLimits::new(limits),
             cookies: ArcSwap::from_pointee(cookies),
-            version_answers: PerSecondLimit::new(VERSION_ANSWERS),
-            unauth_log_limit: Arc::new(PerSecondLimit::new(UNAUTH_LOG_RATE)),
+            version_answers: RateLimit::per_second(VERSION_ANSWERS),
+            unauth_log_limit: Arc::new(RateLimit::per_second(UNAUTH_LOG_RATE)),
             uncommitted_failures: AtomicUsize::new(0),
             drops: IkeDrops::default(),
             redirects: RedirectCounters::default(),

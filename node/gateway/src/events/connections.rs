@@ -2,7 +2,7 @@
 //! need not report every retry.
 
 use super::failures::REPEAT_AFTER;
-use crate::admission::rate::{TruncatedText, truncated_detail};
+use crate::admission::truncation::{TruncatedText, truncated_detail};
 use evergate_ike::{
     record::Role,
     sa::{Diagnosis, Failure, FailureReason},

@@ -1,13 +1,14 @@
 //! Counts failures by reason, and logs each cause once, however often a peer tries again.
 
 use super::connections::ConnectionFailures;
-use crate::admission::rate::{PerSecondLimit, TruncatedText, truncated_detail};
+use crate::admission::truncation::{TruncatedText, truncated_detail};
 use evergate_catalog::log;
 use evergate_ike::{
     policy::Policy,
     record::{Record, Role},
     sa::{Diagnosis, Failure, FailureReason},
 };
+use evergate_limiter::RateLimit;
 use evergate_model::Endpoints;
 use evergate_sync::{Mutex, MutexGuard};
 use std::{
@@ -63,7 +64,7 @@ struct Omitted {
 pub struct FailureLog {
     counts: [AtomicU64; FailureReason::ALL.len()],
     causes: Mutex<Causes>,
-    diagnosed_inits: PerSecondLimit,
+    diagnosed_inits: RateLimit,
     /// The latest failure of each connection.
     pub connections: ConnectionFailures,
 }
@@ -73,7 +74,7 @@ impl Default for FailureLog {
         Self {
             counts: Default::default(),
             causes: Mutex::default(),
-            diagnosed_inits: PerSecondLimit::new(MAX_DIAGNOSED_INITS),
+            diagnosed_inits: RateLimit::per_second(MAX_DIAGNOSED_INITS),
             connections: ConnectionFailures::default(),
         }
     }
@@ -145,7 +146,7 @@ impl FailureLog {
         failure: &Failure,
         policy: &'p Policy,
         ends: Endpoints,
-        limit: &PerSecondLimit,
+        limit: &RateLimit,
     ) -> Option<&'p str> {
         self.count(failure);
         self.diagnosed_inits.pass(Instant::now())?;
@@ -184,7 +185,7 @@ impl FailureLog {
         failure: &Failure,
         policy: &Policy,
         record: &Record,
-        limit: Option<&PerSecondLimit>,
+        limit: Option<&RateLimit>,
     ) {
         if failure.is_rekey_collision() {
             return log!(RekeyCollided, sa = %record.id, connection = record.connection, "{failure}");
@@ -241,7 +242,7 @@ impl FailureLog {
 
     /// Decides whether a cause is logged now. A cause that the rate limit suppresses is not
     /// remembered, so the peer's next attempt can be logged.
-    fn admit(&self, cause: Cause, limit: Option<&PerSecondLimit>, now: Instant) -> Option<Omitted> {
+    fn admit(&self, cause: Cause, limit: Option<&RateLimit>, now: Instant) -> Option<Omitted> {
         let mut causes = self.causes();
         if let Some(logged) = causes.logged.get_mut(&cause).filter(|l| l.is_recent(now)) {
             logged.repeats += 1;
@@ -289,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_cause_that_the_limit_held_back_is_logged_at_the_next_try() {
-        let (log, limit) = (FailureLog::default(), PerSecondLimit::new(1));
+        let (log, limit) = (FailureLog::default(), RateLimit::per_second(1));
         let now = Instant::now();
         assert!(log.admit((peer(1), 1), Some(&limit), now).is_some());
         assert!(log.admit((peer(2), 1), Some(&limit), now).is_none());

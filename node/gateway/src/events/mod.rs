@@ -27,11 +27,9 @@ pub use log::reason_name;
 pub use notices::{Notice, NoticeListener};
 pub(crate) use watchers::OutcomeWatcher;
 
-use crate::{
-    admission::{AdmissionControl, rate::PerSecondLimit},
-    events::trace::HandshakeSampler,
-};
+use crate::{admission::AdmissionControl, events::trace::HandshakeSampler};
 use evergate_ike::{record::Record, sa};
+use evergate_limiter::RateLimit;
 use evergate_model::{GatewayId, SaId};
 use evergate_sync::{Mutex, MutexGuard};
 use notices::Notices;
@@ -123,7 +121,7 @@ pub struct EventBus {
     /// The number of times that a reservation of sequence numbers was extended.
     pub extensions: AtomicU64,
     /// Limits log lines caused by unauthenticated peers.
-    unauth_log_limit: Arc<PerSecondLimit>,
+    unauth_log_limit: Arc<RateLimit>,
 }
 
 impl EventBus {
@@ -133,7 +131,7 @@ impl EventBus {
         Self::with(Arc::clone(&admission.unauth_log_limit))
     }
 
-    fn with(unauth_log_limit: Arc<PerSecondLimit>) -> Self {
+    fn with(unauth_log_limit: Arc<RateLimit>) -> Self {
         Self {
             stream: broadcast::Sender::new(MAX_LAG),
             served: Mutex::default(),
@@ -260,7 +258,7 @@ mod tests {
     use evergate_ike::{record::CloseReason, sa::Failure};
 
     fn events() -> EventBus {
-        EventBus::with(Arc::new(PerSecondLimit::new(1)))
+        EventBus::with(Arc::new(RateLimit::per_second(1)))
     }
 
     fn closed(id: u64) -> SaEvent {

@@ -3,13 +3,13 @@
 //! Notices have a stream of their own, so that unauthenticated peers cannot crowd out events.
 
 use super::{EventBus, SaEvent};
-use crate::admission::rate::PerSecondLimit;
 use evergate_ike::{
     policy::Policy,
     sa::{Failure, IkeEvent},
 };
+use evergate_limiter::Rate;
+use evergate_limiter::RateLimit;
 use evergate_model::{Endpoints, GatewayId};
-use evergate_sync::Mutex;
 use std::{
     net::SocketAddr,
     time::{Duration, Instant},
@@ -19,7 +19,7 @@ use tokio::sync::broadcast::{self, error::RecvError};
 /// Consecutive refusals that become notices, and the interval between further notices; other
 /// refusals are only counted. Anyone can cause refusals, and the cluster keeps a limited number of
 /// events.
-const REFUSALS_AT_ONCE: u32 = 20;
+const REFUSALS: Rate = Rate::with_burst(20, REFUSAL_INTERVAL);
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum lag of a listener, in notices.
@@ -76,45 +76,24 @@ impl NoticeListener {
 #[derive(Debug)]
 pub(super) struct Notices {
     stream: broadcast::Sender<Notice>,
-    refusals: Mutex<RefusalBudget>,
+    refusals: RateLimit,
     /// Apart from `refusals`, so that forged requests hide no failed login.
-    init_refusals: Mutex<RefusalBudget>,
-}
-
-#[derive(Debug, Default)]
-struct RefusalBudget {
-    /// The time when the budget will be full again.
-    whole_at: Option<Instant>,
-    suppressed: u64,
-}
-
-impl RefusalBudget {
-    /// If there is room for a notice, returns the number of refusals since the last one.
-    fn pass(&mut self, now: Instant) -> Option<u64> {
-        let whole_at = self.whole_at.map_or(now, |at| at.max(now)) + REFUSAL_INTERVAL;
-        if whole_at > now + REFUSAL_INTERVAL * REFUSALS_AT_ONCE {
-            self.suppressed += 1;
-            return None;
-        }
-        self.whole_at = Some(whole_at);
-        Some(std::mem::take(&mut self.suppressed))
-    }
+    init_refusals: RateLimit,
 }
 
 impl Notices {
     pub(super) fn new() -> Self {
         Self {
             stream: broadcast::Sender::new(MAX_LAG),
-            refusals: Mutex::default(),
-            init_refusals: Mutex::default(),
+            refusals: RateLimit::new(REFUSALS),
+            init_refusals: RateLimit::new(REFUSALS),
         }
     }
 
     /// Publishes an event of an unauthenticated peer as a notice, if the event is a failure.
     pub(super) fn of_unauthenticated_peer(&self, event: &SaEvent) {
-        let budget = || self.refusals.lock();
         if matches!(event.what, IkeEvent::Failed { .. })
-            && let Some(suppressed) = budget().pass(Instant::now())
+            && let Some(suppressed) = self.refusals.pass(Instant::now())
         {
             let event = event.clone();
             let _ = self.stream.send(Notice::Refused { event, suppressed });
@@ -129,15 +108,10 @@ impl EventBus {
         failure: &Failure,
         policy: &Policy,
         ends: Endpoints,
-        limit: &PerSecondLimit,
+        limit: &RateLimit,
     ) {
         if let Some(connection) = self.failures.init_refused(failure, policy, ends, limit)
-            && self
-                .notices
-                .init_refusals
-                .lock()
-                .pass(Instant::now())
-                .is_some()
+            && self.notices.init_refusals.pass(Instant::now()).is_some()
         {
             let _ = self.notices.stream.send(Notice::InitRefused {
                 connection: connection.to_owned(),
@@ -165,12 +139,11 @@ impl EventBus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admission::rate::PerSecondLimit;
     use std::sync::Arc;
 
     #[tokio::test]
     async fn a_slow_listener_learns_how_many_it_missed() {
-        let bus = EventBus::with(Arc::new(PerSecondLimit::new(1)));
+        let bus = EventBus::with(Arc::new(RateLimit::per_second(1)));
         let mut listener = bus.notices();
         for _ in 0..MAX_LAG + 3 {
             bus.prepared(GatewayId(1), 1, Duration::ZERO);
@@ -182,7 +155,7 @@ mod tests {
 
     #[test]
     fn after_a_burst_refusals_are_told_rarely_and_counted() {
-        let (mut budget, now) = (RefusalBudget::default(), Instant::now());
+        let (budget, now) = (RateLimit::new(REFUSALS), Instant::now());
         assert_eq!((0..25).filter_map(|_| budget.pass(now)).count(), 20);
         assert_eq!(budget.pass(now + REFUSAL_INTERVAL), Some(5));
         assert_eq!(budget.pass(now + REFUSAL_INTERVAL), None);

@@ -5,11 +5,12 @@
 //! the trace and of its root from the field [`KEY`]. No context has to travel in a message or in
 //! the replicated state. The spans are never entered, so they do not show in log lines.
 
-use crate::admission::rate::{PerSecondLimit, TruncatedText};
+use crate::admission::truncation::TruncatedText;
 use evergate_ike::{
     record::{Phase, Record, Role},
     sa::{Effect, IkeEvent, Question},
 };
+use evergate_limiter::RateLimit;
 use evergate_model::SaId;
 use std::{
     net::SocketAddr,
@@ -55,13 +56,13 @@ pub fn unix_nanos(moment: Instant) -> i64 {
 
 /// Decides which handshakes are traced: none, until a rate is set.
 #[derive(Debug, Default)]
-pub struct HandshakeSampler(OnceLock<PerSecondLimit>);
+pub struct HandshakeSampler(OnceLock<RateLimit>);
 
 impl HandshakeSampler {
     /// Traces the first handshakes of each second from now on: all handshakes on a quiet gateway,
     /// and at most this number during a login storm or a flood. Only the first call has an effect.
     pub fn enable(&self, per_second: u32) {
-        self.0.get_or_init(|| PerSecondLimit::new(per_second));
+        self.0.get_or_init(|| RateLimit::per_second(per_second));
     }
 
     /// Begins the trace of a handshake whose first message arrived, or was created, at `began`.

@@ -1,9 +1,9 @@
 //! Runs hook programs with bounded concurrency and a timeout. Jobs with the same subject run in
 //! sequence.
 
-use crate::admission::rate::PerSecondLimit;
 use evergate_catalog::log;
 use evergate_confinement::{HOOK_PATH, HookLauncher};
+use evergate_limiter::RateLimit;
 use evergate_tasks::Task;
 use std::{
     hash::{BuildHasher, RandomState},
@@ -53,7 +53,7 @@ pub(super) struct HookRunner {
     launcher: HookLauncher,
     lanes: OnceLock<Vec<mpsc::Sender<LaneMessage>>>,
     hasher: RandomState,
-    lines: PerSecondLimit,
+    lines: RateLimit,
 }
 
 impl HookRunner {
@@ -62,7 +62,7 @@ impl HookRunner {
             launcher,
             lanes: OnceLock::new(),
             hasher: RandomState::new(),
-            lines: PerSecondLimit::new(LINES),
+            lines: RateLimit::per_second(LINES),
         }
     }
 

@@ -17,7 +17,7 @@ mod siblings;
 pub mod state;
 
 use crate::{
-    admission::rate::TruncatedText,
+    admission::truncation::TruncatedText,
     clock::SystemEntropy,
     events::{self, GatewayEvent, SaEvent, StreamItem, Subscription},
     initiator::down::Target,

@@ -4,9 +4,10 @@
 use super::Dispatcher;
 use crate::relay::Stage;
 use evergate_gateway::{
-    admission::{counters::IkeDrop, rate::PerSecondLimit},
+    admission::counters::IkeDrop,
     routing::{self, IkeSubject},
 };
+use evergate_limiter::RateLimit;
 use evergate_model::{Endpoints, GatewayId, SaId};
 use std::{
     collections::VecDeque,
@@ -34,7 +35,7 @@ evergate_catalog::limits! {
 pub(crate) struct ForeignMessages {
     /// The messages that wait for their SA, with the ends of their waits.
     strays: VecDeque<(Instant, Endpoints, Vec<u8>)>,
-    first: Vec<PerSecondLimit>,
+    first: Vec<RateLimit>,
     groups: RandomState,
 }
 
@@ -43,7 +44,7 @@ impl Default for ForeignMessages {
         Self {
             strays: VecDeque::new(),
             first: (0..SOURCE_GROUPS)
-                .map(|_| PerSecondLimit::new(FIRST_MESSAGES))
+                .map(|_| RateLimit::per_second(FIRST_MESSAGES))
                 .collect(),
             groups: RandomState::new(),
         }

@@ -9,11 +9,10 @@ use super::{DRIFT_CHECK_PERIOD, Group, Radius, grant::MAX_CLASSES, nas::NasPort}
 use crate::gateways::Gateways;
 use aws_lc_rs::digest::{Context, SHA256};
 use evergate_catalog::log;
-use evergate_gateway::{
-    admission::rate::PerSecondLimit, clock::calendar, log::ReplicatedLog, service::ServiceParts,
-};
+use evergate_gateway::{clock::calendar, log::ReplicatedLog, service::ServiceParts};
 use evergate_host::until_tick;
 use evergate_ike::policy::{DynamicAuthorization, Policy};
+use evergate_limiter::RateLimit;
 use evergate_model::Secret;
 use evergate_radius::{
     Attribute, Code, Datagram, Listener, Packet, PacketError,
@@ -133,7 +132,7 @@ impl Listeners {
                         parts: parts.clone(),
                         port,
                         listener,
-                        log_limit: PerSecondLimit::new(1),
+                        log_limit: RateLimit::per_second(1),
                     };
                     self.open.insert(
                         (port, ipv6),
@@ -160,7 +159,7 @@ struct DaeServer {
     parts: Arc<ServiceParts>,
     port: u16,
     listener: Listener,
-    log_limit: PerSecondLimit,
+    log_limit: RateLimit,
 }
 
 impl DaeServer {

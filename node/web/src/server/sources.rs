@@ -1,6 +1,8 @@
 //! Limits on the connections and requests of each source: an IPv4 address or an IPv6 /64.
 
 use evergate_catalog::log;
+use evergate_limiter::{Rate, RateLimit, TokenBucket, make_room};
+use evergate_model::source;
 use evergate_sync::Mutex;
 use ipnet::IpNet;
 use std::{
@@ -33,57 +35,28 @@ pub struct Limits {
     pub body_time: Duration,
 }
 
-impl Limits {
-    fn requests(&self) -> Rate {
-        Rate {
-            interval: SECOND / self.requests_per_second,
-            burst: self.request_burst,
-        }
-    }
-
-    fn failures(&self) -> Rate {
-        Rate {
-            interval: SECOND,
-            burst: self.failure_burst,
-        }
-    }
-}
-
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The shortest interval between log lines about refusals.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time in which a bucket gains a token, and the tokens that it holds.
-#[derive(Clone, Copy)]
-struct Rate {
-    interval: Duration,
-    burst: u32,
-}
-
-/// A token bucket, kept as the time at which it is full again.
-#[derive(Default)]
-struct Bucket(Option<Instant>);
-
-impl Bucket {
-    /// Fails with the time until there is a token.
-    fn check(&self, rate: Rate, now: Instant) -> Result<(), Duration> {
-        let missing = self.0.unwrap_or(now).saturating_duration_since(now);
-        let wait = missing.saturating_sub(rate.interval * (rate.burst - 1));
-        if wait.is_zero() { Ok(()) } else { Err(wait) }
-    }
-
-    fn take(&mut self, rate: Rate, now: Instant) {
-        self.0 = Some(self.0.unwrap_or(now).max(now) + rate.interval);
-    }
-}
-
-#[derive(Default)]
 struct Source {
     connections: usize,
     requests: usize,
-    rate: Bucket,
-    failures: Bucket,
+    rate: TokenBucket,
+    failures: TokenBucket,
+}
+
+impl Source {
+    fn new(limits: &Limits) -> Self {
+        let interval = SECOND / limits.requests_per_second;
+        Self {
+            connections: 0,
+            requests: 0,
+            rate: TokenBucket::new(Rate::with_burst(limits.request_burst, interval)),
+            failures: TokenBucket::new(Rate::with_burst(limits.failure_burst, SECOND)),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -101,23 +74,19 @@ impl Table {
 
     fn connect(&mut self, limits: &Limits, key: IpAddr, now: Instant) -> bool {
         let is_shared = self.is_shared(key);
-        if self.sources.len() >= limits.sources {
-            self.sources.retain(|_, source| source.connections > 0);
-        }
+        make_room(&mut self.sources, limits.sources, |source| {
+            (source.connections == 0).then(|| source.rate.used(now) + source.failures.used(now))
+        });
         let allowed = match self.connections {
             all if all >= limits.connections => 0,
             _ if is_shared => limits.connections / 2,
             all if all >= limits.connections / 2 => limits.crowded_connections,
             _ => limits.source_connections,
         };
-        let source = self.sources.entry(key).or_default();
-        if is_shared {
-            source.rate = Bucket::default();
-        }
-        if source.connections >= allowed || source.rate.check(limits.requests(), now).is_err() {
+        let source = self.sources.entry(key).or_insert(Source::new(limits));
+        if source.connections >= allowed || (!is_shared && source.rate.take(now).is_err()) {
             return false;
         }
-        source.rate.take(limits.requests(), now);
         source.connections += 1;
         self.connections += 1;
         true
@@ -128,7 +97,7 @@ impl Table {
 pub(super) struct Sources {
     limits: Limits,
     table: Mutex<Table>,
-    reported: Mutex<Option<Instant>>,
+    reported: RateLimit,
 }
 
 impl Sources {
@@ -136,7 +105,7 @@ impl Sources {
         Self {
             limits,
             table: Mutex::default(),
-            reported: Mutex::default(),
+            reported: RateLimit::new(Rate::with_burst(1, REPORT_INTERVAL)),
         }
     }
 
@@ -150,8 +119,7 @@ impl Sources {
         let client = SocketAddr::new(client.ip().to_canonical(), client.port());
         let key = match client.ip() {
             shared if self.table.lock().is_shared(shared) => shared,
-            IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) & (u128::MAX << 64)).into()),
-            v4 @ IpAddr::V4(_) => v4,
+            own => source::host(own).addr(),
         };
         if !self.table.lock().connect(&self.limits, key, Instant::now()) {
             self.report(client, "too many connections");
@@ -167,9 +135,7 @@ impl Sources {
 
     /// Logs a refusal, unless one was logged just before.
     pub(super) fn report(&self, address: SocketAddr, reason: &str) {
-        let mut reported = self.reported.lock();
-        if reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
-            *reported = Some(Instant::now());
+        if self.reported.pass(Instant::now()).is_some() {
             log!(WebLimited, %address, "{reason}");
         }
     }
@@ -191,7 +157,8 @@ pub(super) struct Refusal {
 impl ConnectionSlot {
     fn with_source<T>(&self, change: impl FnOnce(&mut Source) -> T) -> T {
         let mut table = self.sources.table.lock();
-        change(table.sources.entry(self.key).or_default())
+        let unused = Source::new(&self.sources.limits);
+        change(table.sources.entry(self.key).or_insert(unused))
     }
 
     /// Counts a new request. An attempt is a request that presents a token or a sign-in code.
@@ -211,11 +178,10 @@ impl ConnectionSlot {
             }
             source
                 .rate
-                .check(limits.requests(), now)
+                .take(now)
                 .map_err(because("too many requests"))?;
-            source.rate.take(limits.requests(), now);
             if is_attempt {
-                let allowed = source.failures.check(limits.failures(), now);
+                let allowed = source.failures.check(now);
                 allowed.map_err(because("too many wrong credentials"))?;
             }
             if source.requests >= limits.source_requests {
@@ -232,8 +198,7 @@ impl ConnectionSlot {
 
     /// Counts an attempt whose credential was wrong.
     pub(super) fn count_failure(&self) {
-        let rate = self.sources.limits.failures();
-        self.with_source(|source| source.failures.take(rate, Instant::now()));
+        self.with_source(|source| source.failures.charge(Instant::now()));
     }
 }
 
@@ -268,21 +233,6 @@ mod tests {
         sources: 4096,
         body_time: SECOND,
     };
-
-    #[test]
-    fn a_bucket_allows_a_burst_and_then_its_rate() {
-        let (mut bucket, now) = (Bucket::default(), Instant::now());
-        let rate = Rate {
-            interval: SECOND / 2,
-            burst: 3,
-        };
-        for _ in 0..3 {
-            bucket.check(rate, now).unwrap();
-            bucket.take(rate, now);
-        }
-        assert_eq!(bucket.check(rate, now), Err(SECOND / 2));
-        assert_eq!(bucket.check(rate, now + SECOND / 2), Ok(()));
-    }
 
     #[test]
     fn a_few_networks_cannot_take_all_connections() {

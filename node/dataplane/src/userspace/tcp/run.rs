@@ -129,7 +129,7 @@ impl TcpWorker {
             next_token: FIRST_CONNECTION,
             busy: Vec::new(),
             buffer: vec![0; BUFFER],
-            limit: EventRateLimit::new(clock.instant),
+            limit: EventRateLimit::new(),
             swept: clock.instant,
             clock,
             shared,

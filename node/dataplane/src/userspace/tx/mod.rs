@@ -107,7 +107,7 @@ impl TxWorker {
             should_yield: false,
             lane: Lane::default(),
             is_fed: false,
-            limit: EventRateLimit::share(clock.instant, shared.workers),
+            limit: EventRateLimit::share(shared.workers),
             clock,
             tapped: None,
             worker,

@@ -1,11 +1,6 @@
-//! Limits on what unauthenticated peers can cause: the number and length of log lines, and other
-//! rate-limited events.
+//! Limits on the length of the log lines that unauthenticated peers cause.
 
-use evergate_sync::Mutex;
-use std::{
-    fmt::{self, Write},
-    time::{Duration, Instant},
-};
+use std::fmt::{self, Write};
 
 evergate_catalog::limits! {
     /// Characters in a log line caused by an unauthenticated peer. Enough for a name of normal
@@ -48,49 +43,6 @@ impl<T: fmt::Display> fmt::Display for TruncatedText<T> {
     }
 }
 
-/// Allows a fixed number of events per second and counts the rest.
-#[derive(Debug)]
-pub struct PerSecondLimit {
-    per_second: u32,
-    state: Mutex<Second>,
-}
-
-#[derive(Debug)]
-struct Second {
-    began: Instant,
-    passed: u32,
-    suppressed: u64,
-}
-
-impl PerSecondLimit {
-    /// Creates a limit with its full budget.
-    pub fn new(per_second: u32) -> Self {
-        Self {
-            per_second,
-            state: Mutex::new(Second {
-                began: Instant::now(),
-                passed: 0,
-                suppressed: 0,
-            }),
-        }
-    }
-
-    /// If the event is allowed, returns the number suppressed since the last allowed one.
-    pub fn pass(&self, now: Instant) -> Option<u64> {
-        let mut state = self.state.lock();
-        if now.saturating_duration_since(state.began) >= Duration::from_secs(1) {
-            state.began = now;
-            state.passed = 0;
-        }
-        if state.passed == self.per_second {
-            state.suppressed += 1;
-            return None;
-        }
-        state.passed += 1;
-        Some(std::mem::take(&mut state.suppressed))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,25 +54,5 @@ mod tests {
         assert_eq!(long, "ä".repeat(MAX_LINE) + "…");
         let detail = truncated_detail("ä".repeat(2000));
         assert_eq!(detail, "ä".repeat(MAX_DETAIL) + "…");
-    }
-
-    #[test]
-    fn a_rate_limit_tells_how_much_it_held_back() {
-        let limit = PerSecondLimit::new(2);
-        let now = Instant::now();
-        assert_eq!(
-            [
-                limit.pass(now),
-                limit.pass(now),
-                limit.pass(now),
-                limit.pass(now)
-            ],
-            [Some(0), Some(0), None, None]
-        );
-        let later = now + Duration::from_secs(2);
-        assert_eq!(
-            [limit.pass(later), limit.pass(later), limit.pass(later)],
-            [Some(2), Some(0), None]
-        );
     }
 }
