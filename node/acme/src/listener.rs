@@ -3,35 +3,21 @@
 //! Its sockets have no mark, so an answer to a protected address stays in its tunnel.
 
 use bytes::Bytes;
-use evergate_tasks::Task;
-use http_body_util::Full;
-use hyper::{
-    Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn,
-};
-use hyper_util::rt::TokioIo;
+use evergate_http::server::{Response, Server, StatusCode, response};
 use socket2::{Domain, Socket, Type};
 use std::{
-    collections::{BTreeMap, VecDeque},
-    convert::Infallible,
-    future::ready,
+    collections::BTreeMap,
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::watch,
-    time::{sleep, timeout},
-};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::{net::TcpListener, sync::watch};
 
 evergate_catalog::limits! {
     /// Connections to one address at which ACME challenges are answered. One more ends the oldest,
     /// so that idle connections cannot keep the CA out.
     const MAX_CHALLENGE_CONNECTIONS: usize = 128;
-
-    /// Bytes of a request for an ACME challenge. A connection has one request.
-    const MAX_CHALLENGE_REQUEST: usize = 8192;
 
     /// Duration of a connection for an ACME challenge. A CA sends its request at once.
     const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,49 +57,38 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Answers requests. All connections end when the future is dropped.
 pub(crate) async fn serve(listener: TcpListener, answers: watch::Receiver<Answers>) {
-    let mut open = VecDeque::<AbortOnDropHandle<()>>::new();
-    loop {
-        // An error is a connection that is gone again, or a temporary lack of file descriptors.
-        if let Ok((tcp, _)) = listener.accept().await {
-            open.retain(|task| !task.is_finished());
-            if open.len() >= MAX_CHALLENGE_CONNECTIONS {
-                open.pop_front();
-            }
-            let task = Task::contained("acme-connection").spawn(attend(tcp, answers.clone()));
-            open.push_back(AbortOnDropHandle::new(task));
-        }
-        sleep(ACCEPT_PAUSE).await;
-    }
+    let server = Server {
+        name: "acme-connection",
+        max_connections: MAX_CHALLENGE_CONNECTIONS,
+        timeout: CHALLENGE_TIMEOUT,
+        accept_pause: Some(ACCEPT_PAUSE),
+    };
+    server
+        .serve(
+            listener,
+            Arc::new(move |request| respond(request.uri.path(), &answers.borrow())),
+        )
+        .await;
 }
 
-async fn attend(tcp: TcpStream, answers: watch::Receiver<Answers>) {
-    let service = service_fn(move |request: Request<Incoming>| {
-        let response = respond(request.uri().path(), &answers.borrow());
-        ready(Ok::<_, Infallible>(response))
-    });
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .header_read_timeout(None)
-        .max_buf_size(MAX_CHALLENGE_REQUEST)
-        .serve_connection(TokioIo::new(tcp), service);
-    let _ = timeout(CHALLENGE_TIMEOUT, connection).await;
-}
-
-fn respond(path: &str, answers: &Answers) -> Response<Full<Bytes>> {
+fn respond(path: &str, answers: &Answers) -> Response {
     let token = path.strip_prefix("/.well-known/acme-challenge/");
-    let answer = token.and_then(|token| answers.get(token));
-    let body = Bytes::from(answer.cloned().unwrap_or_default());
-    let mut response = Response::new(Full::new(body));
-    if answer.is_none() {
-        *response.status_mut() = StatusCode::NOT_FOUND;
+    match token.and_then(|token| answers.get(token)) {
+        Some(answer) => response(StatusCode::OK, answer.clone().into()),
+        None => response(StatusCode::NOT_FOUND, Bytes::new()),
     }
-    response
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use evergate_http::server::MAX_REQUEST;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpStream,
+        time::timeout,
+    };
+    use tokio_util::task::AbortOnDropHandle;
 
     /// All that the server says to a request. It may reset the connection instead.
     async fn get(address: SocketAddr, path: &str) -> String {
@@ -146,7 +121,7 @@ mod tests {
         for path in ["/.well-known/acme-challenge/u", "/t"] {
             assert!(get(address, path).await.starts_with("HTTP/1.1 404"));
         }
-        let query = "q".repeat(4 * MAX_CHALLENGE_REQUEST);
+        let query = "q".repeat(4 * MAX_REQUEST);
         let said = get(address, &format!("/.well-known/acme-challenge/t?{query}")).await;
         assert!(!said.contains("thumbprint"));
     }

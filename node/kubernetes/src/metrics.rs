@@ -1,27 +1,21 @@
 //! The controller's metrics, in Prometheus' text format.
 
 use crate::{api::ApiServer, exposure::hook::Hook};
-use evergate_tasks::Task;
-use hyper::{Response, header, server::conn::http1, service::service_fn};
-use hyper_util::rt::TokioIo;
+use evergate_http::server::{Response, Server, StatusCode, response};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use prometheus_client::{
     encoding::prometheus_text::encode, metrics::gauge::Gauge, registry::Registry,
 };
-use std::{future::ready, sync::Arc, time::Duration};
-use tokio::{
-    net::TcpListener,
-    task::JoinSet,
-    time::{sleep, timeout},
+use std::{sync::Arc, time::Duration};
+use tokio::net::TcpListener;
+
+/// With `hostNetwork`, unauthenticated clients may reach the port.
+const SERVER: Server = Server {
+    name: "scrape",
+    max_connections: 16,
+    timeout: Duration::from_secs(5),
+    accept_pause: None,
 };
-
-/// The most connections at a time. With `hostNetwork`, unauthenticated clients may reach the port.
-const MAX_CONNECTIONS: usize = 16;
-
-/// The longest life of a connection.
-const CONNECTION_LIFE: Duration = Duration::from_secs(5);
-
-/// The pause after a failure to accept, which is a shortage that takes time to pass.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The gauges of a controller.
 pub(crate) struct Metrics {
@@ -62,33 +56,23 @@ impl Metrics {
 
     /// Answers every request with the metrics, for ever.
     pub(crate) async fn serve(self, listener: TcpListener) {
-        let metrics = Arc::new(self);
-        let mut connections = JoinSet::new();
-        loop {
-            if connections.len() >= MAX_CONNECTIONS {
-                connections.join_next().await;
-            }
-            let Ok((stream, _)) = listener.accept().await else {
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            };
-            let metrics = Arc::clone(&metrics);
-            let service = service_fn(move |_| ready(metrics.response()));
-            let served = http1::Builder::new()
-                .keep_alive(false)
-                .serve_connection(TokioIo::new(stream), service);
-            Task::contained("scrape").spawn_in(&mut connections, timeout(CONNECTION_LIFE, served));
-        }
+        SERVER
+            .serve(listener, Arc::new(move |_| self.response()))
+            .await;
     }
 
-    fn response(&self) -> anyhow::Result<Response<String>> {
+    fn response(&self) -> Response {
         self.api_up.set(self.api.works().into());
         let is_failing = self.hook.as_ref().is_some_and(Hook::is_failing);
         self.route_hook_up.set((!is_failing).into());
         let mut text = String::new();
-        encode(&mut text, &self.registry)?;
-        let response =
-            Response::builder().header(header::CONTENT_TYPE, "text/plain; version=0.0.4");
-        Ok(response.body(text)?)
+        let status = match encode(&mut text, &self.registry) {
+            Ok(()) => StatusCode::OK,
+            Err(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let mut response = response(status, text.into());
+        let kind = HeaderValue::from_static("text/plain; version=0.0.4");
+        response.headers_mut().insert(CONTENT_TYPE, kind);
+        response
     }
 }

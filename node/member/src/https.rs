@@ -4,20 +4,16 @@
 use crate::marked::connect_by_policy;
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
-use evergate_tasks::Task;
-use http_body_util::{BodyExt, Full};
-use hyper::{
-    Request, Response, Uri,
-    client::conn::http1,
-    header::{HOST, HeaderValue},
-};
-use hyper_util::rt::TokioIo;
+use evergate_http::client;
+use hyper::{Request, Response, Uri};
 use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs::default_provider};
 use rustls_pki_types::{CertificateDer, ServerName};
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_util::task::AbortOnDropHandle;
 
 /// A client with its trust anchors and its bounds.
 #[derive(Clone)]
@@ -39,8 +35,8 @@ pub fn host_and_port(url: &Uri) -> anyhow::Result<(&str, u16)> {
 
 impl HttpsClient {
     /// Creates a client that trusts these CAs in DER, or else those of the host, which it reads
-    /// from disk. A request may take the time `within`, with its connection. The head and the body
-    /// of a response may each have `max_response` bytes, which must be at least 8192.
+    /// from disk. A request may take the time `within`, with its connection. The body of a response
+    /// may have `max_response` bytes.
     ///
     /// # Errors
     /// If no CA is usable.
@@ -75,33 +71,16 @@ impl HttpsClient {
     /// # Errors
     /// If the URL is not HTTPS, the connection or TLS fails, or a bound is exceeded.
     pub async fn send(&self, request: Request<Bytes>) -> anyhow::Result<Response<Bytes>> {
-        let answered = timeout(self.within, self.exchange(request.map(Full::new))).await;
+        let answered = timeout(self.within, self.exchange(request)).await;
         answered.unwrap_or_else(|_| Err(anyhow!("no answer within {:?}", self.within)))
     }
 
-    async fn exchange(&self, mut request: Request<Full<Bytes>>) -> anyhow::Result<Response<Bytes>> {
-        let url = request.uri().clone();
-        let (host, port) = host_and_port(&url)?;
-        let authority = url.authority().context("the URL has no host")?;
-        let header = HeaderValue::from_str(authority.as_str())?;
-        request.headers_mut().insert(HOST, header);
-        let path = url.path_and_query().map_or("/", |path| path.as_str());
-        *request.uri_mut() = path.parse::<Uri>()?;
-
+    async fn exchange(&self, request: Request<Bytes>) -> anyhow::Result<Response<Bytes>> {
+        let (host, port) = host_and_port(request.uri())?;
         let name = ServerName::try_from(host.to_owned())?;
         let tcp = connect_by_policy((host, port)).await?;
         let tls = self.connector.connect(name, tcp).await?;
-        let mut builder = http1::Builder::new();
-        builder.max_buf_size(self.max_response);
-        let (mut sender, connection) = builder.handshake(TokioIo::new(tls)).await?;
-        let _connection =
-            AbortOnDropHandle::new(Task::contained("https-request").spawn(connection));
-        let (parts, mut body) = sender.send_request(request).await?.into_parts();
-        let mut bytes = Vec::new();
-        while let Some(frame) = body.frame().await {
-            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
-            ensure!(bytes.len() <= self.max_response, "the response is too long");
-        }
-        Ok(Response::from_parts(parts, Bytes::from(bytes)))
+        let received = AtomicUsize::new(0);
+        Ok(client::send(Box::new(tls), request, self.max_response, &received).await?)
     }
 }

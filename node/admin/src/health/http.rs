@@ -2,16 +2,10 @@
 //! service, and the status is 200, 503 or 404.
 
 use super::HealthChecks;
-use hyper::{
-    Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn,
-};
-use hyper_util::rt::TokioIo;
-use std::{convert::Infallible, future::ready};
+use evergate_http::server::{Handler, StatusCode, response};
+use std::sync::Arc;
 use tokio::net::TcpStream;
 use tonic_health::pb::health_check_response::ServingStatus;
-
-/// Bytes buffered for a request: the least that hyper accepts.
-const BUFFER: usize = 8192;
 
 /// Whether a connection begins with `GET` or `HEAD`. HTTP/2 begins with `PRI` (RFC 9113 §3.4).
 pub(super) async fn is_http1(tcp: &TcpStream) -> bool {
@@ -19,23 +13,16 @@ pub(super) async fn is_http1(tcp: &TcpStream) -> bool {
     tcp.peek(&mut first).await.is_ok() && matches!(first, [b'G' | b'H'])
 }
 
-/// Answers one request.
-pub(super) async fn answer(checks: HealthChecks, tcp: TcpStream) {
-    let service = service_fn(move |request: Request<Incoming>| {
-        let name = request.uri().path().trim_start_matches('/');
-        let mut response = Response::new(String::new());
-        *response.status_mut() = match checks.status(name) {
+pub(super) fn handler(checks: HealthChecks) -> Handler {
+    Arc::new(move |request| {
+        let name = request.uri.path().trim_start_matches('/');
+        let status = match checks.status(name) {
             ServingStatus::Serving => StatusCode::OK,
             ServingStatus::NotServing | ServingStatus::Unknown => StatusCode::SERVICE_UNAVAILABLE,
             ServingStatus::ServiceUnknown => StatusCode::NOT_FOUND,
         };
-        ready(Ok::<_, Infallible>(response))
-    });
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .max_buf_size(BUFFER)
-        .serve_connection(TokioIo::new(tcp), service);
-    let _ = connection.await;
+        response(status, "".into())
+    })
 }
 
 #[cfg(test)]

@@ -1,15 +1,16 @@
 //! Health checks over TCP, for anyone who can reach the port.
 
 use super::{HealthChecks, http};
+use evergate_http::server::Server;
 use evergate_tasks::Task;
-use futures::{Stream, stream};
-use std::{collections::VecDeque, convert::Infallible, io, net::SocketAddr, time::Duration};
+use futures::FutureExt;
+use std::{io, net::SocketAddr, time::Duration};
 use tokio::{
     io::{DuplexStream, copy_bidirectional, duplex},
-    net::TcpListener,
-    task::JoinHandle,
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
 };
-use tonic::transport::Server;
+use tokio_stream::wrappers::ReceiverStream;
 
 evergate_catalog::limits! {
     /// Connections to `health_listen`. One more ends the oldest: if it were refused, idle
@@ -23,8 +24,12 @@ evergate_catalog::limits! {
 /// Bytes buffered for each connection and direction.
 const BUFFER: usize = 4096;
 
-/// Delay after a failure to accept, which usually means that there are no file descriptors.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+const SERVER: Server = Server {
+    name: "health-connection",
+    max_connections: MAX_CONNECTIONS,
+    timeout: Duration::from_secs(30),
+    accept_pause: None,
+};
 
 impl HealthChecks {
     /// Answers health checks, and nothing else, in plain text until the runtime ends. Returns the
@@ -35,53 +40,39 @@ impl HealthChecks {
     pub async fn listen(&self, address: SocketAddr) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind(address).await?;
         let bound = listener.local_addr()?;
-        let server = Server::builder()
+        let server = tonic::transport::Server::builder()
             .max_concurrent_streams(MAX_CALLS)
             .add_service(self.clone().service());
-        Task::essential("health-listener")
-            .spawn(server.serve_with_incoming(connections(listener, self.clone())));
+        let (grpc, incoming) = mpsc::channel(1);
+        Task::essential("health-grpc")
+            .spawn(server.serve_with_incoming(ReceiverStream::new(incoming)));
+        let checks = self.clone();
+        let connection = move |tcp| serve(tcp, checks.clone(), grpc.clone()).boxed();
+        Task::essential("health-listener").spawn(SERVER.accept(listener, Box::new(connection)));
         Ok(bound)
     }
 }
 
-/// Accepts connections. Each is piped through a task, since the server has no way to end one.
-/// The task answers HTTP/1 itself.
-fn connections(
-    listener: TcpListener,
+/// Answers HTTP/1, and pipes anything else to the gRPC server, which has no way to end a connection.
+async fn serve(
+    mut tcp: TcpStream,
     checks: HealthChecks,
-) -> impl Stream<Item = Result<DuplexStream, Infallible>> {
-    let open = VecDeque::<JoinHandle<()>>::new();
-    let state = (listener, checks, open);
-    stream::unfold(state, |(listener, checks, mut open)| async move {
-        let mut tcp = loop {
-            match listener.accept().await {
-                Ok((tcp, _)) => break tcp,
-                Err(_) => tokio::time::sleep(ACCEPT_AGAIN).await,
-            }
-        };
-        open.retain(|pipe| !pipe.is_finished());
-        if open.len() >= MAX_CONNECTIONS
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
-        }
-        let (mut near, far) = duplex(BUFFER);
-        let own = checks.clone();
-        open.push_back(Task::contained("health-connection").spawn(async move {
-            let _ = tcp.set_nodelay(true);
-            if http::is_http1(&tcp).await {
-                return http::answer(own, tcp).await;
-            }
-            let _ = copy_bidirectional(&mut tcp, &mut near).await;
-        }));
-        Some((Ok(far), (listener, checks, open)))
-    })
+    grpc: mpsc::Sender<io::Result<DuplexStream>>,
+) {
+    let _ = tcp.set_nodelay(true);
+    if http::is_http1(&tcp).await {
+        return SERVER.answer(tcp, http::handler(checks)).await;
+    }
+    let (mut near, far) = duplex(BUFFER);
+    if grpc.send(Ok(far)).await.is_ok() {
+        let _ = copy_bidirectional(&mut tcp, &mut near).await;
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::{io::AsyncReadExt, net::TcpStream, time::timeout};
+    use tokio::{io::AsyncReadExt, time::timeout};
     use tonic::{Code, transport::Endpoint};
     use tonic_health::pb::{
         HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,

@@ -1,31 +1,20 @@
 //! The HTTP server for scrapes. Anyone who reaches its port can use it, so connections, their
 //! lifetime, requests and the work for them are bounded.
 
+use evergate_http::server::{RequestHead, Response, Server, response};
 use evergate_sync::Mutex;
-use evergate_tasks::Task;
-use http_body_util::Full;
 use hyper::{
-    Method, Request, Response, StatusCode,
-    body::{Bytes, Incoming},
+    Method, StatusCode,
+    body::Bytes,
     header::{ALLOW, CONTENT_TYPE, HeaderValue},
-    server::conn::http1,
-    service::service_fn,
 };
-use hyper_util::rt::TokioIo;
 use prometheus_client::encoding::prometheus_text;
 use std::{
-    collections::VecDeque,
-    convert::Infallible,
     fmt,
-    future::ready,
     sync::Arc,
     time::{Duration, Instant},
 };
-use tokio::{
-    net::{TcpListener, TcpStream},
-    task::{JoinHandle, block_in_place},
-    time::{sleep, timeout},
-};
+use tokio::{net::TcpListener, task::block_in_place};
 
 evergate_catalog::limits! {
     /// Connections to the metrics port. A new connection closes the oldest, so idle connections
@@ -37,18 +26,12 @@ evergate_catalog::limits! {
     const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 }
 
-/// Maximum size of a request's head, in bytes.
-const MAX_REQUEST: usize = 16 << 10;
-
 /// Time for which a result answers further scrapes.
 const FRESH: Duration = Duration::from_millis(500);
 
 /// A result is also kept for this many times as long as it took, which bounds the share of a CPU
 /// that scrapes can use.
 const REST_FACTOR: u32 = 10;
-
-/// Pause after a failed `accept`, which usually means that no descriptor is left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The last result, and the function that makes the next.
 struct Page<F> {
@@ -69,9 +52,9 @@ impl<F: Fn() -> Result<String, fmt::Error>> Page<F> {
         Ok(text)
     }
 
-    fn answer(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    fn answer(&self, request: &RequestHead) -> Response {
         // A long scrape must not hold up the counting of events and the export of traces.
-        let (status, text) = match (request.method(), request.uri().path()) {
+        let (status, text) = match (&request.method, request.uri.path()) {
             (&Method::GET | &Method::HEAD, "/metrics") => match block_in_place(|| self.text()) {
                 Ok(text) => (StatusCode::OK, text),
                 Err(fmt::Error) => (StatusCode::INTERNAL_SERVER_ERROR, Bytes::new()),
@@ -79,8 +62,7 @@ impl<F: Fn() -> Result<String, fmt::Error>> Page<F> {
             (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, Bytes::new()),
             _ => (StatusCode::NOT_FOUND, "see /metrics\n".into()),
         };
-        let mut response = Response::new(Full::new(text));
-        *response.status_mut() = status;
+        let mut response = response(status, text);
         let headers = response.headers_mut();
         headers.insert(
             CONTENT_TYPE,
@@ -97,43 +79,31 @@ where
     F: Fn() -> Result<String, fmt::Error> + Send + Sync + 'static,
 {
     let last = Mutex::default();
-    let page = Arc::new(Page { render, last });
-    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
-    loop {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        open.retain(|connection| !connection.is_finished());
-        if open.len() == MAX_CONNECTIONS
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
-            // The connection's descriptor is free only once the task is gone.
-            let _ = oldest.await;
-        }
-        open.push_back(Task::contained("scrape").spawn(converse(stream, Arc::clone(&page))));
-    }
-}
-
-async fn converse<F: Fn() -> Result<String, fmt::Error>>(stream: TcpStream, page: Arc<Page<F>>) {
-    let service = service_fn(move |request| ready(Ok::<_, Infallible>(page.answer(&request))));
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .max_buf_size(MAX_REQUEST)
-        .serve_connection(TokioIo::new(stream), service);
-    // Errors of clients are not logged, because a client could then fill the log.
-    let _ = timeout(CONNECTION_TIMEOUT, connection).await;
+    let page = Page { render, last };
+    let server = Server {
+        name: "scrape",
+        max_connections: MAX_CONNECTIONS,
+        timeout: CONNECTION_TIMEOUT,
+        accept_pause: None,
+    };
+    server
+        .serve(listener, Arc::new(move |request| page.answer(request)))
+        .await;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use evergate_http::server::MAX_REQUEST;
     use std::{
         net::SocketAddr,
         sync::atomic::{AtomicU32, Ordering},
     };
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpStream,
+        time::timeout,
+    };
 
     async fn server() -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -2,9 +2,8 @@
 
 use crate::marked;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::{Method, Request, Uri, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
+use evergate_http::client::{self, RequestError};
+use hyper::{Method, Request, StatusCode, Uri, header};
 use std::{
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
@@ -31,13 +30,9 @@ pub(super) enum FetchError {
     #[error("cannot connect: {0}")]
     Connect(#[from] std::io::Error),
     #[error("{0}")]
-    Http(#[from] hyper::Error),
+    Http(#[from] RequestError),
     #[error("the server answers {0}")]
     Status(u16),
-    #[error("the response is truncated")]
-    Truncated,
-    #[error("the response is too long")]
-    TooLong,
 }
 
 /// Content type and body of a POST.
@@ -90,11 +85,7 @@ async fn exchange(
         .trim_start_matches('[')
         .trim_end_matches(']');
     let stream = marked::connect_for_revocation((host, port)).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let path = uri.path_and_query().map_or("/", |p| p.as_str());
-    let mut request = Request::builder()
-        .uri(path)
-        .header(header::HOST, authority.as_str());
+    let mut request = Request::builder().uri(uri);
     let mut body = Vec::new();
     if let Some((kind, content)) = content {
         request = request
@@ -102,31 +93,11 @@ async fn exchange(
             .header(header::CONTENT_TYPE, kind);
         body = content;
     }
-    let request = request.body(Full::new(Bytes::from(body)));
+    let request = request.body(Bytes::from(body));
     let request = request.map_err(|_| FetchError::Uri)?;
-    let answer = async {
-        let response = sender.send_request(request).await?;
-        if response.status() != hyper::StatusCode::OK {
-            return Err(FetchError::Status(response.status().as_u16()));
-        }
-        let (mut body, mut bytes) = (response.into_body(), Vec::new());
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|_| FetchError::Truncated)?;
-            bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
-            if bytes.len() > limit {
-                return Err(FetchError::TooLong);
-            }
-            received.store(bytes.len(), Ordering::Relaxed);
-        }
-        Ok(bytes)
-    };
-    // The connection is driven here, and ends with the answer.
-    tokio::pin!(connection, answer);
-    tokio::select! {
-        answer = &mut answer => answer,
-        ended = &mut connection => {
-            ended?;
-            answer.await
-        }
+    let response = client::send(Box::new(stream), request, limit, received).await?;
+    match response.status() {
+        StatusCode::OK => Ok(response.into_body().into()),
+        other => Err(FetchError::Status(other.as_u16())),
     }
 }

@@ -17,6 +17,7 @@ use self::cache::{Entry, FetchCache, SharedEntry};
 use aws_lc_rs::digest;
 use evergate_catalog::log;
 use evergate_gateway::service::authenticator::FetchedCrls;
+use evergate_http::client::RequestError;
 use evergate_ike::certificate::Crl;
 use evergate_model::UnixMillis;
 use evergate_sync::Mutex;
@@ -257,7 +258,7 @@ async fn load(
         fs::read(path).await?
     } else if uri.starts_with("http://") {
         fetch::get(uri, limit).await.map_err(|error| match error {
-            fetch::FetchError::TooLong => CrlLoadError::TooLong(limit),
+            fetch::FetchError::Http(RequestError::TooLong) => CrlLoadError::TooLong(limit),
             error => error.into(),
         })?
     } else {

@@ -1,0 +1,6 @@
+//! HTTP/1 with one request for each connection, and bounds on all that the other end controls.
+//!
+//! No function here is generic, so hyper's connections are compiled once for all callers.
+
+pub mod client;
+pub mod server;
