@@ -28,3 +28,22 @@ pub mod portal {
 
 /// The encoded `FileDescriptorSet` of the administration services, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/descriptors.bin");
+
+/// The name of the file beside the portal's socket that exists while the policy has a portal.
+/// `evergate-portal.path` starts the portal when it appears, and the portal ends when it goes.
+pub const PORTAL_MARKER: &str = "wanted";
+
+impl admin::TrafficState {
+    /// The name of a state in lists and metrics.
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Unspecified => "unknown",
+            Self::Carrying => "carrying",
+            Self::Idle => "idle",
+            Self::OneWay => "one-way",
+            Self::Blocked => "blocked",
+            Self::Silent => "silent",
+            Self::Down => "down",
+        }
+    }
+}

@@ -3,8 +3,9 @@
 use crate::{access::ApiTls, host, subject::Subject};
 use anyhow::Context;
 use evergate_config::{ClusterConfig, Config, MemberTable, PlaneKind};
+use evergate_host::ports;
 use evergate_interconnect::{TlsError, enrolment::Invitation};
-use evergate_member::{ports, reload, resolver};
+use evergate_member::{reload, resolver};
 use evergate_ownership::paths::split;
 use evergate_proto::admin::{Finding, Severity};
 use evergate_store::KeyRing;

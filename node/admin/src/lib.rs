@@ -38,7 +38,7 @@ mod losses;
 mod members;
 mod observed;
 mod operations;
-pub mod peer_settings;
+mod peer_settings;
 mod people;
 mod pki;
 mod pools;
@@ -57,10 +57,8 @@ mod upgrade;
 mod users;
 mod walk;
 
-pub use access::role_to_proto;
 pub use environment::{HostEnvironment, LogFilter};
 pub use error::AdminError;
-pub use portal::marker::PORTAL_MARKER;
 pub use reload::ReloadSignals;
 pub use server::{Listeners, serve};
 

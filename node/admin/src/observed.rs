@@ -3,7 +3,7 @@
 
 use crate::{AdminError, forward};
 use evergate_member::running::RunningMember;
-use evergate_monitor::{AlertKind, Monitor, state_label, trace::packet_of};
+use evergate_monitor::{AlertKind, Monitor, trace::packet_of};
 use evergate_proto::{
     admin::{Observation, TracePacketRequest, TracePacketResponse, TrafficState, TrafficSummary},
     forward::{
@@ -181,7 +181,7 @@ impl ClusterView {
         if !counts.is_empty() {
             let each = counts
                 .iter()
-                .map(|(state, count)| format!("{count} {}", state_label(*state)));
+                .map(|(state, count)| format!("{count} {}", state.label()));
             text += &format!(" (tunnels: {})", Vec::from_iter(each).join(", "));
         }
         TrafficSummary { passing, text }

@@ -84,6 +84,9 @@ use stored::References;
 use toml::de::DeValue;
 use validator::Validator;
 
+/// The name of an empty file in the state directory, with which a member may found a cluster once.
+pub const FOUNDING_PERMIT: &str = "may-found";
+
 /// An error loading a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigLoadError {

@@ -50,7 +50,7 @@ pub(crate) enum PkiCommand {
 }
 
 /// Parses the name of a role.
-pub(crate) fn role() -> impl TypedValueParser<Value = ApiRole> {
+fn role() -> impl TypedValueParser<Value = ApiRole> {
     PossibleValuesParser::new(ApiRole::ALL.map(ApiRole::label)).try_map(|name| {
         let mut roles = ApiRole::ALL.into_iter();
         roles

@@ -92,7 +92,7 @@ pub(crate) fn run(arguments: &PortalArgs) -> ExitCode {
 
 /// Waits until the member's marker has been there, and is gone.
 async fn until_unwanted(socket: &Path) {
-    let marker = socket.with_file_name(evergate_admin::PORTAL_MARKER);
+    let marker = socket.with_file_name(evergate_proto::PORTAL_MARKER);
     for awaited in [true, false] {
         while marker.exists() != awaited {
             tokio::time::sleep(POLL_INTERVAL).await;

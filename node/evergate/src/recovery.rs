@@ -1,6 +1,6 @@
 //! `evergate recover` and `evergate restore`: start a new generation of a cluster.
 
-use crate::{secrecy::keep_secrets, setup::probe_address};
+use crate::secrecy::keep_secrets;
 use evergate_admin::check::check_start_files;
 use evergate_config::Config;
 use evergate_member::recovery;
@@ -41,11 +41,7 @@ pub(crate) struct Restore {
 /// # Errors
 /// If there is no state to recover, another member answers, or the directory cannot be used.
 pub(crate) fn recover(arguments: &Recover) -> anyhow::Result<()> {
-    recovery::recover(
-        begin(&arguments.config)?,
-        probe_address,
-        arguments.the_others_are_gone,
-    )
+    recovery::recover(begin(&arguments.config)?, arguments.the_others_are_gone)
 }
 
 /// Starts a new generation from a backup, in an empty directory.
@@ -58,12 +54,7 @@ pub(crate) fn restore(arguments: &Restore) -> anyhow::Result<()> {
         check_start_files(&config)?;
         return recovery::rehearse(config, &arguments.backup);
     }
-    recovery::restore(
-        config,
-        &arguments.backup,
-        probe_address,
-        arguments.the_others_are_gone,
-    )
+    recovery::restore(config, &arguments.backup, arguments.the_others_are_gone)
 }
 
 /// Prepares this process, and reads the configuration.

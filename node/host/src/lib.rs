@@ -34,6 +34,7 @@ pub mod nftables;
 pub mod outer_sources;
 pub mod packet_path;
 pub mod pool_rules;
+pub mod ports;
 mod protected_prefix;
 pub mod protection;
 pub mod proxy;
@@ -53,7 +54,7 @@ mod watch;
 pub use addresses::{
     ANNOUNCEMENTS, AddressChanges, AddressSide, Addresses, AddressesConfig, Announcer,
     AssignedAddress, LOOPBACK,
-    conflict::{AddressUse, ConflictSocket},
+    conflict::{AddressUse, ConflictSocket, probe_address},
     resolution::{Resolution, ResolutionSocket},
 };
 pub use clock::{boot_time, until_tick};
@@ -64,6 +65,7 @@ pub use forwarding::forward_in_container;
 pub use leftovers::remove_leftovers;
 pub use local::{
     HostLink, device_with, host_addresses, host_links, host_networks, local_address_within,
+    reachable_addresses,
 };
 pub use nftables::remove_lasting_tables;
 pub use reception::Reception;

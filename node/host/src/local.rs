@@ -1,7 +1,7 @@
 //! Addresses of this host.
 
 use ipnet::IpNet;
-use nix::net::if_::InterfaceFlags;
+use nix::{net::if_::InterfaceFlags, sys::socket::SockaddrStorage};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -16,6 +16,26 @@ const LIFETIME: Duration = Duration::from_secs(1);
 
 /// Counts changes that this process made.
 static CHANGES: AtomicU64 = AtomicU64::new(0);
+
+/// The host's addresses that other hosts can reach, each with the name of its interface.
+///
+/// # Errors
+/// If the kernel does not list them.
+pub fn reachable_addresses() -> std::io::Result<Vec<(String, IpNet)>> {
+    let ip = |storage: SockaddrStorage| {
+        let v4 = storage.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));
+        v4.or(storage.as_sockaddr_in6().map(|a| a.ip().into()))
+    };
+    let all = nix::ifaddrs::getifaddrs()?;
+    let usable = all.filter_map(|entry| {
+        let net = IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?;
+        let is_link_local = matches!(net.addr(), IpAddr::V6(a) if a.is_unicast_link_local());
+        let is_local = is_link_local || entry.flags.contains(InterfaceFlags::IFF_LOOPBACK);
+        let is_up = entry.flags.contains(InterfaceFlags::IFF_UP);
+        (is_up && !is_local).then_some((entry.interface_name, net))
+    });
+    Ok(usable.collect())
+}
 
 /// The cached addresses.
 struct AddressCache {

@@ -60,19 +60,6 @@ impl ConflictDetector for GatewayLinks {
     }
 }
 
-/// Whether another host on the link answers for an address within half a second.
-///
-/// # Errors
-/// If probes cannot be sent or received.
-pub async fn is_in_use(place: AssignedAddress) -> io::Result<bool> {
-    let watch = LinkWatch::open(&[place], AddressUse::Claim)?;
-    tokio::select! {
-        seen = watch.address_use() => seen.map(|_| true),
-        error = watch.keep_probing() => Err(error),
-        () = sleep(PAUSE / 2) => Ok(false),
-    }
-}
-
 /// Sockets for the addresses that neighbours resolve by ARP or neighbour discovery. Each socket has
 /// a duplicate, through which the runtime learns that the socket is readable.
 pub(crate) struct LinkWatch(Vec<(ConflictSocket, UdpSocket)>);

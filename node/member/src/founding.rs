@@ -5,21 +5,18 @@
 //! directory, and the first start removes it.
 
 use anyhow::Context;
-use evergate_config::{ClusterConfig, MemberTable};
+use evergate_config::{ClusterConfig, FOUNDING_PERMIT, MemberTable};
 use std::fs;
-
-/// The name of the permit, an empty file in the state directory.
-pub const PERMIT: &str = "may-found";
 
 /// Whether the member may found a cluster alone. Only a member with `ca_key`, which the commands
 /// set, needs a permit: other configurations are kept up to date by whoever writes them.
 pub(crate) fn is_permitted(member: &MemberTable, cluster: &ClusterConfig) -> bool {
-    cluster.ca_key.is_none() || member.state_dir.join(PERMIT).exists()
+    cluster.ca_key.is_none() || member.state_dir.join(FOUNDING_PERMIT).exists()
 }
 
 /// Removes the permit, if there is one. Called once the member has a log.
 pub(crate) fn use_permit(member: &MemberTable) -> anyhow::Result<()> {
-    let path = member.state_dir.join(PERMIT);
+    let path = member.state_dir.join(FOUNDING_PERMIT);
     if !path.exists() {
         return Ok(());
     }
@@ -43,7 +40,7 @@ mod tests {
         assert!(is_permitted(&member, &cluster));
         cluster.ca_key = Some("ca.key".into());
         assert!(!is_permitted(&member, &cluster));
-        fs::write(member.state_dir.join(PERMIT), "").unwrap();
+        fs::write(member.state_dir.join(FOUNDING_PERMIT), "").unwrap();
         assert!(is_permitted(&member, &cluster));
         for _ in 0..2 {
             use_permit(&member).unwrap();

@@ -1,6 +1,6 @@
 //! The privileges that a member keeps, chosen by its configuration.
 
-use crate::{ports, resolver};
+use crate::resolver;
 use evergate_catalog::log;
 use evergate_config::RealtimeSetting;
 use evergate_config::{Config, HookMode, MemberTable};
@@ -14,6 +14,7 @@ use evergate_confinement::{
     files,
 };
 use evergate_dataplane::FastPathPrograms;
+use evergate_host::ports;
 use evergate_ike::policy::Policy;
 use nix::unistd::geteuid;
 use std::{

@@ -7,6 +7,7 @@ use evergate_catalog::log;
 use evergate_cluster::raft::{NewGeneration, OfflineStore};
 use evergate_config::{ClusterConfig, Config, MemberTable, review};
 use evergate_gateway::clock;
+use evergate_host::probe_address;
 use evergate_ownership::{election::RaftNode, paths::split};
 use evergate_state::State;
 use evergate_store::{Backup, Disk, Generation, KeyRing, Storage};
@@ -26,9 +27,6 @@ evergate_catalog::limits! {
     /// Timeout when `recover` and `restore` probe another member. The other member may be dead.
     const LISTENS: Duration = Duration::from_secs(1);
 }
-
-/// Asks the link whether another host has an address. `None` if this host is not on that link.
-pub type AddressProbe = fn(IpNet) -> anyhow::Result<Option<bool>>;
 
 /// Local inputs shared by both commands.
 struct RecoveryContext {
@@ -80,12 +78,7 @@ impl RecoveryContext {
 
     /// Checks that the new generation would harm nobody: that none of the `known` or configured
     /// members answers, and that no host has an address that the generation claims.
-    fn check_gone(
-        &self,
-        mut known: Vec<RaftNode>,
-        state: &State,
-        probe: AddressProbe,
-    ) -> anyhow::Result<()> {
+    fn check_gone(&self, mut known: Vec<RaftNode>, state: &State) -> anyhow::Result<()> {
         known.retain(|node| !node.address.is_empty());
         for node in configured(self) {
             if known.iter().all(|other| other.address != node.address) {
@@ -103,11 +96,11 @@ impl RecoveryContext {
                 let address = network.addr();
                 let is_on_link =
                     gateway.forwarded.is_none() && network.prefix_len() < network.max_prefix_len();
-                let mut is_in_use = probe(network)?.filter(|_| gateway.forwarded.is_none());
+                let mut is_in_use = probe_address(network)?.filter(|_| gateway.forwarded.is_none());
                 // The kernel of a member that has just died answers until the lease has run out.
                 if is_in_use == Some(true) {
                     self.outwait_leases(state);
-                    is_in_use = probe(network)?;
+                    is_in_use = probe_address(network)?;
                 }
                 let found = match is_in_use {
                     Some(true) => bail!(
@@ -207,11 +200,7 @@ fn act_as_owner_of(directory: &Path) {
 /// # Errors
 /// If there is no state to recover, another member answers, another host has an address of a
 /// gateway, or the directory cannot be used.
-pub fn recover(
-    config: Config,
-    probe: AddressProbe,
-    the_others_are_gone: bool,
-) -> anyhow::Result<()> {
+pub fn recover(config: Config, the_others_are_gone: bool) -> anyhow::Result<()> {
     let context = RecoveryContext::open(config)?;
     ensure!(
         has_store(&context.member),
@@ -247,7 +236,7 @@ pub fn recover(
     };
     say(&describe_old(&stored, name))?;
     say(&describe_new(&seed))?;
-    context.check_gone(others, &seed.state, probe)?;
+    context.check_gone(others, &seed.state)?;
     context.check_host()?;
     if !the_others_are_gone {
         return say(NOT_DONE);
@@ -261,12 +250,7 @@ pub fn recover(
 /// # Errors
 /// If the backup is invalid, a former member answers, another host has an address of a gateway, or
 /// the directory is not empty.
-pub fn restore(
-    config: Config,
-    backup: &Path,
-    probe: AddressProbe,
-    the_others_are_gone: bool,
-) -> anyhow::Result<()> {
+pub fn restore(config: Config, backup: &Path, the_others_are_gone: bool) -> anyhow::Result<()> {
     let context = RecoveryContext::open(config)?;
     let (seed, members) = context.read_backup(backup)?;
     // Opening a store creates it, and a refusal must leave none.
@@ -278,7 +262,7 @@ pub fn restore(
         "{} is not empty: restore needs an empty directory",
         context.member.state_dir.display()
     );
-    context.check_gone(members, &seed.state, probe)?;
+    context.check_gone(members, &seed.state)?;
     context.check_host()?;
     if !the_others_are_gone {
         return say(NOT_DONE);

@@ -6,7 +6,6 @@ use crate::{
     losses::{Losses, Party},
     round::VISITS,
     sites::DownConnection,
-    state_label,
     tunnel::{PeerKind, Tunnel},
 };
 use evergate_host::host_links;
@@ -198,7 +197,7 @@ fn outage(node: &RunningMember, sa: SaId, tunnel: &Tunnel, losses: &Losses) -> S
     let mut text = format!(
         "connection {:?}{peer} is {} on {}: {}",
         tunnel.connection,
-        state_label(observation.state()),
+        observation.state().label(),
         node.name,
         observation.text
     );

@@ -17,7 +17,6 @@ pub mod trace;
 mod tunnel;
 
 pub use condition::{AlertKind, Symptom};
-pub use tunnel::state_label;
 
 use condition::Conditions;
 use evergate_config::Config;

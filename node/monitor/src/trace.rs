@@ -8,7 +8,6 @@ use crate::{
     flow::Flow,
     host::{Explainer, Host, Outcome, is_leak_filter},
     round::PIECE,
-    state_label,
 };
 use evergate_host::{
     conntrack::{Conntrack, FlowKey, FlowState, FlowTuple, ProtocolState},
@@ -443,7 +442,7 @@ impl Tracer<'_> {
             !fails,
             format!(
                 "the tunnel with {peer} is {}: {}",
-                state_label(seen.state()),
+                seen.state().label(),
                 seen.text
             ),
         )

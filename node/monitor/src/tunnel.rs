@@ -30,19 +30,6 @@ const DEAF_VISITS: u8 = 4;
 
 const SILENT: &str = "the peer sends nothing, and has not answered our IKE requests";
 
-/// The name of a state in lists and metrics.
-pub fn state_label(state: TrafficState) -> &'static str {
-    match state {
-        TrafficState::Unspecified => "unknown",
-        TrafficState::Carrying => "carrying",
-        TrafficState::Idle => "idle",
-        TrafficState::OneWay => "one-way",
-        TrafficState::Blocked => "blocked",
-        TrafficState::Silent => "silent",
-        TrafficState::Down => "down",
-    }
-}
-
 /// How much is expected of a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum PeerKind {

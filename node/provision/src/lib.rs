@@ -10,6 +10,7 @@ mod error;
 pub mod files;
 pub mod pki;
 pub mod profile;
+pub mod site_key;
 mod x509;
 
 pub use error::AuthorityError;

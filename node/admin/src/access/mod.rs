@@ -16,7 +16,7 @@ pub(crate) mod tokens;
 pub(crate) use caller::{Call, Caller, random};
 pub(crate) use connection::ApiStream;
 pub(crate) use roles::role_from_proto;
-pub use roles::role_to_proto;
+pub(crate) use roles::role_to_proto;
 pub(crate) use tcp::{MAX_STREAMS, accept, listen};
 pub(crate) use tls::ApiTls;
 

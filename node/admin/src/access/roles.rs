@@ -82,7 +82,7 @@ pub(super) fn needed_for(path: &str) -> ApiRole {
 }
 
 /// A role as the protocol has it.
-pub fn role_to_proto(role: ApiRole) -> Role {
+pub(crate) fn role_to_proto(role: ApiRole) -> Role {
     match role {
         ApiRole::Reader => Role::Reader,
         ApiRole::Operator => Role::Operator,

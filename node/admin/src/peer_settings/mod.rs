@@ -2,7 +2,7 @@
 //!
 //! The texts are read by other programs and shells. They therefore have only addresses, numbers,
 //! names that are made here, and identities that are quoted or have no special character. The
-//! pre-shared key is put in last, by [`with_key`].
+//! pre-shared key is put in last, by [`with_key`](evergate_provision::site_key::with_key).
 
 mod appliances;
 mod clouds;
@@ -11,15 +11,11 @@ mod suite;
 mod tunnel;
 
 pub(crate) use suite::HYBRID_PROPOSAL;
-pub(crate) use tunnel::{Tunnel, is_plain};
+pub(crate) use tunnel::Tunnel;
 
 use crate::AdminError;
 use evergate_proto::admin::{self, PeerSettings};
-use evergate_provision::{AuthorityError, authority::random_password};
-use zeroize::Zeroizing;
-
-/// Stands for the pre-shared key, always between quotes or as a word of its own.
-const PLACEHOLDER: &str = "<THE-KEY>";
+use evergate_provision::site_key::{PLACEHOLDER, escaped};
 
 const NOT_TRIED: &str = "These settings follow the maker's documentation, and were not tried on \
     the real product: compare them with the manual of your version.";
@@ -105,32 +101,6 @@ pub(crate) fn get(
         settings.map_err(|why| AdminError::Refused(format!("connection {name:?}: {why}")))?;
     settings.instructions += &format!(" Replace {PLACEHOLDER} by the pre-shared key.");
     Ok(settings)
-}
-
-/// A pre-shared key of 200 random bits, in characters that every product takes.
-///
-/// # Errors
-/// If the system has no random numbers.
-pub fn random_key() -> Result<Zeroizing<String>, AuthorityError> {
-    Ok(format!("{}{}", *random_password()?, *random_password()?).into())
-}
-
-/// The text of the settings with the pre-shared key in it. `None` if the key has characters that
-/// the product might read as something else.
-pub fn with_key(settings: &PeerSettings, key: &str) -> Option<String> {
-    let id = settings.vendor.as_ref().map(|vendor| vendor.id.as_str());
-    let has_our_syntax = id == Some(daemons::STRONGSWAN.id) || id == Some(daemons::EVERGATE.id);
-    let is_encoded = key.starts_with("0x") || key.starts_with("0s");
-    let is_safe = match has_our_syntax {
-        true => !key.contains(char::is_control),
-        false => is_plain(key) && !is_encoded,
-    };
-    is_safe.then(|| settings.text.replace(PLACEHOLDER, &escaped(key)))
-}
-
-/// A text without control characters, for use between double quotes in swanctl.conf or TOML.
-fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"")
 }
 
 fn joined(networks: &[ipnet::IpNet], separator: &str) -> String {

@@ -6,6 +6,7 @@ use evergate_ike::{
     policy::{ChildConfig, ChildMode, Connection, LocalAuth, Policy, RemoteAuth, TunnelInterface},
 };
 use evergate_model::selector::SelectorTemplate;
+use evergate_provision::site_key::is_plain;
 use ipnet::IpNet;
 use std::{net::IpAddr, time::Duration};
 
@@ -13,12 +14,6 @@ evergate_catalog::limits! {
     /// Pairs of a local and a remote network in the settings for the other end of a tunnel. Some
     /// products need an entry for each pair.
     const MAX_NETWORK_PAIRS: usize = 240;
-}
-
-/// Whether a text has no character with a meaning in any product's settings or in a shell.
-pub(crate) fn is_plain(text: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed)
 }
 
 /// The networks of a child: those on our side, and those behind the peer.

@@ -4,11 +4,8 @@ use evergate_catalog::log;
 use evergate_host::until_tick;
 use evergate_member::running::RunningMember;
 use evergate_monitor::PERIOD;
+use evergate_proto::PORTAL_MARKER;
 use std::{fs, os::unix::net::UnixListener, path::PathBuf, sync::Arc};
-
-/// The name of the file beside the portal's socket that exists while the policy has a portal.
-/// `evergate-portal.path` starts the portal when it appears, and the portal ends when it goes.
-pub const PORTAL_MARKER: &str = "wanted";
 
 /// Keeps the marker beside this socket up to date. It stays when the member stops.
 pub(crate) async fn keep(node: Arc<RunningMember>, socket: PathBuf) {

@@ -6,6 +6,7 @@ use super::{
     tables::either,
     timed, token_output,
 };
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use evergate_files::Readers;
 use evergate_proto::admin::{
     AuditEntry, CreateTokenRequest, GetCallerRequest, ListAuditEntriesRequest, ListTokensRequest,
@@ -49,8 +50,8 @@ pub(super) enum TokenCommand {
         /// The token's name in the audit log
         name: String,
         /// What the token may do
-        #[arg(long, value_parser = crate::pki::role())]
-        role: evergate_state::ApiRole,
+        #[arg(long, value_parser = role_parser())]
+        role: Role,
         /// The token's lifetime, such as 12h or 90d; 30 days by default
         #[arg(long, value_parser = cluster::duration)]
         valid_for: Option<Duration>,
@@ -71,6 +72,12 @@ pub(super) fn role_name(role: Role) -> String {
     role.as_str_name()
         .trim_start_matches("ROLE_")
         .to_lowercase()
+}
+
+pub(super) fn role_parser() -> impl TypedValueParser<Value = Role> {
+    PossibleValuesParser::new(["reader", "operator", "administrator"]).try_map(|name| {
+        Role::from_str_name(&format!("ROLE_{}", name.to_uppercase())).ok_or("no such role")
+    })
 }
 
 pub(super) async fn run(
@@ -134,7 +141,7 @@ async fn token(
         } => {
             let request = CreateTokenRequest {
                 name: name.clone(),
-                role: evergate_admin::role_to_proto(*role).into(),
+                role: i32::from(*role),
                 valid_for: valid_for.map_or(0, |d| d.as_secs()),
             };
             let made = client

@@ -8,7 +8,6 @@ use super::{
     timed, warned, with_remarks,
 };
 use crate::password;
-use evergate_gateway::clock::calendar;
 use evergate_ike::certificate::Certificate;
 use evergate_proto::admin::{
     CertificateRecord, ChangeUsersCaRequest, GetUsersCaRequest, ImportedCa,
@@ -19,6 +18,7 @@ use evergate_provision::{
     authority::{Authority, HolderKey, random_password},
     files::{self, Readers},
 };
+use evergate_text::show::now;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -219,7 +219,7 @@ async fn list(client: &mut Client, arguments: &CtlArgs) -> Result<String, CtlErr
 fn status(record: &CertificateRecord) -> &'static str {
     match record.revoked {
         true => "revoked",
-        false if record.not_after_ms < calendar().0 => "expired",
+        false if record.not_after_ms < now() => "expired",
         false => "valid",
     }
 }

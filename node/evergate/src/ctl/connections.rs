@@ -6,8 +6,8 @@ use super::{
     tables::{either, table},
     timed,
 };
-use evergate_gateway::clock::calendar;
 use evergate_proto::admin::{Connection, ConnectionChild, ListConnectionsRequest, TunnelState};
+use evergate_text::show::now;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use tonic::Status;
@@ -97,7 +97,7 @@ fn traffic(c: &Connection) -> String {
         .is_some_and(|value| value == "true")
     {
         true => "disabled".to_owned(),
-        false => super::observed::cell(c.observed.as_ref(), calendar().0),
+        false => super::observed::cell(c.observed.as_ref(), now()),
     }
 }
 
@@ -122,7 +122,7 @@ fn rows(c: &Connection) -> Vec<[String; 7]> {
             state(child.state()).into(),
             child.child_sas.to_string(),
             if child.wanted { "yes" } else { "no" }.into(),
-            next_try(child, calendar().0),
+            next_try(child, now()),
             String::new(),
             between(&child.settings, ["local_ts", "remote_ts"]),
         ]

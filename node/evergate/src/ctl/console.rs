@@ -2,7 +2,7 @@
 
 use super::{
     Client, CtlArgs,
-    access::role_name,
+    access::{role_name, role_parser},
     cluster,
     listed::{listed, moment},
     tables::either,
@@ -10,7 +10,7 @@ use super::{
 };
 use aws_lc_rs::digest::{SHA256, digest};
 use evergate_proto::admin::{
-    CreateSignInCodeRequest, ListSessionsRequest, RevokeSessionsRequest, Session,
+    CreateSignInCodeRequest, ListSessionsRequest, RevokeSessionsRequest, Role, Session,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde_json::json;
@@ -40,8 +40,8 @@ pub(super) struct LinkArgs {
     #[arg(long)]
     name: Option<String>,
     /// What the person may do
-    #[arg(long, value_parser = crate::pki::role(), default_value = "administrator")]
-    role: evergate_state::ApiRole,
+    #[arg(long, value_parser = role_parser(), default_value = "administrator")]
+    role: Role,
     /// The link's lifetime, such as 10m or 2d; an hour by default
     #[arg(long, value_parser = cluster::duration)]
     valid_for: Option<Duration>,
@@ -84,7 +84,7 @@ async fn link(
         .unwrap_or_else(|| "admin".into());
     let request = CreateSignInCodeRequest {
         name: name.clone(),
-        role: evergate_admin::role_to_proto(wanted.role).into(),
+        role: i32::from(wanted.role),
         valid_for: wanted.valid_for.map_or(0, |d| d.as_secs()),
     };
     let made = client

@@ -42,11 +42,11 @@ pub(crate) use tables::table;
 use connect::{Client, connect};
 use error::{CtlArgumentError, CtlError};
 use evergate_files::Readers;
-use evergate_gateway::clock::calendar;
 use evergate_proto::admin::{
     GetStatusRequest, InitiateRequest, ListSasRequest, RekeyRequest, TerminateRequest,
     rekey_request, terminate_request,
 };
+use evergate_text::show::now;
 use serde_json::{Value, json};
 use std::{
     io::Write,
@@ -417,7 +417,7 @@ async fn sas(client: &mut Client, arguments: &CtlArgs, wanted: &Sas) -> Result<S
         user: wanted.user.clone(),
     };
     let sas = listed::collect(client.list_sas(timed(arguments, request)).await?).await?;
-    Ok(tables::sas(&sas, calendar().0, arguments.json))
+    Ok(tables::sas(&sas, now(), arguments.json))
 }
 
 async fn initiate(

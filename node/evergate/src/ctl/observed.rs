@@ -5,7 +5,6 @@ use super::{
     tables::{duration, either},
     timed,
 };
-use evergate_monitor::state_label;
 use evergate_proto::admin::{
     ListAlertsRequest, Observation, TracePacketRequest, TraceStep, TrafficSummary,
 };
@@ -68,7 +67,7 @@ pub(super) async fn summary(mut client: Client, arguments: &CtlArgs) -> Option<T
 
 /// The state, with the age of its evidence.
 pub(super) fn cell(observed: Option<&Observation>, now_ms: u64) -> String {
-    let state = state_label(observed.map(Observation::state).unwrap_or_default());
+    let state = observed.map(Observation::state).unwrap_or_default().label();
     match observed.and_then(|seen| seen.evidence_ms) {
         Some(at) => format!("{state} ({})", duration(now_ms.saturating_sub(at))),
         None => state.to_owned(),
@@ -77,7 +76,7 @@ pub(super) fn cell(observed: Option<&Observation>, now_ms: u64) -> String {
 
 pub(super) fn object(seen: &Observation) -> Value {
     json!({
-        "state": state_label(seen.state()), "outage": seen.outage, "text": seen.text,
+        "state": seen.state().label(), "outage": seen.outage, "text": seen.text,
         "evidence_ms": seen.evidence_ms,
     })
 }

@@ -13,11 +13,11 @@ use super::{
     timed, warned, with_remarks,
 };
 use crate::{output::is_stdout, password};
-use evergate_admin::peer_settings::{random_key, with_key};
 use evergate_files::Readers;
 use evergate_proto::admin::{
     AddSiteRequest, GetPeerSettingsRequest, ListVendorsRequest, RemoveSiteRequest,
 };
+use evergate_provision::site_key::{random_key, with_key};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use std::{net::IpAddr, path::PathBuf};

@@ -10,10 +10,10 @@ use super::{
     timed,
 };
 use crate::password;
-use evergate_gateway::clock::calendar;
 use evergate_proto::admin::{
     AddUserRequest, ListUsersRequest, RemoveUserRequest, Replacement, UpdateUserRequest, User,
 };
+use evergate_text::show::now;
 use serde_json::{Value, json};
 use std::{net::IpAddr, path::PathBuf};
 use tonic::Status;
@@ -285,7 +285,7 @@ fn state(user: &User) -> &'static str {
         (true, ..) => "removed",
         (_, true, _) => "disabled",
         (_, _, true) => "suspended",
-        _ if user.expires_at_ms.is_some_and(|at| at <= calendar().0) => "expired",
+        _ if user.expires_at_ms.is_some_and(|at| at <= now()) => "expired",
         _ => "enabled",
     }
 }

@@ -3,7 +3,7 @@
 use super::templates::{FIRST_START, JOIN_TOKEN};
 use crate::run::DEFAULT_CONFIG;
 use anyhow::{Context, bail, ensure};
-use evergate_member::founding::PERMIT;
+use evergate_config::FOUNDING_PERMIT;
 use evergate_provision::{files::write_private, pki};
 use nix::unistd::{Group, geteuid};
 use std::{
@@ -90,7 +90,7 @@ impl Pending {
     /// a member has run with them.
     pub(super) fn check_unused(&self) -> anyhow::Result<()> {
         let mut stored = fs::read_dir(STATE).into_iter().flatten().flatten();
-        let has_state = stored.any(|entry| entry.file_name() != PERMIT);
+        let has_state = stored.any(|entry| entry.file_name() != FOUNDING_PERMIT);
         let written = WRITTEN.into_iter().filter(|_| self.earlier.is_none());
         let mut found =
             written.filter(|path| ![SYSCTL, MEMBERS].contains(path) && Path::new(path).exists());
@@ -133,7 +133,7 @@ pub(super) fn write_credential(name: &str, content: &[u8]) -> anyhow::Result<()>
 
 /// Lets the member's next start found a cluster.
 pub(super) fn permit_founding() -> anyhow::Result<()> {
-    let path = Path::new(STATE).join(PERMIT);
+    let path = Path::new(STATE).join(FOUNDING_PERMIT);
     write_private(&path, b"")?;
     let directory = fs::metadata(STATE).context(STATE)?;
     chown(&path, Some(directory.uid()), Some(directory.gid())).context(STATE)

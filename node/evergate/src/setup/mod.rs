@@ -16,8 +16,6 @@ pub(crate) mod reset;
 mod service;
 mod templates;
 
-pub(crate) use network::probe_address;
-
 use crate::ctl;
 use anyhow::{Context, ensure};
 use evergate_interconnect::tls::is_certifiable_name;

@@ -1,15 +1,8 @@
 //! The host's networks and ports, from which the addresses of a new member are chosen.
 
-use super::block_on;
 use anyhow::{Context, bail, ensure};
-use evergate_host::AssignedAddress;
-use evergate_member::{conflicts, ports};
+use evergate_host::{ports, probe_address, reachable_addresses};
 use ipnet::IpNet;
-use nix::{
-    ifaddrs::getifaddrs,
-    net::if_::{InterfaceFlags, if_nametoindex},
-    sys::socket::SockaddrStorage,
-};
 use std::{
     fmt,
     net::{AddrParseError, IpAddr, SocketAddr, TcpListener},
@@ -50,19 +43,8 @@ pub(super) struct Networks(Vec<(String, IpNet)>);
 
 impl Networks {
     pub(super) fn of_host() -> anyhow::Result<Self> {
-        let ip = |storage: SockaddrStorage| {
-            let v4 = storage.as_sockaddr_in().map(|a| IpAddr::from(a.ip()));
-            v4.or(storage.as_sockaddr_in6().map(|a| a.ip().into()))
-        };
-        let all = getifaddrs().context("cannot list the host's addresses")?;
-        let usable = all.filter_map(|entry| {
-            let net = IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?;
-            let is_link_local = matches!(net.addr(), IpAddr::V6(a) if a.is_unicast_link_local());
-            let is_local = is_link_local || entry.flags.contains(InterfaceFlags::IFF_LOOPBACK);
-            let is_up = entry.flags.contains(InterfaceFlags::IFF_UP);
-            (is_up && !is_local).then_some((entry.interface_name, net))
-        });
-        Ok(Self(usable.collect()))
+        let all = reachable_addresses().context("cannot list the host's addresses")?;
+        Ok(Self(all))
     }
 
     pub(super) fn has(&self, address: IpAddr) -> bool {
@@ -152,19 +134,6 @@ impl fmt::Display for Networks {
             all => f.write_str(&all),
         }
     }
-}
-
-/// Whether another host on the link has an address; `None` if this host is not on that link.
-pub(crate) fn probe_address(address: IpNet) -> anyhow::Result<Option<bool>> {
-    let networks = Networks::of_host()?;
-    let Ok((interface, _)) = networks.beside(address.addr()) else {
-        return Ok(None);
-    };
-    let device = if_nametoindex(interface.as_str())?;
-    let is_in_use = block_on(conflicts::is_in_use(AssignedAddress { address, device }))?;
-    is_in_use
-        .map(Some)
-        .with_context(|| format!("cannot probe for {address} on {interface}"))
 }
 
 /// Checks that no other IKE daemon runs. Starting the service would stop that daemon.

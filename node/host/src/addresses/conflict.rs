@@ -6,12 +6,15 @@ use super::{
     announce::{BROADCAST, ETHERTYPE_ARP, ETHERTYPE_IPV6, Operation, arp, icmpv6},
 };
 use crate::sys;
+use ipnet::IpNet;
 use nix::sys::socket::{LinkAddr, recvfrom};
 use socket2::{Domain, SockFilter, Socket, Type};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::{AsFd, AsRawFd, BorrowedFd},
+    thread,
+    time::Duration,
 };
 
 /// The offset and bytes of ICMPv6 that no router has forwarded (RFC 4861 §7.1.2).
@@ -75,6 +78,48 @@ impl ConflictSocket {
             IpAddr::V6(_) => from.and_then(|from| from.addr()),
         };
         Ok(sender.is_some_and(|mac| mac != self.0.mac && !is_of_this_host(mac)))
+    }
+
+    /// Whether another host answers within half a second. A full queue may drop some probes.
+    fn is_answered(&self) -> io::Result<bool> {
+        let mut sent = Err(io::ErrorKind::NotConnected.into());
+        for pause_ms in [100, 100, 300] {
+            sent = sent.or(self.probe());
+            thread::sleep(Duration::from_millis(pause_ms));
+            for _ in 0..MAX_ANSWERS {
+                match self.receive() {
+                    Ok(false) => {}
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    outcome => return outcome,
+                }
+            }
+        }
+        sent.map(|()| false)
+    }
+}
+
+/// Packets that are read after one probe, which is more than the socket's buffer holds.
+const MAX_ANSWERS: usize = 4096;
+
+/// Whether another host on the link has an address; `None` if this host is not on that link. Blocks
+/// for up to half a second.
+///
+/// # Errors
+/// If probes cannot be sent or received.
+pub fn probe_address(address: IpNet) -> io::Result<Option<bool>> {
+    let mut own = crate::reachable_addresses()?;
+    own.retain(|(_, net)| net.addr() != address.addr() && net.contains(&address.addr()));
+    let Some((interface, _)) = own.iter().max_by_key(|(_, net)| net.prefix_len()) else {
+        return Ok(None);
+    };
+    let device = nix::net::if_::if_nametoindex(interface.as_str())?;
+    let socket = ConflictSocket::open(&AssignedAddress { address, device }, AddressUse::Claim);
+    match socket.and_then(|socket| socket.map_or(Ok(false), |socket| socket.is_answered())) {
+        Ok(is_in_use) => Ok(Some(is_in_use)),
+        Err(error) => {
+            let text = format!("cannot probe for {address} on {interface}: {error}");
+            Err(io::Error::new(error.kind(), text))
+        }
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::writer::MetricWriter;
 use evergate_member::running::RunningMember;
-use evergate_monitor::{AlertKind, Monitor, state_label};
+use evergate_monitor::{AlertKind, Monitor};
+use evergate_proto::admin::TrafficState;
 use std::fmt;
 
 pub(super) fn write(
@@ -13,7 +14,10 @@ pub(super) fn write(
     let observed = monitor.observed(member, &Default::default());
     let states = (0..).map_while(|number: i32| {
         let count = observed.tunnels.get(&number).copied().unwrap_or(0);
-        Some(([("state", state_label(number.try_into().ok()?))], count))
+        Some((
+            [("state", TrafficState::try_from(number).ok()?.label())],
+            count,
+        ))
     });
     writer.gauges(
         "tunnels_observed",

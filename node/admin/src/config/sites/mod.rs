@@ -5,7 +5,7 @@ mod site;
 mod tests;
 
 use super::{DocumentError, PolicyCall, options, versioned};
-use crate::{AdminError, blocking, peer_settings};
+use crate::{AdminError, blocking};
 use evergate_config::{
     NamedFiles, PolicyTable, PresentTables,
     edit::{Edit, EditError, Edited, EntryEdit},
@@ -15,6 +15,7 @@ use evergate_ike::policy::{Connection, Policy};
 use evergate_proto::admin::{
     AddSiteRequest, AddSiteResponse, ApplyConfigResponse, ChangeOptions, RemoveSiteRequest,
 };
+use evergate_provision::site_key;
 use site::Site;
 use tonic::Code;
 
@@ -96,14 +97,14 @@ fn added(
 ) -> Result<(Edited, AddSiteResponse), DocumentError> {
     let site = Site::read(present, request).map_err(DocumentError::Fields)?;
     let key = match request.secret.is_empty() {
-        true => peer_settings::random_key().map_err(|e| AdminError::Internal(e.to_string()))?,
+        true => site_key::random_key().map_err(|e| AdminError::Internal(e.to_string()))?,
         false => request.secret.clone().into(),
     };
     let (edited, mut response) = site.add_to(present, &key).map_err(DocumentError::Fields)?;
     if request.secret.is_empty()
         && !request.options.is_some_and(|options| options.dry_run)
         && let Some(settings) = &mut response.peer_settings
-        && let Some(text) = peer_settings::with_key(settings, &key)
+        && let Some(text) = site_key::with_key(settings, &key)
     {
         settings.text = text;
         response.secret = key.as_str().to_owned();

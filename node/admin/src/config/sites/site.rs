@@ -1,7 +1,7 @@
 //! A new site: the checks of its fields, their defaults, and its entries in the policy.
 
 use super::entry;
-use crate::peer_settings::{HYBRID_PROPOSAL, Tunnel, Vendor, is_plain};
+use crate::peer_settings::{HYBRID_PROPOSAL, Tunnel, Vendor};
 use evergate_config::{
     PolicyTable,
     edit::{Edit, EditError, Edited, FieldError, parse_key},
@@ -13,6 +13,7 @@ use evergate_ike::{
 };
 use evergate_model::selector::SelectorTemplate;
 use evergate_proto::admin::{AddSiteRequest, AddSiteResponse};
+use evergate_provision::site_key::is_plain;
 use ipnet::{IpNet, Ipv4Net};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use toml::{Table, toml};

@@ -1,5 +1,5 @@
 use super::*;
-use crate::peer_settings::VENDORS;
+use crate::peer_settings::{self, VENDORS};
 use evergate_proto::admin::GetPeerSettingsRequest;
 
 fn parsed(text: &str) -> Policy {
@@ -88,7 +88,7 @@ fn nothing_is_injected_into_the_other_end() {
     assert_eq!(wrong_fields(&parsed(""), &id), ["vendor"]);
     let (_, response) = added(&parsed(""), &request("azure")).unwrap();
     assert_eq!(
-        peer_settings::with_key(&response.peer_settings.unwrap(), "a';reboot"),
+        site_key::with_key(&response.peer_settings.unwrap(), "a';reboot"),
         None
     );
 }
