@@ -8,17 +8,18 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked --package evergate --package evergate-kubernetes \
-    && strip target/release/evergate target/release/evergate-kubernetes
+RUN cargo build --release --locked --package evergate --package evergated --package evergate-kubernetes \
+    && strip target/release/evergate target/release/evergated target/release/evergate-kubernetes
 
 FROM debian:bookworm-slim
-COPY --from=build /src/target/release/evergate /src/target/release/evergate-kubernetes /usr/bin/
+COPY --from=build /src/target/release/evergate /src/target/release/evergated /src/target/release/evergate-kubernetes /usr/bin/
 COPY LICENSE /usr/share/doc/evergate/
 # The capabilities are set here because COPY does not keep them with every engine.
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends iproute2 libcap2-bin \
     && rm -rf /var/lib/apt/lists/* \
     && setcap cap_net_admin,cap_net_raw,cap_net_bind_service=ep /usr/bin/evergate \
+    && setcap cap_net_admin,cap_net_raw,cap_net_bind_service=ep /usr/bin/evergated \
     && groupadd --gid 65532 evergate \
     && useradd --uid 65532 --gid 65532 --home-dir /var/lib/evergate --shell /usr/sbin/nologin evergate \
     && install -d -o evergate -g evergate /var/lib/evergate /run/evergate

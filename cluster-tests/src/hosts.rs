@@ -116,8 +116,9 @@ impl Hosts {
             lab,
             token: String::new(),
         };
-        // Each installation copies the program, and most of it is information for debuggers.
+        // Each installation copies the programs, and most of them is information for debuggers.
         run(&["strip", "-o", &hosts.program(), &binary()?])?;
+        run(&["strip", "-o", &(hosts.program() + "d"), &(binary()? + "d")])?;
         hosts.provide_package(env!("CARGO_PKG_VERSION"))?;
         (0..MEMBERS).try_for_each(|n| hosts.replace(n))?;
         Ok(hosts)

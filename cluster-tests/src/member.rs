@@ -70,10 +70,11 @@ pub const CONTAINED: &str = "EVERGATE_DRILL_CONTAINED";
 /// The user and group of a contained member.
 pub const POD_USER: u32 = 65_532;
 
-/// Runs a program as user $1. It and the TUN device are put where that user can reach them.
+/// Runs a program as user $1. It, its daemon and the TUN device are put within that user's reach.
 const CONTAIN: &str = r#"u=$1 p=$2; shift 2; c=-all,+net_admin,+net_raw,+net_bind_service
 mount --bind -o ro /proc/sys /proc/sys && mount -t tmpfs none /dev/net &&
 mknod -m 666 /dev/net/tun c 10 200 && : >/dev/net/evergate && mount --bind "$p" /dev/net/evergate &&
+{ [ ! -e "$p"d ] || { : >/dev/net/evergated && mount --bind "$p"d /dev/net/evergated; }; } &&
 exec setpriv --reuid "$u" --regid "$u" --clear-groups --inh-caps $c --ambient-caps $c \
     --bounding-set $c /dev/net/evergate "$@""#;
 

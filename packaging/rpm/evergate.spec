@@ -60,6 +60,7 @@ fi
 
 %files
 /usr/bin/evergate
+/usr/bin/evergated
 /usr/lib/firewalld/services/evergate*.xml
 /usr/lib/systemd/system/evergate*
 /usr/lib/sysusers.d/evergate.conf

@@ -24,11 +24,12 @@ def build(binaries, debian):
             "--release",
             f"--target-dir={TOP}/target",
             "--package=evergate",
+            "--package=evergated",
             "--package=evergate-kubernetes",
         )
         binaries = TOP / "target/release"
     script = TOP / "helm/build-image"
-    sources = [script, binaries / "evergate", binaries / "evergate-kubernetes"]
+    sources = [script, binaries / "evergate", binaries / "evergated", binaries / "evergate-kubernetes"]
     stamp = str([(str(path), path.stat().st_mtime) for path in sources])
     variants = {"distroless": []}
     if debian:
@@ -38,7 +39,8 @@ def build(binaries, debian):
         if not built.exists() or built.read_text() != stamp:
             output = [f"--binaries={binaries}", f"--output={archive}"]
             say(run(script, f"--variant={variant}", *output, *options).strip())
-            run("strip", "-o", EVERGATE, binaries / "evergate")
+            for program in ["evergate", "evergated"]:
+                run("strip", "-o", IMAGES / program, binaries / program)
             built.write_text(stamp)
     if not (IMAGES / "pause.tar").exists():
         build_pause()

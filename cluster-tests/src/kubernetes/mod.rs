@@ -187,11 +187,11 @@ impl Release {
     }
 
     /// Starts the arbiter's container. Its command runs beside the API server, so there it only
-    /// shows that its copy of `evergate` works. That copy then runs on the arbiter's host.
+    /// shows that its copy of `evergated` works. That copy then runs on the arbiter's host.
     pub fn start_arbiter(&mut self) -> Result<()> {
         succeeds(self.in_arbiter("start", &["--", "--version"])?)?;
         let n = self.arbiter();
-        let copy = text(&self.members[n].dir().join("evergate"));
+        let copy = text(&self.members[n].dir().join("evergated"));
         self.members[n].use_program(&copy);
         self.start_member(n)
     }

@@ -3,12 +3,15 @@
 use crate::project::{absolute, build_tests, cargo, run, script, target};
 use anyhow::Result;
 use evergate_cluster_tests::member::choose_binary;
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// The gateway that is measured.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Gateway {
-    /// An evergate binary to use instead of a build of this tree
+    /// An evergate binary, with its evergated beside it, to use instead of a build of this tree
     #[arg(long, env = "EVERGATE_BIN", value_name = "FILE", value_parser = absolute)]
     binary: Option<PathBuf>,
 }
@@ -17,14 +20,14 @@ impl Gateway {
     /// The named binary, or else a release build. The harness starts it from now on.
     pub(crate) fn release(&self) -> Result<PathBuf> {
         self.choose("release/evergate", || {
-            run(&mut cargo(&["build", "--release", "--package", "evergate"]))
+            run(&mut cargo(&["build", "--release"]))
         })
     }
 
     /// The named binary, or else the build of `cargo demo`.
     pub(crate) fn demo(&self) -> Result<PathBuf> {
         self.choose("demo/evergate", || {
-            run(cargo(&["build", "--profile", "demo"]).args(["--package", "evergate"]))
+            run(&mut cargo(&["build", "--profile", "demo"]))
         })
     }
 
@@ -43,6 +46,17 @@ impl Gateway {
         choose_binary("evergate", &path);
         Ok(path)
     }
+}
+
+/// Copies an `evergate` into a directory, with its daemon unless it is of a release that has none.
+pub(crate) fn copy_gateway(program: &Path, directory: &Path) -> Result<()> {
+    fs::create_dir_all(directory)?;
+    fs::copy(program, directory.join("evergate"))?;
+    let daemon = program.with_file_name("evergated");
+    if daemon.exists() {
+        fs::copy(daemon, directory.join("evergated"))?;
+    }
+    Ok(())
 }
 
 /// The program that simulates peers.
@@ -64,7 +78,11 @@ impl Peers {
             None if beside != own && beside.exists() => beside,
             None => {
                 // With the gateway selected too, libraries have the same features as in its build.
-                let packages = ["--package", "evergate", "--package", "evergate-bench"];
+                let packages = [
+                    "--package=evergate",
+                    "--package=evergated",
+                    "--package=evergate-bench",
+                ];
                 run(cargo(&["build", "--release", "--bin", "evergate-bench"]).args(packages))?;
                 own
             }

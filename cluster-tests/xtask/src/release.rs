@@ -29,8 +29,8 @@ const PORTABLE: [&str; 14] = [
 pub(crate) struct Args {
     /// What to make [default: all; with --target, all but the image]
     artefacts: Vec<Artefact>,
-    /// Take evergate, and for the image evergate-kubernetes, from this directory instead of
-    /// compiling them
+    /// Take evergate and evergated, and for the image evergate-kubernetes, from this directory
+    /// instead of compiling them
     #[arg(long, value_name = "DIR", value_parser = absolute)]
     binaries: Option<PathBuf>,
     /// Cross-compile, on x86-64
@@ -93,15 +93,17 @@ impl Args {
         let has_image = self.artefacts.contains(&Artefact::Image);
         // One by one, so that the controller adds no features to the gateway's libraries.
         let programs = [
-            ("evergate-kubernetes", has_image),
-            ("evergate", has_program),
+            (&["--package=evergate-kubernetes"][..], has_image),
+            (&["--package=evergate", "--package=evergated"], has_program),
         ];
-        for (program, _) in programs.into_iter().filter(|(_, is_needed)| *is_needed) {
+        for (packages, _) in programs.into_iter().filter(|(_, is_needed)| *is_needed) {
             let mut build = match self.target {
                 Some(_) => script("aarch64"),
                 None => cargo(&[]),
             };
-            run(build.args(["build", "--release", "--locked", "--package", program]))?;
+            run(build
+                .args(["build", "--release", "--locked"])
+                .args(packages))?;
         }
         let below = target(self.target.as_deref().unwrap_or_default());
         Ok(below.join("release"))

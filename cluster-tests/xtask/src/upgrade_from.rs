@@ -112,7 +112,8 @@ fn build_commit(commit: &str) -> Result<PathBuf> {
                 .current_dir(top())
                 .args(["rev-parse", "--verify", &revision]),
         )?;
-    let binary = kept("upgrade-from").join(format!("evergate-{hash}"));
+    let directory = kept("upgrade-from").join(&hash);
+    let binary = directory.join("evergate");
     if binary.exists() {
         return Ok(binary);
     }
@@ -120,10 +121,12 @@ fn build_commit(commit: &str) -> Result<PathBuf> {
     let (tree, output) = (work.path().join("tree"), work.path().join("target"));
     unpack(&hash, &tree)?;
     // The selection gives libraries the features that they have in this tree's build, so they are
-    // shared. The test `demo` makes cargo build the binary, and little else. Without the test
-    // `api`, cargo would compile derive macros differently, and so all that uses them.
+    // shared. The tests `demo` and `layers` make cargo build the programs, and little else. Without
+    // the test `api`, cargo would compile derive macros differently, and so all that uses them.
+    let has_daemon = fs::read_to_string(tree.join("Cargo.lock"))?.contains("\"evergated\"");
     run(
         cargo(&["test", "--no-run", "--test", "demo", "--test", "api"])
+            .args(has_daemon.then_some("--test=layers"))
             .args(ALL_PACKAGES)
             .current_dir(&tree)
             .env("CARGO_BUILD_BUILD_DIR", target(""))
@@ -133,9 +136,8 @@ fn build_commit(commit: &str) -> Result<PathBuf> {
             // differ.
             .env("RUSTC_WORKSPACE_WRAPPER", "/usr/bin/env"),
     )?;
-    fs::create_dir_all(kept("upgrade-from"))?;
-    let unfinished = binary.with_extension("part");
-    fs::copy(output.join("debug/evergate"), &unfinished)?;
-    fs::rename(unfinished, &binary)?;
+    let unfinished = directory.with_extension("part");
+    crate::binaries::copy_gateway(&output.join("debug/evergate"), &unfinished)?;
+    fs::rename(unfinished, directory)?;
     Ok(binary)
 }

@@ -83,7 +83,7 @@ spec:
 {{- define "evergate.arbiterVolumes" -}}
 {{- $full := include "evergate.fullname" . -}}
 {{- $own := print $full "-arbiter-0" -}}
-# Also holds the copy of evergate that has no file capabilities.
+# Also holds the copy of evergated that has no file capabilities.
 - name: run
   emptyDir: {medium: Memory, sizeLimit: 256Mi}
 - name: config

@@ -4,19 +4,8 @@ use crate::host;
 use evergate_ike::policy::Policy;
 use evergate_member::privileges::Privileges;
 use evergate_monitor::Monitor;
+use evergate_process::logging::LogFilter;
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, sync::Arc};
-
-/// The filter of the process's log.
-pub trait LogFilter: Send + Sync {
-    /// The filter in force, as it was written.
-    fn get(&self) -> String;
-
-    /// Replaces the filter.
-    ///
-    /// # Errors
-    /// If the text is not a filter. The one in force stays.
-    fn set(&self, filter: &str) -> anyhow::Result<()>;
-}
 
 /// The environment of a member that runs on a real machine.
 pub struct HostEnvironment {
@@ -29,7 +18,7 @@ pub struct HostEnvironment {
     /// Whether all packets out of the tunnel device are masqueraded.
     pub masquerade: bool,
     /// The filter of the member's log.
-    pub log_filter: Arc<dyn LogFilter>,
+    pub log_filter: Arc<LogFilter>,
     /// Counts the lines that the member's log has dropped.
     pub dropped_lines: fn() -> u64,
     /// The privileges that the process has kept.

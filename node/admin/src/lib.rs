@@ -57,7 +57,7 @@ mod upgrade;
 mod users;
 mod walk;
 
-pub use environment::{HostEnvironment, LogFilter};
+pub use environment::HostEnvironment;
 pub use error::AdminError;
 pub use reload::ReloadSignals;
 pub use server::{Listeners, serve};

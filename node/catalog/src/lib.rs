@@ -17,3 +17,6 @@ pub use event::EventDeclaration;
 pub use inventory;
 pub use limit::{LimitDeclaration, Quantity};
 pub use table::{Table, prose};
+
+/// The target of all spans that belong to traces, and so not into the log.
+pub const TRACE_TARGET: &str = "evergate_trace";

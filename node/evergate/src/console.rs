@@ -1,10 +1,8 @@
 //! `evergate console`: the web console of one member, as a process of its own.
 
-use crate::{
-    logging::LogFormat,
-    web_server::{self, Settings},
-};
 use evergate_console::{Options, serve};
+use evergate_process::logging::LogFormat;
+use evergate_web::process::{self, Settings};
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
 /// Arguments of `evergate console`.
@@ -59,7 +57,7 @@ pub(crate) fn run(arguments: &ConsoleArgs) -> ExitCode {
         log_format: arguments.log_format,
         log: &arguments.log,
     };
-    web_server::run(&settings, |listener, tls| {
+    process::run(&settings, |listener, tls| {
         let options = Options {
             sockets: vec![arguments.socket.clone()],
             tls: Some(tls),

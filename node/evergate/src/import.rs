@@ -1,7 +1,7 @@
 //! `evergate import`.
 
-use crate::output;
 use anyhow::Context;
+use evergate_ctl::output;
 use evergate_import::{Format, NoteKind, Options, POLICY_FILE};
 use std::{
     io::{self, Write},

@@ -1,6 +1,7 @@
 //! `evergate keygen`: generates and rotates the key that seals a cluster's state.
 
-use crate::{exit::finish, output};
+use evergate_ctl::output;
+use evergate_process::exit::finish;
 use evergate_store::ClusterKey;
 use std::{path::PathBuf, process::ExitCode};
 

@@ -1,7 +1,7 @@
 //! `evergate pki`: certificates of members and operators, for a cluster without an existing CA.
 
-use crate::exit;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use evergate_process::exit;
 use evergate_provision::pki;
 use evergate_state::ApiRole;
 use std::{

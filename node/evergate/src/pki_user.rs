@@ -1,11 +1,11 @@
 //! `evergate pki user`: a small CA for remote access, for those without one.
 
-use crate::password;
 use anyhow::Context;
 use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
     value_parser,
 };
+use evergate_ctl::password;
 use evergate_provision::authority::{
     Authority, Issued, KeyType, MAX_GATEWAY_DAYS, Terms, random_password,
 };
@@ -179,5 +179,5 @@ fn table(all: &[Issued]) -> String {
         ]
     };
     let head = ["NAME", "KIND", "SERIAL", "EXPIRES", "STATUS"];
-    crate::ctl::table(head, all.iter().map(row).collect())
+    evergate_ctl::table(head, all.iter().map(row).collect())
 }

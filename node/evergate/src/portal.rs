@@ -1,9 +1,7 @@
 //! `evergate portal`: the portal of one member, as a process of its own.
 
-use crate::{
-    logging::LogFormat,
-    web_server::{self, Settings},
-};
+use evergate_process::logging::LogFormat;
+use evergate_web::process::{self, Settings};
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -75,7 +73,7 @@ pub(crate) fn run(arguments: &PortalArgs) -> ExitCode {
         log_format: arguments.log_format,
         log: &arguments.log,
     };
-    web_server::run(&settings, |listener, tls| async {
+    process::run(&settings, |listener, tls| async {
         let serving = evergate_portal::serve(
             listener,
             arguments.socket.clone(),

@@ -37,9 +37,9 @@ impl RunDirectory {
         self.path.join("join-token")
     }
 
-    /// The arbiter's copy of `evergate`.
+    /// The arbiter's copy of `evergated`.
     pub(crate) fn program(&self) -> PathBuf {
-        self.path.join("evergate")
+        self.path.join("evergated")
     }
 
     /// The gateways that the hook has announced.
@@ -53,10 +53,10 @@ impl RunDirectory {
     }
 }
 
-/// Copies `evergate`. The image's own file has capabilities, and the kernel refuses to run it in a
+/// Copies a program. The image's own file has capabilities, and the kernel refuses to run it in a
 /// container that has none. A copy has no file capabilities.
-pub(crate) fn copy_program(copy: &Path) -> anyhow::Result<()> {
-    let original = env::current_exe()?.with_file_name("evergate");
+pub(crate) fn copy_program(name: &str, copy: &Path) -> anyhow::Result<()> {
+    let original = env::current_exe()?.with_file_name(name);
     // The copy for an earlier run.
     let _ = fs::remove_file(copy);
     fs::copy(&original, copy)

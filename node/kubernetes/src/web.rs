@@ -62,7 +62,7 @@ async fn repeat(name: &str, server: &ServerArgs) -> Infallible {
 }
 
 async fn run_once(name: &str, server: &ServerArgs) -> anyhow::Result<ExitStatus> {
-    copy_program(&server.program)?;
+    copy_program("evergate", &server.program)?;
     let listen = SocketAddr::new(server.address, server.port);
     let mut command = Command::new(&server.program);
     command.args([name, "--listen", &listen.to_string()]);

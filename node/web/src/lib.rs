@@ -5,6 +5,7 @@ pub mod assets;
 pub mod fields;
 mod log_events;
 pub mod member;
+pub mod process;
 pub mod server;
 pub mod session;
 

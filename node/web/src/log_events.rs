@@ -18,4 +18,7 @@ evergate_catalog::events! {
     /// most every 10 s.
     /// Remedy: Correct the client at this address, or keep the address from the port.
     WARN WebLimited = "web-limited",
+    /// The kernel cannot confine the console or the portal.
+    /// Remedy: Use a kernel with Landlock and seccomp, and let the container use them.
+    WARN ServerUnconfined = "server-unconfined",
 }

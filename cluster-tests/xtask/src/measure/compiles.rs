@@ -39,7 +39,7 @@ pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     for profile in &args.profiles {
         results.rounds(args.rounds, &cases, |turn| {
             let tree = &trees[turn.case];
-            let build = ["build", "--profile", profile, "--bin", "evergate"];
+            let build = ["build", "--profile", profile, "--bins"];
             timed(&format!("{profile} build"), tree, &build, turn)?;
             Ok(fs::remove_dir_all(tree.join("target"))?)
         });

@@ -50,8 +50,9 @@ pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     // Copies are measured, so that the tree may be built meanwhile.
     let (gateway, bench) = args.binaries.release()?;
     let copies = tempfile::tempdir()?;
-    for (name, original) in [("evergate", gateway), ("evergate-bench", bench)] {
-        std::fs::copy(original, copies.path().join(name))?;
+    binaries::copy_gateway(&gateway, copies.path())?;
+    std::fs::copy(bench, copies.path().join("evergate-bench"))?;
+    for name in ["evergate", "evergate-bench"] {
         choose_binary(name, &copies.path().join(name));
     }
     let clusters = args

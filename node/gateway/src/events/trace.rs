@@ -20,7 +20,7 @@ use std::{
 use tracing::{Span, field, info_span};
 
 /// The target of all spans that belong to traces.
-pub const TARGET: &str = "evergate_trace";
+pub const TARGET: &str = evergate_catalog::TRACE_TARGET;
 
 /// The field that names the trace of a span.
 pub const KEY: &str = "trace.key";

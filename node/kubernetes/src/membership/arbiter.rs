@@ -51,7 +51,7 @@ pub(crate) async fn run(command: ArbiterCommand) -> anyhow::Result<()> {
     }
 }
 
-/// Replaces this process by a copy of `evergate`.
+/// Replaces this process by a copy of `evergated`.
 async fn start(setup: MemberSetup, arguments: Vec<OsString>) -> anyhow::Result<()> {
     let copy = setup.directory.program();
     // The first process of a container ignores a signal for which it has no handler.
@@ -60,7 +60,7 @@ async fn start(setup: MemberSetup, arguments: Vec<OsString>) -> anyhow::Result<(
         prepared = prepare::run(setup) => prepared?,
         _ = terminate.recv() => return Ok(()),
     }
-    copy_program(&copy)?;
+    copy_program("evergated", &copy)?;
     let error = Command::new(&copy).args(arguments).exec();
     Err(error).with_context(|| format!("cannot run {}", copy.display()))
 }
