@@ -16,6 +16,7 @@ mod draft;
 mod error;
 mod events;
 mod gateway_addresses;
+mod help;
 mod inventory;
 mod listed;
 mod log_level;
@@ -39,6 +40,7 @@ mod users;
 mod wait;
 mod watch;
 
+pub use help::group_by_task;
 pub use tables::table;
 
 use connect::{Client, connect};

@@ -9,7 +9,7 @@ mod pki;
 mod pki_user;
 mod portal;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use evergate_ctl as ctl;
 use evergate_process::{
     daemon::{self, DaemonCommand},
@@ -64,7 +64,9 @@ enum CliCommand {
 }
 
 fn main() -> ExitCode {
-    match Cli::parse().command {
+    let line = Cli::command().mut_subcommand("ctl", ctl::group_by_task);
+    let cli = Cli::from_arg_matches(&line.get_matches()).unwrap_or_else(|error| error.exit());
+    match cli.command {
         CliCommand::Init(arguments) => finish(setup::init::init(arguments)),
         CliCommand::Join(arguments) => finish(setup::join::join(&arguments)),
         CliCommand::Grow(arguments) => finish(setup::init::grow(&arguments)),
