@@ -11,7 +11,8 @@
 #   wire format: Ok, 3 options, lease time Some(AddressLeaseTime(3600))
 #   ASCII: Ok, 1 options, lease time None
 #
-# Evergate therefore gives it only the options that it needs (node/member/src/pools/relay.rs).
+# Evergate therefore gives it only the options that it needs
+# (node/daemon/member/src/pools/relay.rs).
 #
 # Needs Rust. Fails if the behaviour changes.
 set -euo pipefail

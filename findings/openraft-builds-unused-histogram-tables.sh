@@ -8,7 +8,7 @@
 #
 #   openraft depends on base2histogram, which keeps 26208 kB after one histogram is dropped
 #
-# Evergate patches the library out for this reason (node/cluster/no-histograms).
+# Evergate patches the library out for this reason (node/replication/cluster/no-histograms).
 #
 # Needs Rust and Linux. Fails if the behaviour changes.
 set -euo pipefail

@@ -8,7 +8,7 @@
 #   1000 flushes: each of 7 threads slept at least 1146 times
 #
 # A small commit thus costs many context switches, which is one reason why Evergate spaces out its
-# log entries under load (node/cluster/src/group_commit.rs).
+# log entries under load (node/replication/cluster/src/group_commit.rs).
 #
 # Needs Rust and Linux. Fails if the behaviour changes.
 set -euo pipefail

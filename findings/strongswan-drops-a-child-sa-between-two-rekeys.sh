@@ -12,7 +12,7 @@
 #   first end: 2 REKEYED 3 INSTALLED
 #
 # Evergate sends its Delete before it answers such a rekey, and otherwise changes to the third SA
-# after five seconds (node/ike/src/sa/replacement.rs).
+# after five seconds (node/protocols/ike/src/sa/replacement.rs).
 #
 # Needs Debian 12 on x86-64, iproute2, nftables, TUN devices and root. Fails if the behaviour
 # changes.

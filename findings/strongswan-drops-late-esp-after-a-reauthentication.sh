@@ -13,7 +13,8 @@
 #   rekey: 0 of 200 lost
 #
 # Evergate delays that answer by 0.2 s if it has just sent on the SA
-# (node/gateway/src/worker/effects.rs). A peer whose ESP is further behind still loses packets.
+# (node/daemon/gateway/src/worker/effects.rs). A peer whose ESP is further behind still loses
+# packets.
 #
 # Needs Debian 12 on x86-64, iproute2, ping, Python 3, TUN devices and root. Fails if the behaviour
 # changes.

@@ -11,7 +11,7 @@
 #   at the first gateway: 10.99.1.1, Child SAs: 1
 #   at the second gateway: 10.99.2.1, TS_UNACCEPTABLE, Child SAs: 0
 #
-# Evergate puts the new address in place of the old one (node/ike/src/sa/readdress.rs).
+# Evergate puts the new address in place of the old one (node/protocols/ike/src/sa/readdress.rs).
 #
 # Needs Debian 12 on x86-64, iproute2, TUN devices and root. Fails if the behaviour changes.
 SUITE=forky

@@ -163,8 +163,8 @@ pub mod member_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Payloads are encoded with postcard, and grow by the rules of node/model/src/wire.rs. State in
-    /// them is sealed.
+    /// Payloads are encoded with postcard, and grow by the rules of node/base/model/src/wire.rs. State
+    /// in them is sealed.
     #[derive(Debug, Clone)]
     pub struct MemberClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -698,8 +698,8 @@ pub mod member_server {
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinReply>, tonic::Status>;
     }
-    /// Payloads are encoded with postcard, and grow by the rules of node/model/src/wire.rs. State in
-    /// them is sealed.
+    /// Payloads are encoded with postcard, and grow by the rules of node/base/model/src/wire.rs. State
+    /// in them is sealed.
     #[derive(Debug)]
     pub struct MemberServer<T> {
         inner: Arc<T>,

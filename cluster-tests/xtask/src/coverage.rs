@@ -175,11 +175,11 @@ mod tests {
     #[test]
     fn files_of_the_product_are_summed_by_crate() -> Result<()> {
         let files = [
-            "node/esp/src/lib.rs",
-            "node/esp/src/replay/mod.rs",
-            "node/esp/src/replay/tests.rs",
-            "node/ike/src/sa/tests/bench.rs",
-            "node/host/tests/fence/main.rs",
+            "node/protocols/esp/src/lib.rs",
+            "node/protocols/esp/src/replay/mod.rs",
+            "node/protocols/esp/src/replay/tests.rs",
+            "node/protocols/ike/src/sa/tests/bench.rs",
+            "node/system/host/tests/fence/main.rs",
             "cluster-tests/bench/src/main.rs",
         ]
         .map(|path| {
@@ -188,7 +188,7 @@ mod tests {
         });
         let summary = json!({ "data": [{ "files": files }] });
         let expected = [(
-            "node/esp",
+            "node/protocols/esp",
             Lines {
                 all: 20,
                 covered: 8,

@@ -18,7 +18,7 @@ conn a\n left=192.0.2.2\n leftcert=own.pem\n right=%any\n rightauth=eap-mschapv2
 
 pub(super) fn all(root: &Path) -> io::Result<Vec<Vec<u8>>> {
     let mut sources = vec![SWANCTL.to_owned(), IPSEC_CONF.to_owned()];
-    for entry in fs::read_dir(root.join("../../node/import/tests/formats"))? {
+    for entry in fs::read_dir(root.join("../../node/tools/import/tests/formats"))? {
         let text = fs::read_to_string(entry?.path()).unwrap_or_default();
         let quoted = text.split("r#\"").skip(1);
         let quoted = quoted.filter_map(|rest| Some(rest.split_once("\"#")?.0.to_owned()));

@@ -25,7 +25,11 @@ pub(super) struct Args {
     #[arg(long, value_delimiter = ',', default_value = "demo,release")]
     profiles: Vec<String>,
     /// The crates under node/ that are changed before a check, one after the other
-    #[arg(long, value_delimiter = ',', default_value = "model,ike,gateway")]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        default_value = "base/model,protocols/ike,daemon/gateway"
+    )]
     crates: Vec<String>,
 }
 
