@@ -167,7 +167,7 @@ async fn start_all(
     };
     evergate_admin::enrolment::answer_new_hosts(&running, config);
     drop(starting);
-    evergate_acme::start(&running);
+    evergate_acme::start(&running.handle());
     let monitor = Arc::new(evergate_monitor::Monitor::on_host(config));
     if let Some(telemetry) = observers.telemetry {
         telemetry.observe(&running, &monitor, logging::dropped_lines)?;

@@ -2,7 +2,7 @@
 
 use anyhow::bail;
 use evergate_catalog::log;
-use evergate_member::running::RunningMember;
+use evergate_handle::MemberHandle;
 use evergate_state::{AcmeAttempt, AcmeStep, Command, Outcome, State};
 use instant_acme::Error;
 use std::time::Duration;
@@ -18,12 +18,12 @@ const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 
 /// Commits a step, and waits for the majority.
 pub(crate) async fn commit(
-    node: &RunningMember,
+    node: &MemberHandle,
     attempt: &AcmeAttempt,
     step: AcmeStep,
 ) -> anyhow::Result<()> {
     let command = Command::AdvanceOrder(attempt.clone(), Box::new(step));
-    let proposed = node.gateways.parts.log.propose(command);
+    let proposed = node.log.propose(command);
     match proposed.await? {
         Outcome::Refused(refusal) => bail!(refusal),
         _ => Ok(()),
@@ -52,7 +52,7 @@ pub(crate) fn failure(name: &str, cause: &anyhow::Error, retry_after: Duration) 
 }
 
 /// Waits until the state meets a condition, or the log has ended.
-pub(crate) async fn until(node: &RunningMember, is_met: impl Fn(&State) -> bool) {
+pub(crate) async fn until(node: &MemberHandle, is_met: impl Fn(&State) -> bool) {
     let mut applied = node.replica.applied();
     while !node.replica.read(&is_met) {
         if applied.changed().await.is_err() {

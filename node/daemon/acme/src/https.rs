@@ -2,8 +2,8 @@
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use evergate_handle::https::HttpsClient;
 use evergate_ike::policy::AcmeCertificate;
-use evergate_member::https::HttpsClient;
 use http_body_util::BodyExt;
 use hyper::{
     Request, Response, Uri,

@@ -16,12 +16,12 @@ mod order;
 mod responder;
 mod schedule;
 
-use evergate_member::running::RunningMember;
+use evergate_handle::MemberHandle;
 use evergate_tasks::{Task, restarting};
 use std::sync::Arc;
 
 /// Starts the tasks of a member, which end when the member stops.
-pub fn start(node: &Arc<RunningMember>) {
+pub fn start(node: &Arc<MemberHandle>) {
     let (stop, tasks) = (&node.stopping, &node.tasks);
     let own = Arc::clone(node);
     let orders = restarting("acme-orders", move || schedule::run(Arc::clone(&own)));

@@ -9,8 +9,8 @@ use crate::{
     https::{Https, RetryAfter},
 };
 use anyhow::{Context, bail, ensure};
+use evergate_handle::MemberHandle;
 use evergate_ike::{identity::Identity, policy::AcmeCertificate};
-use evergate_member::running::RunningMember;
 use evergate_model::Secret;
 use evergate_state::{AcmeAccount, AcmeAttempt, AcmeOrder, AcmeStep, IssuedCertificate, State};
 use evergate_tasks::Task;
@@ -49,7 +49,7 @@ impl Job {
     /// Gets the certificate. A pause that the CA asks for is noted in `retry_after`.
     pub(crate) async fn obtain(
         &self,
-        node: &RunningMember,
+        node: &MemberHandle,
         retry_after: RetryAfter,
     ) -> anyhow::Result<IssuedCertificate> {
         // The key is committed first, so a member without a majority does not call the CA.
@@ -81,7 +81,7 @@ impl Job {
     }
 
     /// The private key of the order.
-    async fn key(&self, node: &RunningMember) -> anyhow::Result<Secret> {
+    async fn key(&self, node: &MemberHandle) -> anyhow::Result<Secret> {
         if let Some(begun) = &self.begun {
             return Ok(begun.key.clone());
         }
@@ -93,7 +93,7 @@ impl Job {
     }
 
     /// The account, which is registered unless there is one for these settings.
-    async fn account(&self, node: &RunningMember, https: Https) -> anyhow::Result<Account> {
+    async fn account(&self, node: &MemberHandle, https: Https) -> anyhow::Result<Account> {
         let (directory, contact) = (self.wanted.directory.clone(), self.wanted.contact.clone());
         let builder = Account::builder_with_http(Box::new(https));
         if let Some(known) = &self.account
@@ -124,7 +124,7 @@ impl Job {
     }
 
     /// The order at the CA, which is placed unless a former owner has done so.
-    async fn place(&self, node: &RunningMember, account: &Account) -> anyhow::Result<Order> {
+    async fn place(&self, node: &MemberHandle, account: &Account) -> anyhow::Result<Order> {
         if let Some(AcmeOrder { url: Some(url), .. }) = &self.begun {
             return Ok(account.order(url.clone()).await?);
         }
@@ -140,7 +140,7 @@ impl Job {
     }
 
     /// Has the gateways answer the challenges until the order is ready or invalid.
-    async fn validate(&self, node: &RunningMember, order: &mut Order) -> anyhow::Result<()> {
+    async fn validate(&self, node: &MemberHandle, order: &mut Order) -> anyhow::Result<()> {
         ensure!(
             order.state().authorizations.len() <= self.wanted.names.len(),
             "the CA asks for more authorizations than there are names"

@@ -8,8 +8,8 @@ use crate::{
 };
 use anyhow::anyhow;
 use evergate_catalog::log;
+use evergate_handle::{MemberHandle, ServedGateway};
 use evergate_ike::policy::Policy;
-use evergate_member::{gateways::ServedGateway, running::RunningMember};
 use evergate_state::{AcmeAttempt, AcmeStep, State};
 use evergate_tasks::Task;
 use std::{
@@ -45,8 +45,8 @@ struct Listeners {
 }
 
 /// Runs until the log ends.
-pub(crate) async fn run(node: Arc<RunningMember>) {
-    let (mut applied, mut served) = (node.replica.applied(), node.gateways.served());
+pub(crate) async fn run(node: Arc<MemberHandle>) {
+    let (mut applied, mut served) = (node.replica.applied(), node.served.clone());
     let mut listeners = Listeners::default();
     loop {
         let all = node.replica.read(|state| duties(state, &served.borrow()));
@@ -56,7 +56,7 @@ pub(crate) async fn run(node: Arc<RunningMember>) {
             let _ = closed.await;
         }
         for duty in all {
-            let step = match listeners.open(&duty.addresses, &node.name) {
+            let step = match listeners.open(&duty.addresses, &node.me.member) {
                 _ if !duty.is_owner => continue,
                 Ok(()) if duty.is_reported => continue,
                 Ok(()) => AcmeStep::Listening,

@@ -9,7 +9,7 @@ use crate::{
 };
 use anyhow::anyhow;
 use evergate_catalog::log;
-use evergate_member::running::RunningMember;
+use evergate_handle::MemberHandle;
 use evergate_model::UnixMillis;
 use evergate_state::{AcmeAttempt, AcmeStep, Owner, State};
 use std::{sync::Arc, time::Duration};
@@ -34,10 +34,10 @@ enum Next {
 }
 
 /// Runs until the log ends.
-pub(crate) async fn run(node: Arc<RunningMember>) {
+pub(crate) async fn run(node: Arc<MemberHandle>) {
     let mut applied = node.replica.applied();
     loop {
-        let (me, clock) = (&node.coordinator.me, &node.gateways.parts.local.clock);
+        let (me, clock) = (&node.me, &node.clock);
         let (now, calendar) = (clock.now(), clock.calendar());
         let next = node.replica.read(|state| next(state, me, now, calendar));
         let changed = match next {
@@ -88,7 +88,7 @@ fn next(state: &State, me: &Owner, now: UnixMillis, calendar: UnixMillis) -> Nex
 }
 
 /// Runs an order, and commits its result.
-async fn carry_out(node: &RunningMember, job: &Job) {
+async fn carry_out(node: &MemberHandle, job: &Job) {
     let (name, directory) = (job.wanted.name.as_str(), job.wanted.directory.as_str());
     log!(
         AcmeOrdering,
@@ -101,7 +101,7 @@ async fn carry_out(node: &RunningMember, job: &Job) {
     let late = |_| Err(anyhow!("the order took more than {ORDER_TIMEOUT:?}"));
     let step = match ordered.unwrap_or_else(late) {
         Ok(certificate) => {
-            let calendar = node.gateways.parts.local.clock.calendar();
+            let calendar = node.clock.calendar();
             let hours = certificate.not_after.since(calendar).as_secs() / 3600;
             log!(
                 AcmeIssued,

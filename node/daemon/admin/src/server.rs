@@ -219,7 +219,7 @@ fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access)
         .spawn_tracked(&node.tasks, monitor().run(member()));
     Task::essential("event-reports").spawn_tracked(&node.tasks, events::report::start(member()));
     let (own, known) = (member(), providers());
-    let follow = move || evergate_oidc::follow(Arc::clone(&own), Arc::clone(&known));
+    let follow = move || evergate_oidc::follow(own.handle(), Arc::clone(&known));
     Task::essential("provider-checks").spawn_tracked(
         &node.tasks,
         evergate_tasks::restarting("provider-checks", follow),

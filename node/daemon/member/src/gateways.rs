@@ -10,23 +10,14 @@ use evergate_gateway::{
     initiator::acquire::TriggerPacket,
     service::{GatewayService, ServiceParts},
 };
-use evergate_ike::policy::{GatewayConfig, Policy};
+use evergate_ike::policy::Policy;
 use evergate_model::GatewayId;
 use evergate_state::FormatVersion;
 use evergate_sync::RwLock;
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use tokio::sync::watch;
 
-/// A virtual gateway that this process serves with a valid lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServedGateway {
-    /// The gateway's ID.
-    pub id: GatewayId,
-    /// The epoch that the gateway is served in.
-    pub epoch: u32,
-    /// The gateway's name and addresses; `None` for the one gateway of a standalone member.
-    pub config: Option<GatewayConfig>,
-}
+pub use evergate_handle::ServedGateway;
 
 /// The virtual gateways that this process serves, each by a [`GatewayService`].
 pub struct Gateways {

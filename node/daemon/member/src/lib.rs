@@ -26,7 +26,6 @@ pub mod gateways;
 mod guard;
 pub mod health;
 mod hooks;
-pub mod https;
 mod kernel;
 mod keys;
 mod log_events;

@@ -5,6 +5,7 @@
 
 use evergate_catalog::log;
 use evergate_dns::names;
+use evergate_handle::connect_by_policy;
 use evergate_ike::policy::{Connection, Policy, RemoteAuth};
 use evergate_sync::Mutex;
 use futures::{FutureExt, future::select_ok};
@@ -129,15 +130,6 @@ pub(crate) async fn connect_for_revocation((host, port): (&str, u16)) -> io::Res
     };
     let (stream, _) = select_ok([plain.boxed(), outside.boxed()]).await?;
     Ok(stream)
-}
-
-/// Connects to a host by the routes that the policy gives: through a tunnel if the host is behind
-/// one.
-///
-/// # Errors
-/// If the host has no address, or none of its addresses answers.
-pub async fn connect_by_policy(host: (&str, u16)) -> io::Result<TcpStream> {
-    evergate_interconnect::connect(host, 0, |_: &TcpSocket| Ok(())).await
 }
 
 /// Resolves a host name.

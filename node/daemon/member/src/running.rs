@@ -13,6 +13,7 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_cluster::Replica;
+use evergate_handle::MemberHandle;
 use evergate_host::{drift::DriftTracker, remove_lasting_tables};
 use evergate_model::UnixMillis;
 use evergate_tasks::Task;
@@ -107,6 +108,25 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
 };
 
 impl RunningMember {
+    /// The view of this member for a service such as ACME.
+    pub fn handle(&self) -> Arc<MemberHandle> {
+        let parts = &self.gateways.parts;
+        let coordinator = Arc::clone(&self.coordinator);
+        let health = self.health.clone();
+        Arc::new(MemberHandle {
+            me: coordinator.me.clone(),
+            replica: self.replica.clone(),
+            log: parts.log.clone(),
+            clock: Arc::clone(&parts.local.clock),
+            served: self.gateways.served(),
+            is_healthy: Box::new(move || {
+                coordinator.quorum.lost_for().is_none() && !health.has_failed()
+            }),
+            stopping: self.stopping.clone(),
+            tasks: self.tasks.clone(),
+        })
+    }
+
     /// The date of a past time of the cluster's clock, in Unix milliseconds. Later outages do not
     /// shift it. This reads the state.
     pub fn date_of(&self, at: UnixMillis) -> u64 {

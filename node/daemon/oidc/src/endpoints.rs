@@ -7,8 +7,8 @@ use crate::{
 };
 use evergate_catalog::log;
 use evergate_dns::names::resolve;
+use evergate_handle::MemberHandle;
 use evergate_ike::policy::{AccessPolicy, Admission};
-use evergate_member::running::RunningMember;
 use evergate_state::{Command, MAX_SIGN_IN_ENDPOINTS};
 use std::{
     cmp::Reverse,
@@ -46,7 +46,7 @@ impl Endpoints {
     /// Keeps the replicated endpoints current. Returns once they cannot change under this policy.
     pub(crate) async fn keep(
         &mut self,
-        node: &RunningMember,
+        node: &MemberHandle,
         providers: &Providers,
         access: &AccessPolicy,
     ) {

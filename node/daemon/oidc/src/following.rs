@@ -11,8 +11,8 @@ use crate::{
     refresh::{Question, Verdict},
 };
 use evergate_catalog::log;
+use evergate_handle::MemberHandle;
 use evergate_ike::policy::{AccessPolicy, Admission, OidcProvider};
-use evergate_member::running::RunningMember;
 use evergate_model::{Secret, UnixMillis};
 use evergate_state::{Account, Command, Outcome, PeopleOrder, State};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
@@ -48,7 +48,7 @@ const PIECE: usize = 1024;
 
 /// Runs on every member until the member stops, and works while it leads a cluster with a portal.
 /// The caller should let it end by itself, so that a new refresh token is not lost.
-pub async fn follow(node: Arc<RunningMember>, providers: Arc<Providers>) {
+pub async fn follow(node: Arc<MemberHandle>, providers: Arc<Providers>) {
     let (node, providers) = (&*node, &*providers);
     let mut endpoints = Endpoints::default();
     loop {
@@ -92,7 +92,7 @@ pub async fn follow(node: Arc<RunningMember>, providers: Arc<Providers>) {
 }
 
 /// The version of the policy, if this member has work to do.
-fn duty(node: &RunningMember) -> Option<u64> {
+fn duty(node: &MemberHandle) -> Option<u64> {
     let version = node.replica.read(|state| {
         let has_work =
             state.policy().access.portal.is_some() || !state.sign_in_endpoints().is_empty();
@@ -102,7 +102,7 @@ fn duty(node: &RunningMember) -> Option<u64> {
 }
 
 /// Waits until [`duty`] gives another value; `None` if the log has ended.
-async fn duty_changes(node: &RunningMember, from: Option<u64>) -> Option<()> {
+async fn duty_changes(node: &MemberHandle, from: Option<u64>) -> Option<()> {
     let (mut applied, mut leader) = (node.replica.applied(), node.replica.cluster().leader());
     while duty(node) == from {
         tokio::select! {
@@ -124,7 +124,7 @@ pub(crate) fn portal_providers(access: &AccessPolicy) -> Vec<&OidcProvider> {
 
 /// What `select` gives for all accounts, which are read in pieces.
 pub(crate) async fn select_accounts<T>(
-    node: &RunningMember,
+    node: &MemberHandle,
     select: impl Fn(&str, &Account) -> Option<T>,
 ) -> Vec<T> {
     let (mut found, mut after) = (Vec::new(), None::<String>);
@@ -145,7 +145,7 @@ pub(crate) async fn select_accounts<T>(
 }
 
 /// Commits a command that may be applied twice; `None` if the outcome stays unknown.
-pub(crate) async fn commit(node: &RunningMember, command: Command) -> Option<Outcome> {
+pub(crate) async fn commit(node: &MemberHandle, command: Command) -> Option<Outcome> {
     for _ in 0..MAX_COMMIT_ATTEMPTS {
         if let Ok(mut outcomes) = node.replica.propose(vec![command.clone()]).await {
             return outcomes.pop();
@@ -168,7 +168,7 @@ struct Held {
 
 /// Checks the sign-ins at one provider.
 struct Checker<'a> {
-    node: &'a RunningMember,
+    node: &'a MemberHandle,
     providers: &'a Providers,
     access: &'a AccessPolicy,
     provider: &'a OidcProvider,
@@ -182,7 +182,7 @@ impl Checker<'_> {
         let batches = seconds.clamp(1, MAX_BATCHES);
         let step = (interval / batches).max(Duration::from_secs(1));
         // By the cluster's clock, another leader or another policy continues with the next batch.
-        let now = self.node.gateways.parts.local.clock.now();
+        let now = self.node.clock.now();
         let millis = u64::try_from(step.as_millis()).unwrap_or(u64::MAX);
         let mut batch = now.0 / millis;
         let mut next = Instant::now() + Duration::from_millis(millis - now.0 % millis);
@@ -246,7 +246,7 @@ impl Checker<'_> {
     }
 
     fn held(&self, user: &str) -> Option<Held> {
-        let now = self.node.gateways.parts.local.clock.now();
+        let now = self.node.clock.now();
         self.node.replica.read(|state| {
             state.fresh_until(user).filter(|until| *until > now)?;
             let account = state.account(user)?;
@@ -264,9 +264,8 @@ impl Checker<'_> {
 
     fn can_commit(&self) -> bool {
         let node = self.node;
-        let has_majority = node.coordinator.quorum.lost_for().is_none();
-        let leads = node.replica.cluster().is_leader() && has_majority;
-        leads && !node.health.has_failed() && !self.stop.is_cancelled()
+        let leads = node.replica.cluster().is_leader();
+        leads && (node.is_healthy)() && !self.stop.is_cancelled()
     }
 
     /// Checks one sign-in, and returns whether the provider was asked.
@@ -281,7 +280,7 @@ impl Checker<'_> {
             subject: &held.subject,
             has_groups_from_userinfo: held.has_groups_from_userinfo,
         };
-        let calendar = self.node.gateways.parts.local.clock.calendar();
+        let calendar = self.node.clock.calendar();
         let answer = question
             .ask(self.providers, &known, &held.token, calendar)
             .await;

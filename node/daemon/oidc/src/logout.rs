@@ -4,8 +4,8 @@ use crate::{
     OidcError, Providers, Times, claims::Claims, following::select_accounts, refused, require,
 };
 use evergate_catalog::log;
+use evergate_handle::MemberHandle;
 use evergate_ike::policy::AccessPolicy;
-use evergate_member::running::RunningMember;
 use evergate_state::{Account, Command, ConsoleOrder, PeopleOrder, ProviderGrant, Subject};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use serde_json::Value;
@@ -81,7 +81,7 @@ impl Providers {
 ///
 /// # Errors
 /// If the end is not known to be committed.
-pub async fn end_sign_ins(node: &RunningMember, logout: &Logout) -> Result<(), OidcError> {
+pub async fn end_sign_ins(node: &MemberHandle, logout: &Logout) -> Result<(), OidcError> {
     let ended = |user: &str, account: &Account| {
         let sign_in = account.sign_in.as_ref()?;
         let is_ended = logout.ends(account.subject()?, sign_in.grant.as_ref()?);
@@ -95,7 +95,7 @@ pub async fn end_sign_ins(node: &RunningMember, logout: &Logout) -> Result<(), O
         })),
         None => select_accounts(node, ended).await,
     };
-    let now = node.gateways.parts.local.clock.now();
+    let now = node.clock.now();
     let mut commands = node.replica.read(|state| {
         let sessions = state.console_sessions().valid(now).filter(|session| {
             let origin = session.provider.as_deref();

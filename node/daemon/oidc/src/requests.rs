@@ -9,8 +9,8 @@ use crate::{
 use anyhow::{Context, ensure};
 use base64ct::{Base64, Encoding};
 use bytes::Bytes;
+use evergate_handle::https::HttpsClient;
 use evergate_ike::policy::OidcProvider;
-use evergate_member::https::HttpsClient;
 use evergate_model::Secret;
 use hyper::{
     Request, StatusCode,

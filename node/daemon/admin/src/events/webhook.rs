@@ -4,8 +4,9 @@
 //! state is sent.
 
 use anyhow::ensure;
+use evergate_handle::https::HttpsClient;
 use evergate_ike::policy::AlertPolicy;
-use evergate_member::{https::HttpsClient, running::RunningMember};
+use evergate_member::running::RunningMember;
 use evergate_monitor::{AlertKind, Monitor};
 use evergate_proto::admin::{Alert, ListAlertsResponse};
 use evergate_tasks::contain_future;

@@ -129,7 +129,7 @@ impl PortalApi {
         };
         let logout = providers.logout(&policy.access, token, self.times()).await;
         let logout = logout.map_err(invalid)?;
-        let ended = evergate_oidc::end_sign_ins(&self.node, &logout).await;
+        let ended = evergate_oidc::end_sign_ins(&self.node.handle(), &logout).await;
         ended.map_err(invalid)
     }
 

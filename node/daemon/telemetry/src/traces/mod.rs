@@ -12,7 +12,7 @@ pub(crate) use exporter::ExportCounts;
 use crate::TelemetryError;
 use evergate_config::OtlpEndpoint;
 use evergate_gateway::events::trace::TARGET;
-use evergate_member::marked;
+use evergate_handle::connect_by_policy;
 use exporter::Exporter;
 use hyper_util::rt::TokioIo;
 use opentelemetry::{KeyValue, trace::TracerProvider};
@@ -119,11 +119,7 @@ fn channel(collector: &OtlpEndpoint) -> Result<Channel, TelemetryError> {
     let collector = collector.clone();
     let connector = tower::service_fn(move |_| {
         let OtlpEndpoint { host, port } = collector.clone();
-        async move {
-            marked::connect_by_policy((&host, port))
-                .await
-                .map(TokioIo::new)
-        }
+        async move { connect_by_policy((&host, port)).await.map(TokioIo::new) }
     });
     Ok(endpoint.connect_with_connector_lazy(connector))
 }

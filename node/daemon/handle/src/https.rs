@@ -1,7 +1,7 @@
 //! HTTPS requests that are bounded in time and size. Each has its own connection, which takes the
 //! routes that the policy gives. Redirects are not followed.
 
-use crate::marked::connect_by_policy;
+use crate::connect_by_policy;
 use anyhow::{Context, anyhow, ensure};
 use bytes::Bytes;
 use evergate_http::client;

@@ -1,0 +1,56 @@
+//! What a service that runs beside the gateways needs of its member: the replicated state, the
+//! time, and connections to other servers. Such a service cannot reach the data plane or a worker.
+
+pub mod https;
+
+use evergate_cluster::Replica;
+use evergate_gateway::{clock::ClusterClock, log::ReplicatedLog};
+use evergate_ike::policy::GatewayConfig;
+use evergate_model::GatewayId;
+use evergate_state::Owner;
+use std::{io, sync::Arc};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    sync::watch,
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+/// A service's view of the member that runs it.
+pub struct MemberHandle {
+    /// The member's name, and the incarnation of its process.
+    pub me: Owner,
+    /// The replicated state.
+    pub replica: Replica,
+    /// The log, as the gateways write to it.
+    pub log: ReplicatedLog,
+    /// The cluster's clock.
+    pub clock: Arc<ClusterClock>,
+    /// The gateways that the member serves.
+    pub served: watch::Receiver<Vec<ServedGateway>>,
+    /// Whether the member is in touch with a majority, and has not failed.
+    pub is_healthy: Box<dyn Fn() -> bool + Send + Sync>,
+    /// Cancelled when the member stops.
+    pub stopping: CancellationToken,
+    /// Tasks that the stop waits for.
+    pub tasks: TaskTracker,
+}
+
+/// A virtual gateway that this process serves with a valid lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServedGateway {
+    /// The gateway's ID.
+    pub id: GatewayId,
+    /// The epoch that the gateway is served in.
+    pub epoch: u32,
+    /// The gateway's name and addresses; `None` for the one gateway of a standalone member.
+    pub config: Option<GatewayConfig>,
+}
+
+/// Connects to a host by the routes that the policy gives: through a tunnel if the host is behind
+/// one.
+///
+/// # Errors
+/// If the host has no address, or none of its addresses answers.
+pub async fn connect_by_policy(host: (&str, u16)) -> io::Result<TcpStream> {
+    evergate_interconnect::connect(host, 0, |_: &TcpSocket| Ok(())).await
+}
