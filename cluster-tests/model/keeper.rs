@@ -12,7 +12,7 @@ use evergate_model::UnixMillis;
 use evergate_ownership::{
     Promise,
     leadership::HandOver,
-    lease::{Grant, Holdover, Permission, Standing},
+    lease::{Grant, Holdover, HoldoverFacts, Permission},
     survey::Role,
 };
 use evergate_state::{Owner, SaKey};
@@ -169,7 +169,7 @@ impl Member {
         let now = cx.now.boot();
         let lease = self.holder.remaining(GATEWAY, service.epoch, now);
         let promised = self.holder.promised_for(GATEWAY, service.epoch, now);
-        let standing = Standing {
+        let standing = HoldoverFacts {
             lease,
             promised,
             verdict,

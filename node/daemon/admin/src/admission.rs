@@ -6,12 +6,12 @@ use evergate_ike::{
     record::Record,
 };
 use evergate_model::{UnixMillis, selector::TrafficSelector};
-use evergate_state::{Applicant, State};
+use evergate_state::{PeerAttributes, State};
 
 /// A user on a connection.
 pub(crate) struct Admission<'a> {
     pub(crate) connection: &'a Connection,
-    pub(crate) applicant: Applicant,
+    pub(crate) applicant: PeerAttributes,
     /// The open tunnels to which this applies.
     pub(crate) tunnels: Vec<&'a Record>,
 }
@@ -45,7 +45,7 @@ impl<'a> Admissions<'a> {
         let groups = state.groups_of(user);
         let new = |connection: &'a Connection| Admission {
             connection,
-            applicant: Applicant {
+            applicant: PeerAttributes {
                 principal: user.clone(),
                 groups: groups.to_vec(),
                 restriction: state.standing(user, groups, now).restriction,

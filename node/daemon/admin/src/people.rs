@@ -19,7 +19,7 @@ use evergate_proto::admin::{
     self, AddUserRequest, Device, EndSignInRequest, EndSignInResponse, InviteUserRequest,
     InviteUserResponse, Person, PersonTunnel, RemoveDeviceRequest, RemoveDeviceResponse,
 };
-use evergate_state::{Account, Command, Invitation, PeopleOrder, Restriction, State};
+use evergate_state::{Account, Command, Invitation, PeopleCommand, Restriction, State};
 use std::{cmp::Reverse, time::Duration};
 
 evergate_catalog::limits! {
@@ -40,8 +40,8 @@ pub(crate) fn portal_settings(node: &RunningMember) -> Result<Portal, AdminError
     portal.ok_or_else(|| AdminError::Refused(none.into()))
 }
 
-pub(crate) fn command(user: &str, order: PeopleOrder) -> Command {
-    Command::OrderPeople(user.to_owned(), Box::new(order))
+pub(crate) fn command(user: &str, order: PeopleCommand) -> Command {
+    Command::ChangePeople(user.to_owned(), Box::new(order))
 }
 
 pub(crate) async fn invite(
@@ -79,7 +79,7 @@ pub(crate) async fn invite(
         until,
         totp: codes::new_key(),
     };
-    commit(node, command(&name, PeopleOrder::Invite(invitation))).await?;
+    commit(node, command(&name, PeopleCommand::Invite(invitation))).await?;
     Ok(InviteUserResponse {
         link: format!("{url}/invitation?token={token}"),
         expires_at_ms: clock.shown(until),
@@ -94,7 +94,7 @@ pub(crate) async fn remove_device(
     let owner = |state: &State| state.enrolled_device(&login).map(|d| d.owner.clone());
     let unknown = || AdminError::NotFound(format!("there is no device {login:?}"));
     let user = node.replica.read(owner).ok_or_else(unknown)?;
-    let order = PeopleOrder::RemoveDevice { login, keep: None };
+    let order = PeopleCommand::RemoveDevice { login, keep: None };
     commit(node, command(&user, order)).await?;
     Ok(RemoveDeviceResponse { user })
 }
@@ -110,7 +110,7 @@ pub(crate) async fn end_sign_in(
             "user {name:?} has no account at the portal; `ctl user disable` blocks any user"
         )));
     }
-    commit(node, command(&name, PeopleOrder::EndSignIn(None))).await?;
+    commit(node, command(&name, PeopleCommand::EndSignIn(None))).await?;
     Ok(EndSignInResponse {})
 }
 

@@ -10,7 +10,7 @@ use evergate_proto::admin::{
     self, AddUserRequest, ListUsersRequest, RemoveUserRequest, RemoveUserResponse,
     UpdateUserRequest,
 };
-use evergate_state::{Bar, Command, FormatVersion, RecordOrder, State};
+use evergate_state::{Bar, Command, FormatVersion, RecordCommand, State};
 use futures::{Stream, StreamExt, future::ready, stream};
 use std::{net::IpAddr, pin::pin, sync::Arc};
 use zeroize::Zeroizing;
@@ -284,12 +284,12 @@ async fn set_expiry(
     entry: Option<(Option<User>, User)>,
 ) -> Result<(), AdminError> {
     require_records(node, "the expiry of users")?;
-    let order = RecordOrder::SetExpiry {
+    let order = RecordCommand::SetExpiry {
         name: name.to_owned(),
         at: (at_ms != 0).then_some(UnixMillis(at_ms)),
         entry,
     };
-    commit(node, Command::OrderRecords(Box::new(order))).await
+    commit(node, Command::ChangeRecords(Box::new(order))).await
 }
 
 /// Refuses a request for records that the cluster's format has no place for.

@@ -10,7 +10,7 @@ use evergate_model::{
     GatewayId, SaId, ShortList, UnixMillis,
     rights::{Policer, Rights},
 };
-use evergate_state::{Applicant, RuleCompiler, State};
+use evergate_state::{PeerAttributes, RuleCompiler, State};
 use evergate_sync::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -74,7 +74,7 @@ enum Ruling {
     Unruled,
     /// The client's connection is gone. The SA ends soon, or gets another.
     Orphaned,
-    Ruled(Applicant, Option<UnixMillis>, Option<PartyKey>),
+    Ruled(PeerAttributes, Option<UnixMillis>, Option<PartyKey>),
 }
 
 impl Facts {

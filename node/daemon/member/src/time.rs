@@ -7,7 +7,7 @@ use evergate_model::UnixMillis;
 use evergate_proto::forward::{
     CallRequest, ReadinessRequest, call_reply::Result as Answer, call_request::Call,
 };
-use evergate_state::{Command, RecordOrder, State};
+use evergate_state::{Command, RecordCommand, State};
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
@@ -166,9 +166,9 @@ pub async fn correct_calendar(
     let offset = follow_majority(present, offsets, majority);
     if offset.abs_diff(present) > CALENDAR_TOLERANCE_MS {
         let since = clock.calendar_agreed();
-        let order = RecordOrder::SetCalendarOffset { offset, since };
+        let order = RecordCommand::SetCalendarOffset { offset, since };
         // A failure of the log is reported where it is observed.
-        let _ = log.propose(Command::OrderRecords(Box::new(order))).await;
+        let _ = log.propose(Command::ChangeRecords(Box::new(order))).await;
     } else if has_majority {
         clock.note_calendar_agrees();
     }

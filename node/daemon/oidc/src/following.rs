@@ -14,7 +14,7 @@ use evergate_catalog::log;
 use evergate_handle::MemberHandle;
 use evergate_ike::policy::{AccessPolicy, Admission, OidcProvider};
 use evergate_model::{Secret, UnixMillis};
-use evergate_state::{Account, Command, Outcome, PeopleOrder, State};
+use evergate_state::{Account, Command, Outcome, PeopleCommand, State};
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
@@ -298,16 +298,16 @@ impl Checker<'_> {
         Ok(true)
     }
 
-    async fn order(&self, user: &str, order: PeopleOrder) -> Option<Outcome> {
+    async fn order(&self, user: &str, order: PeopleCommand) -> Option<Outcome> {
         commit(
             self.node,
-            Command::OrderPeople(user.to_owned(), Box::new(order)),
+            Command::ChangePeople(user.to_owned(), Box::new(order)),
         )
         .await
     }
 
     async fn end(&self, user: &str, at: UnixMillis, why: &str) {
-        let outcome = self.order(user, PeopleOrder::EndSignIn(Some(at))).await;
+        let outcome = self.order(user, PeopleCommand::EndSignIn(Some(at))).await;
         if matches!(outcome, Some(Outcome::Applied)) {
             log!(
                 SignInEndedByProvider,
@@ -318,7 +318,7 @@ impl Checker<'_> {
     }
 
     async fn shut_out(&self, user: &str, at: UnixMillis) {
-        let outcome = self.order(user, PeopleOrder::ShutOut(Some(at))).await;
+        let outcome = self.order(user, PeopleCommand::ShutOut(Some(at))).await;
         if matches!(outcome, Some(Outcome::Applied)) {
             log!(
                 PersonShutOut,
@@ -340,7 +340,7 @@ impl Checker<'_> {
         if refresh_token.is_none() && groups.is_none() {
             return;
         }
-        let order = PeopleOrder::Confirm {
+        let order = PeopleCommand::Confirm {
             at,
             refresh_token,
             groups,

@@ -6,7 +6,9 @@ use crate::{
 use evergate_catalog::log;
 use evergate_handle::MemberHandle;
 use evergate_ike::policy::AccessPolicy;
-use evergate_state::{Account, Command, ConsoleOrder, PeopleOrder, ProviderGrant, Subject};
+use evergate_state::{
+    Account, Command, ConsoleSessionCommand, PeopleCommand, ProviderGrant, Subject,
+};
 use jsonwebtoken::dangerous::insecure_decode_claims;
 use serde_json::Value;
 use std::time::Duration;
@@ -101,12 +103,13 @@ pub async fn end_sign_ins(node: &MemberHandle, logout: &Logout) -> Result<(), Oi
             let origin = session.provider.as_deref();
             origin.is_some_and(|(subject, grant)| logout.ends(subject, grant))
         });
-        let orders = sessions.map(|session| Box::new(ConsoleOrder::End(session.token.digest)));
-        Vec::from_iter(orders.map(Command::OrderConsole))
+        let orders =
+            sessions.map(|session| Box::new(ConsoleSessionCommand::End(session.token.digest)));
+        Vec::from_iter(orders.map(Command::ChangeConsole))
     });
     for (user, at) in &people {
-        let order = Box::new(PeopleOrder::EndSignIn(Some(*at)));
-        commands.push(Command::OrderPeople(user.clone(), order));
+        let order = Box::new(PeopleCommand::EndSignIn(Some(*at)));
+        commands.push(Command::ChangePeople(user.clone(), order));
     }
     if commands.is_empty() {
         return Ok(());

@@ -61,7 +61,7 @@ impl State {
             .map(|command| {
                 let before = cfg!(debug_assertions).then(|| self.table_sizes());
                 let user = match command {
-                    Command::SetUser { name, .. } | Command::OrderPeople(name, _) => Some(name),
+                    Command::SetUser { name, .. } | Command::ChangePeople(name, _) => Some(name),
                     _ => None,
                 };
                 let result = self.watching_access(user, |s| s.execute_in_term(command, term));
@@ -142,13 +142,13 @@ impl State {
             Command::Audit(entry) => Ok(self.body.audit.write(entry)),
             Command::AddApiToken { name, token } => self.add_api_token(name, token),
             Command::RevokeApiToken(name) => self.revoke_api_token(name),
-            Command::OrderConsole(order) => self.order_console(order),
+            Command::ChangeConsole(order) => self.change_console(order),
             Command::RevokeApiCertificates(tags) => Ok(self.revoke_api_certificates(tags)),
             Command::SetUser { .. }
             | Command::SuspendUser(_)
             | Command::LiftBar(_)
-            | Command::OrderPeople(..)
-            | Command::OrderRecords(_)
+            | Command::ChangePeople(..)
+            | Command::ChangeRecords(_)
             | Command::ResetAccounts
             | Command::SetSignInEndpoints(_) => self.change_users(command),
             Command::AttemptLogin { attempt, failed } => self.attempt_login(attempt, *failed),
@@ -212,9 +212,9 @@ impl State {
             } => self.set_user(name, expected.as_deref(), user.as_deref()),
             Command::SuspendUser(name) => self.suspend_user(name),
             Command::LiftBar(name) => Ok(self.lift_bar(name)),
-            Command::OrderPeople(user, order) => self.order_people(user, order),
+            Command::ChangePeople(user, order) => self.change_people(user, order),
             Command::ResetAccounts => Ok(self.reset_accounts()),
-            Command::OrderRecords(order) => self.order_records(order),
+            Command::ChangeRecords(order) => self.change_records(order),
             Command::SetSignInEndpoints(all) => Ok(self.set_sign_in_endpoints(all)),
             // The remaining commands do not concern users.
             _ => Ok(Outcome::Applied),

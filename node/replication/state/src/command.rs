@@ -445,13 +445,13 @@ pub enum Command {
     /// next disjoint reservation for each of their Child SAs. Needs format version 2.
     MoveSas(Box<crate::SaMove>),
     /// Changes the sessions and sign-in codes of the console. Needs format version 2.
-    OrderConsole(Box<crate::ConsoleOrder>),
+    ChangeConsole(Box<crate::ConsoleSessionCommand>),
     /// Changes the account of the user of this name.
-    OrderPeople(String, Box<crate::PeopleOrder>),
+    ChangePeople(String, Box<crate::PeopleCommand>),
     /// Replaces the [endpoints](crate::State::sign_in_endpoints) that signing in needs.
     SetSignInEndpoints(Vec<std::net::SocketAddr>),
     /// Changes the records about users: an expiry, or monthly volumes.
-    OrderRecords(Box<crate::RecordOrder>),
+    ChangeRecords(Box<crate::RecordCommand>),
     /// Does what [`Command::ClaimToken`] does, and binds the token to the key that the host has
     /// proved. A token that is bound to another key or role is refused.
     ClaimTokenWithKey(Box<crate::TokenClaim>),

@@ -44,7 +44,7 @@ pub struct ConsoleSession {
 }
 
 impl ConsoleSession {
-    /// Whether [`ConsoleOrder::Revoke`] with this name ends the session or code.
+    /// Whether [`ConsoleSessionCommand::Revoke`] with this name ends the session or code.
     pub fn depends_on(&self, name: &str) -> bool {
         self.name == name || self.inviters.contains(name)
     }
@@ -53,7 +53,7 @@ impl ConsoleSession {
 /// A change of [`ConsoleSessions`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "the command has it in a box")]
-pub enum ConsoleOrder {
+pub enum ConsoleSessionCommand {
     /// Adds a code or a session.
     Add {
         /// The code or session.
@@ -98,12 +98,16 @@ impl ConsoleSessions {
     ///
     /// # Errors
     /// If the source of an addition has ended, or a limit is reached. Nothing has changed then.
-    pub fn apply(&mut self, order: &ConsoleOrder, now: UnixMillis) -> Result<(), Refusal> {
+    pub fn apply(&mut self, order: &ConsoleSessionCommand, now: UnixMillis) -> Result<(), Refusal> {
         match order {
-            ConsoleOrder::Add { new, source } => return self.add(new, source.as_ref(), now),
-            ConsoleOrder::AddOnce(new, _) => return self.add(new, None, now),
-            ConsoleOrder::End(digest) => self.0.retain(|known, _| known != digest),
-            ConsoleOrder::Revoke(name) => self.0.retain(|_, known| !known.depends_on(name)),
+            ConsoleSessionCommand::Add { new, source } => {
+                return self.add(new, source.as_ref(), now);
+            }
+            ConsoleSessionCommand::AddOnce(new, _) => return self.add(new, None, now),
+            ConsoleSessionCommand::End(digest) => self.0.retain(|known, _| known != digest),
+            ConsoleSessionCommand::Revoke(name) => {
+                self.0.retain(|_, known| !known.depends_on(name))
+            }
         }
         Ok(())
     }
@@ -158,14 +162,17 @@ impl State {
         token.parent.is_none_or(exists)
     }
 
-    pub(crate) fn order_console(&mut self, order: &ConsoleOrder) -> Result<Outcome, Refusal> {
-        if let ConsoleOrder::Add { new, .. } = order
+    pub(crate) fn change_console(
+        &mut self,
+        order: &ConsoleSessionCommand,
+    ) -> Result<Outcome, Refusal> {
+        if let ConsoleSessionCommand::Add { new, .. } = order
             && !self.has_parent_of(&new.token)
         {
             return Err(Refusal::ConsoleSessionEnded);
         }
         let now = self.clock();
-        if let ConsoleOrder::AddOnce(_, nonce) = order {
+        if let ConsoleSessionCommand::AddOnce(_, nonce) = order {
             self.check_nonce(nonce)?;
             self.body.console.apply(order, now)?;
             self.keep_nonce(nonce);

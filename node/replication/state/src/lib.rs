@@ -79,7 +79,7 @@ pub use audit::{AuditEntry, AuditResult};
 pub use capabilities::MemberCapabilities;
 pub use census::{ConnectionCounts, SaCounts};
 pub use command::*;
-pub use console::{ConsoleOrder, ConsoleSession, ConsoleSessionKind, ConsoleSessions};
+pub use console::{ConsoleSession, ConsoleSessionCommand, ConsoleSessionKind, ConsoleSessions};
 pub use endings::SaKey;
 pub use enrolment::{Enrolment, EnrolmentStage, MemberPlacement};
 pub use events::{Alert, Event, EventKind, EventSa, PackedEvent};
@@ -95,9 +95,9 @@ pub use logins::{LoginAttempt, LoginScope};
 pub use member_addresses::MemberPorts;
 pub use moves::{LastMove, MovedSa, SaMove};
 pub use people::{
-    Account, Applicant, Credential, DeviceLink, EnrolledDevice, Invitation, PeerAccess,
-    PeopleOrder, PortalSession, ProviderGrant, Proving, Restriction, RuleCompiler, SignIn,
-    SignInRefusal, Standing, Subject, TokenDigest,
+    AccessLimits, Account, Credential, DeviceLink, EnrolledDevice, Invitation, PeerAccess,
+    PeerAttributes, PeopleCommand, PortalSession, ProviderGrant, Restriction, RuleCompiler, SignIn,
+    SignInProof, SignInRefusal, Subject, TokenDigest,
 };
 pub use pki::{CertificateRecord, CertifiedKey, Issuer, Pki, PkiChange};
 pub use reservation::Reservation;
@@ -110,5 +110,5 @@ pub use sessions::{
 pub use snapshot::SnapshotError;
 pub use state::{GatewayOwnership, Owner, RegisteredMember, State};
 pub use usage::{IkeSaUsage, Usage};
-pub use user_records::RecordOrder;
+pub use user_records::RecordCommand;
 pub use users::Bar;

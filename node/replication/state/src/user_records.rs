@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 /// A change of the records about users. Needs format version 2.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RecordOrder {
+pub enum RecordCommand {
     /// Sets the time at which a user expires.
     SetExpiry {
         /// The user's name.
@@ -165,10 +165,10 @@ impl State {
         self.format_version() >= FormatVersion::SECOND
     }
 
-    /// Applies [`Command::OrderRecords`](crate::Command::OrderRecords).
-    pub(crate) fn order_records(&mut self, order: &RecordOrder) -> Result<Outcome, Refusal> {
+    /// Applies [`Command::ChangeRecords`](crate::Command::ChangeRecords).
+    pub(crate) fn change_records(&mut self, order: &RecordCommand) -> Result<Outcome, Refusal> {
         match order {
-            RecordOrder::SetExpiry { name, at, entry } => {
+            RecordCommand::SetExpiry { name, at, entry } => {
                 if let Some((expected, user)) = entry {
                     self.set_user(name, expected.as_ref(), Some(user))?;
                 } else if self.user_entry(name).is_none() {
@@ -176,7 +176,7 @@ impl State {
                 }
                 self.set_expiry(name, *at);
             }
-            RecordOrder::AddVolumes {
+            RecordCommand::AddVolumes {
                 gateway,
                 epoch,
                 number,
@@ -190,7 +190,7 @@ impl State {
                     self.add_volumes(volumes);
                 }
             }
-            RecordOrder::SetCalendarOffset { offset, since } => {
+            RecordCommand::SetCalendarOffset { offset, since } => {
                 self.correct_calendar(*offset, *since);
                 self.review_month();
                 self.review_expiries();

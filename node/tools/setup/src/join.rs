@@ -51,7 +51,7 @@ pub struct JoinArgs {
 }
 
 /// A host on its way into a cluster.
-struct Applicant<'a> {
+struct JoiningHost<'a> {
     invitation: Invitation,
     name: String,
     is_arbiter: bool,
@@ -64,14 +64,14 @@ struct Applicant<'a> {
 pub fn join(arguments: &JoinArgs) -> anyhow::Result<()> {
     keep_secrets()?;
     let invitation = read_invitation(&arguments.token)?;
-    let applicant = Applicant {
+    let applicant = JoiningHost {
         name: member_name(arguments.name.as_deref())?,
         is_arbiter: arguments.arbiter || invitation.token.is_for_arbiter(),
         host: &arguments.host,
         invitation,
         may_be_bound: Cell::new(false),
     };
-    let Applicant {
+    let JoiningHost {
         name,
         is_arbiter,
         host,
@@ -175,7 +175,7 @@ fn missing_sibling(name: &str, gateways: &[serde_json::Value], members: usize) -
         .then(|| format!("evergate ctl set gateway {name} --create outer={outer} shared=true"))
 }
 
-impl Applicant<'_> {
+impl JoiningHost<'_> {
     /// Returns whether the cluster has a portal.
     fn write_files(&self, pending: &Pending) -> anyhow::Result<bool> {
         let (key, is_new) = files::joining_key()?;

@@ -8,7 +8,7 @@
 //! serves a sibling. A selector would do that too, but would keep the pod of a dead node as an
 //! endpoint for most of a minute. Here the takeover replaces it.
 
-use super::{Pace, current};
+use super::{RetryTimer, current};
 use crate::{
     api::{ApiError, ApiServer},
     member::{LocalMember, Served},
@@ -54,7 +54,7 @@ impl EndpointSliceWriter {
 
     /// Runs for ever.
     pub(crate) async fn run(self, mut served: Served) {
-        let mut pace = Pace::new();
+        let mut pace = RetryTimer::new();
         loop {
             let gateways = current(&mut served);
             let claims = join_all(gateways.iter().map(|gateway| self.claim(gateway)));

@@ -17,11 +17,11 @@ const LAST_RETRY: Duration = Duration::from_secs(2);
 const RECHECK: Duration = Duration::from_secs(5);
 
 /// The time of the next attempt to expose the served gateways.
-struct Pace {
+struct RetryTimer {
     retry: Duration,
 }
 
-impl Pace {
+impl RetryTimer {
     fn new() -> Self {
         Self { retry: FIRST_RETRY }
     }

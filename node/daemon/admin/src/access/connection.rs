@@ -28,7 +28,7 @@ pub(crate) struct ApiClient {
     pub(super) from: Option<SocketAddr>,
     /// The credentials that apply to calls without a token.
     proof: Proof,
-    standing: Mutex<Standing>,
+    standing: Mutex<ClientState>,
     /// Cancelled to close the connection, and when it is closed.
     pub(super) closed: CancellationToken,
 }
@@ -44,7 +44,7 @@ enum Proof {
 }
 
 #[derive(Default)]
-struct Standing {
+struct ClientState {
     /// The client's slot among unauthenticated connections, until it has authenticated.
     probation: Option<HandshakePermit>,
     /// The client's slot among the connections of its role, once it has authenticated.
@@ -59,9 +59,9 @@ impl ApiClient {
         proof: Proof,
         probation: Option<HandshakePermit>,
     ) -> Arc<Self> {
-        let standing = Standing {
+        let standing = ClientState {
             probation,
-            ..Standing::default()
+            ..ClientState::default()
         };
         Arc::new(Self {
             from,
@@ -86,7 +86,7 @@ impl ApiClient {
         matches!(self.proof, Proof::Console)
     }
 
-    fn standing(&self) -> MutexGuard<'_, Standing> {
+    fn standing(&self) -> MutexGuard<'_, ClientState> {
         self.standing.lock()
     }
 

@@ -12,7 +12,7 @@ use evergate_proto::admin::{
     ListProvidersResponse, SignInResponse,
 };
 use evergate_state::{
-    ApiRole, ApiToken, ConsoleOrder, ConsoleSession, ConsoleSessionKind, ProviderGrant,
+    ApiRole, ApiToken, ConsoleSession, ConsoleSessionCommand, ConsoleSessionKind, ProviderGrant,
 };
 use std::time::Duration;
 use tonic::Code;
@@ -138,7 +138,7 @@ impl Access {
         let nonce = person.nonce;
         let mut session = unissued(person, name, role, times);
         let token = sessions::issue(&mut session, sessions::now(node), PROVIDER_SESSION_LIFETIME);
-        let order = ConsoleOrder::AddOnce(Box::new(session.clone()), nonce);
+        let order = ConsoleSessionCommand::AddOnce(Box::new(session.clone()), nonce);
         match sessions::try_commit(node, order).await? {
             true => Ok((token, session)),
             false => Err(AdminError::Unavailable(

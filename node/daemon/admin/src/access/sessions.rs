@@ -17,7 +17,7 @@ use evergate_proto::admin::{
     RevokeSessionsResponse, Session, SignInResponse, SignOutResponse,
 };
 use evergate_state::{
-    ApiRole, Command, ConsoleOrder, ConsoleSession, ConsoleSessionKind, ConsoleSessions,
+    ApiRole, Command, ConsoleSession, ConsoleSessionCommand, ConsoleSessionKind, ConsoleSessions,
     FormatVersion, Outcome, Refusal, State,
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -59,7 +59,9 @@ impl Restricted {
         let is_gone = |code: &Digest, _: &mut Digest| committed.get(code).is_none();
         for (_, session) in self.spent.extract_if(.., is_gone) {
             // Only additions are refused.
-            let _ = self.sessions.apply(&ConsoleOrder::End(session), now);
+            let _ = self
+                .sessions
+                .apply(&ConsoleSessionCommand::End(session), now);
         }
     }
 
@@ -70,7 +72,7 @@ impl Restricted {
         }
         let (session, source) = (new.token.digest, None);
         self.sessions
-            .apply(&ConsoleOrder::Add { new, source }, now)?;
+            .apply(&ConsoleSessionCommand::Add { new, source }, now)?;
         self.spent.insert(code, session);
         Ok(())
     }
@@ -115,14 +117,14 @@ fn refused(why: &Refusal) -> AdminError {
     }
 }
 
-fn command(order: ConsoleOrder) -> Command {
-    Command::OrderConsole(Box::new(order))
+fn command(order: ConsoleSessionCommand) -> Command {
+    Command::ChangeConsole(Box::new(order))
 }
 
 /// Commits an order if that is possible soon, and returns whether it is known to be committed.
 pub(super) async fn try_commit(
     node: &RunningMember,
-    order: ConsoleOrder,
+    order: ConsoleSessionCommand,
 ) -> Result<bool, AdminError> {
     if !can_commit(node) {
         return Ok(false);
@@ -137,7 +139,7 @@ pub(super) async fn try_commit(
 
 /// Has a session or code removed when the majority returns.
 fn end_later(node: &RunningMember, digest: Digest) -> Result<(), AdminError> {
-    let end = command(ConsoleOrder::End(digest));
+    let end = command(ConsoleSessionCommand::End(digest));
     let proposed = node.replica.propose_lazy(vec![end]);
     proposed.map_err(|error| AdminError::Unavailable(error.to_string()))
 }
@@ -218,7 +220,7 @@ impl Access {
         })
     }
 
-    fn order_restricted(&self, order: &ConsoleOrder) -> Result<(), AdminError> {
+    fn order_restricted(&self, order: &ConsoleSessionCommand) -> Result<(), AdminError> {
         let now = now(&self.node);
         let applied = self.restricted.lock().sessions.apply(order, now);
         applied.map_err(|why| refused(&why))
@@ -299,10 +301,10 @@ impl Access {
         let mut secret = issue(&mut code, now(node), lifetime);
         let (new, source) = (code.clone(), creator.session_digest());
         let mut restricted = String::new();
-        if !try_commit(node, ConsoleOrder::Add { new, source }).await? {
+        if !try_commit(node, ConsoleSessionCommand::Add { new, source }).await? {
             secret = issue_restricted(&mut code, now(node), lifetime);
             let (new, source) = (code.clone(), None);
-            self.order_restricted(&ConsoleOrder::Add { new, source })?;
+            self.order_restricted(&ConsoleSessionCommand::Add { new, source })?;
             restricted = restriction(node);
         }
         Ok(CreateSignInCodeResponse {
@@ -374,7 +376,7 @@ impl Access {
         let mut secret = issue(&mut session, now(node), SESSION_LIFETIME);
         let new = session.clone();
         let is_restricted =
-            is_local_code || !try_commit(node, ConsoleOrder::Add { new, source }).await?;
+            is_local_code || !try_commit(node, ConsoleSessionCommand::Add { new, source }).await?;
         if is_restricted {
             let now = now(node);
             secret = issue_restricted(&mut session, now, SESSION_LIFETIME);
@@ -385,7 +387,7 @@ impl Access {
                 // If this is lost, the code can still be committed only once.
                 let _ = end_later(node, credential);
             } else {
-                self.order_restricted(&ConsoleOrder::Add { new, source })?;
+                self.order_restricted(&ConsoleSessionCommand::Add { new, source })?;
             }
         }
         let found = Found {
@@ -400,8 +402,8 @@ impl Access {
         let found = call.caller.session.as_ref().ok_or_else(none)?;
         let (node, digest) = (&*self.node, found.session.token.digest);
         if found.is_restricted {
-            self.order_restricted(&ConsoleOrder::End(digest))?;
-        } else if !try_commit(node, ConsoleOrder::End(digest)).await? {
+            self.order_restricted(&ConsoleSessionCommand::End(digest))?;
+        } else if !try_commit(node, ConsoleSessionCommand::End(digest)).await? {
             end_later(node, digest)?;
             let late = "no quorum: the session ends if the quorum returns";
             audit::signed_in_or_out(node, call, late);
@@ -447,7 +449,7 @@ impl Access {
             let none = format!("{name} has no session and no sign-in code");
             return Err(AdminError::NotFound(none));
         }
-        let (node, order) = (&*self.node, ConsoleOrder::Revoke(name.clone()));
+        let (node, order) = (&*self.node, ConsoleSessionCommand::Revoke(name.clone()));
         self.order_restricted(&order)?;
         let now = now(node);
         if self.with_sessions(|committed, _| committed.valid(now).any(ending)) {
@@ -494,7 +496,7 @@ mod tests {
     fn without_a_commit_a_code_gives_one_reader_until_the_code_is_gone() {
         let (mut committed, mut restricted) = (ConsoleSessions::default(), Restricted::default());
         let (new, source) = (session(ConsoleSessionKind::Code), None);
-        let (code, order) = (new.token.digest, ConsoleOrder::Add { new, source });
+        let (code, order) = (new.token.digest, ConsoleSessionCommand::Add { new, source });
         committed.apply(&order, NOW).unwrap();
         let mut new = session(ConsoleSessionKind::Person);
         let digest = tokens::digest_of(&issue_restricted(&mut new, NOW, SESSION_LIFETIME));
@@ -504,7 +506,9 @@ mod tests {
         assert!(restricted.spend(code, new, NOW).is_err());
         restricted.follow(&committed, NOW);
         assert!(restricted.sessions.get(&digest).is_some());
-        committed.apply(&ConsoleOrder::End(code), NOW).unwrap();
+        committed
+            .apply(&ConsoleSessionCommand::End(code), NOW)
+            .unwrap();
         restricted.follow(&committed, NOW);
         assert!(restricted.sessions.get(&digest).is_none() && restricted.spent.is_empty());
     }

@@ -10,7 +10,7 @@ use evergate_ike::policy::{ConnectMode, DEVICE_ID_LEN, DEVICE_PREFIX};
 use evergate_model::Secret;
 use evergate_proto::portal::{self, DeviceCredential, NewDevice, ProfileSettings};
 use evergate_provision::profile::Format;
-use evergate_state::{DeviceLink, EnrolledDevice, PeopleOrder, SignInRefusal};
+use evergate_state::{DeviceLink, EnrolledDevice, PeopleCommand, SignInRefusal};
 use std::{net::SocketAddr, time::Duration};
 
 evergate_catalog::limits! {
@@ -89,7 +89,7 @@ impl PortalApi {
         let (user, now) = (by.user.as_str(), self.clock().now());
         self.new_devices.pass(user, now)?;
         let (login, password) = (new_login(), new_password());
-        let order = PeopleOrder::AddDevice {
+        let order = PeopleCommand::AddDevice {
             by: by.digest,
             login: login.clone(),
             device: EnrolledDevice {
@@ -126,7 +126,7 @@ impl PortalApi {
             label: device.label,
             format: device.format,
         };
-        let order = PeopleOrder::Link(session.digest, link);
+        let order = PeopleCommand::Link(session.digest, link);
         self.order(user, order).await?;
         Ok(portal::DeviceLink { token })
     }
@@ -161,7 +161,7 @@ impl PortalApi {
         let unknown = || refused(&SignInRefusal::UnknownDevice.into());
         own.await.ok_or_else(unknown)?;
         let _slot = self.with_session.take()?;
-        let order = PeopleOrder::RemoveDevice {
+        let order = PeopleCommand::RemoveDevice {
             login: login.to_owned(),
             keep: Some(session.digest),
         };

@@ -13,7 +13,9 @@ use evergate_proto::{
     admin::SignInResponse,
     portal::{AcceptInvitationRequest, Invitation, SignInRequest},
 };
-use evergate_state::{Command, Credential, LoginAttempt, PeopleOrder, Proving, Refusal, State};
+use evergate_state::{
+    Command, Credential, LoginAttempt, PeopleCommand, Refusal, SignInProof, State,
+};
 use std::{
     net::{IpAddr, SocketAddr},
     time::Instant,
@@ -69,7 +71,7 @@ impl PortalApi {
             return Err(AdminError::Denied(text.into()));
         };
         self.refund(&link.user, from);
-        let proving = Proving::Invitation {
+        let proving = SignInProof::Invitation {
             digest: link.digest,
             password: passwords::hash(password, None).await?,
             step,
@@ -97,7 +99,7 @@ impl PortalApi {
         let step = self.check_factors(&user, &password, &request.code, from);
         let step = step.ok_or_else(wrong)?;
         self.refund(&user, from);
-        let proving = Proving::Code { password, step };
+        let proving = SignInProof::Code { password, step };
         self.start_session(&user, proving, from).await
     }
 
@@ -129,7 +131,7 @@ impl PortalApi {
         if step.is_none() {
             // Waiting for this commit would show that the password is right. The attempt itself is
             // counted already.
-            let count = people::command(user, PeopleOrder::CountWrongCode);
+            let count = people::command(user, PeopleCommand::CountWrongCode);
             let _ = replica.propose_lazy(vec![count]);
         }
         step.filter(|step| *step > last_step)

@@ -20,7 +20,7 @@ use evergate_ike::policy::Portal;
 use evergate_limiter::RateLimit;
 use evergate_member::running::RunningMember;
 use evergate_model::UnixMillis;
-use evergate_state::{Command, Outcome, PeopleOrder, Refusal, SignInRefusal, State};
+use evergate_state::{Command, Outcome, PeopleCommand, Refusal, SignInRefusal, State};
 use limits::{RateLimits, Slots};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -127,7 +127,7 @@ impl PortalApi {
         }
     }
 
-    async fn order(&self, user: &str, order: PeopleOrder) -> Result<(), AdminError> {
+    async fn order(&self, user: &str, order: PeopleCommand) -> Result<(), AdminError> {
         self.commit(people::command(user, order)).await
     }
 }

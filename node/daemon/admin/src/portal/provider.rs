@@ -10,7 +10,7 @@ use evergate_oidc::{OidcError, Purpose, Times, Verified};
 use evergate_proto::admin::{
     BeginProviderSignInResponse, FinishProviderSignInRequest, SignInResponse,
 };
-use evergate_state::{MAX_NAME, PeopleOrder, Proving, State};
+use evergate_state::{MAX_NAME, PeopleCommand, SignInProof, State};
 use std::net::SocketAddr;
 
 /// Whether a provider admits anybody to the portal, and not only to the console.
@@ -90,7 +90,7 @@ impl PortalApi {
                 (!state.is_shut_out(user, now)).then(|| user.clone())
             });
             if let Some(user) = admitted {
-                self.order(&user, PeopleOrder::ShutOut(None)).await?;
+                self.order(&user, PeopleCommand::ShutOut(None)).await?;
             }
             return Err(AdminError::Denied(format!(
                 "your account at {} is not admitted to this VPN: ask your administrator",
@@ -110,7 +110,7 @@ impl PortalApi {
             )));
         }
         let user = self.node.replica.read(|state| user_of(state, &person))?;
-        let proving = Proving::Provider {
+        let proving = SignInProof::Provider {
             subject: person.subject,
             groups: person.groups,
             nonce: person.nonce,

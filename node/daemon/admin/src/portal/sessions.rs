@@ -7,7 +7,7 @@ use super::{
 use crate::{AdminError, people};
 use evergate_catalog::log;
 use evergate_proto::admin::{Person, SignInResponse};
-use evergate_state::{PeopleOrder, PortalSession, Proving};
+use evergate_state::{PeopleCommand, PortalSession, SignInProof};
 use std::{net::SocketAddr, time::Duration};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -22,19 +22,19 @@ impl PortalApi {
     pub(super) async fn start_session(
         &self,
         user: &str,
-        proving: Proving,
+        proving: SignInProof,
         from: SocketAddr,
     ) -> Result<SignInResponse, AdminError> {
         let now = self.clock().now();
         self.sign_ins.pass(user, now)?;
         let by = match proving {
-            Proving::Invitation { .. } => "invitation",
-            Proving::Code { .. } => "password",
-            Proving::Provider { .. } => "provider",
+            SignInProof::Invitation { .. } => "invitation",
+            SignInProof::Code { .. } => "password",
+            SignInProof::Provider { .. } => "provider",
         };
         let (token, digest) = TokenKind::Session.issue(user);
         let until = now + PORTAL_SESSION_LIFETIME;
-        let order = PeopleOrder::SignIn(proving, PortalSession { digest, until });
+        let order = PeopleCommand::SignIn(proving, PortalSession { digest, until });
         self.order(user, order).await?;
         log!(PersonSignedIn, user, %from, by, "a person has signed in");
         Ok(SignInResponse {
@@ -74,7 +74,10 @@ impl PortalApi {
         from: SocketAddr,
     ) -> Result<(), AdminError> {
         let _slot = self.authenticate(session).await?;
-        let (user, order) = (session.user.as_str(), PeopleOrder::SignOut(session.digest));
+        let (user, order) = (
+            session.user.as_str(),
+            PeopleCommand::SignOut(session.digest),
+        );
         self.order(user, order).await?;
         log!(PersonSignedOut, user, %from, "a person has signed out");
         Ok(())

@@ -22,7 +22,7 @@ pub(super) fn is_brief(command: &Command) -> bool {
         || matches!(
             command,
             Command::ExtendReservations { .. }
-                | Command::OrderRecords(_)
+                | Command::ChangeRecords(_)
                 | Command::ReportEvents(_)
                 | Command::ReportIkeUsage { .. }
                 | Command::ReportLoad { .. }

@@ -51,14 +51,14 @@ pub type Reachable<'a> = &'a dyn Fn(GatewayId) -> bool;
 
 /// A gateway with its owner, and the peers that each has or is about to get.
 #[derive(Clone, Copy)]
-struct Standing<'a> {
+struct GatewayLoad<'a> {
     gateway: &'a LoadedGateway,
     gateway_peers: f64,
     owner: &'a LoadedMember,
     owner_peers: f64,
 }
 
-impl Standing<'_> {
+impl GatewayLoad<'_> {
     /// The owner's load per capacity, with `more` peers. An SA counts as much as a setup per second
     /// or an Mbit/s. Capacity is the weight, and falls to a tenth as the CPUs fill up.
     fn load(&self, more: f64) -> f64 {
@@ -200,7 +200,7 @@ impl Balancer {
     }
 
     /// The emptiest usable gateway of the least loaded member.
-    fn best(&self, reachable: Reachable<'_>) -> Option<Standing<'_>> {
+    fn best(&self, reachable: Reachable<'_>) -> Option<GatewayLoad<'_>> {
         let usable = self
             .standings()
             .filter(|s| s.gateway.is_open && reachable(s.gateway.id));
@@ -210,17 +210,17 @@ impl Balancer {
         })
     }
 
-    fn standing(&self, gateway: GatewayId) -> Option<Standing<'_>> {
+    fn standing(&self, gateway: GatewayId) -> Option<GatewayLoad<'_>> {
         self.standings().find(|s| s.gateway.id == gateway)
     }
 
-    fn standings(&self) -> impl Iterator<Item = Standing<'_>> {
+    fn standings(&self) -> impl Iterator<Item = GatewayLoad<'_>> {
         let peers = |g: &LoadedGateway| {
             f64::from(g.sas) + f64::from(self.expected.get(&g.id).map_or(0, Expected::count))
         };
         self.members.iter().flat_map(move |owner| {
             let owner_peers = owner.gateways.iter().map(peers).sum();
-            owner.gateways.iter().map(move |gateway| Standing {
+            owner.gateways.iter().map(move |gateway| GatewayLoad {
                 gateway,
                 gateway_peers: peers(gateway),
                 owner,

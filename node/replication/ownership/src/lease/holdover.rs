@@ -78,7 +78,7 @@ pub struct Holdover {
 
 /// What an owner knows when it decides on a [`Permission`].
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Standing {
+pub struct HoldoverFacts {
     /// The time left of its lease.
     pub lease: Duration,
     /// The time for which voters have promised that it has no successor.
@@ -112,10 +112,10 @@ impl Holdover {
     pub fn permission(
         &mut self,
         now: BootTime,
-        standing: Standing,
+        standing: HoldoverFacts,
         start_watch: impl FnOnce() -> bool,
     ) -> Permission {
-        let Standing {
+        let HoldoverFacts {
             lease,
             promised,
             verdict,
@@ -152,7 +152,12 @@ impl Holdover {
         self.watch = Watch::Blind(now);
     }
 
-    fn keep_watching(&mut self, now: BootTime, standing: Standing, start: impl FnOnce() -> bool) {
+    fn keep_watching(
+        &mut self,
+        now: BootTime,
+        standing: HoldoverFacts,
+        start: impl FnOnce() -> bool,
+    ) {
         let is_due = match self.watch {
             Watch::Off => true,
             Watch::Blind(since) => now >= since.after(RETRY),
@@ -199,10 +204,10 @@ mod tests {
     }
 
     fn with(holdover: &mut Holdover, now: u64, lease: u64, verdict: Option<Verdict>) -> Permission {
-        let standing = Standing {
+        let standing = HoldoverFacts {
             lease: ms(lease),
             verdict,
-            ..Standing::default()
+            ..HoldoverFacts::default()
         };
         holdover.permission(BootTime(ms(now)), standing, || true)
     }
@@ -233,9 +238,9 @@ mod tests {
     fn promises_hold_up_to_the_limit() {
         let mut holdover = limited_to(500);
         at(&mut holdover, 0);
-        let standing = Standing {
+        let standing = HoldoverFacts {
             promised: ms(300),
-            ..Standing::default()
+            ..HoldoverFacts::default()
         };
         let promised = |now| holdover.permission(BootTime(ms(now)), standing, || false);
         let expected = [Promised(ms(300)), Promised(ms(50)), Silent];

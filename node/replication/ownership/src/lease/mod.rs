@@ -58,7 +58,7 @@ mod tests;
 pub use delays::{Delays, recommended_ms};
 pub use grantor::{Denied, Grantor};
 pub use holder::Holder;
-pub use holdover::{Holdover, Permission, Standing, Watch};
+pub use holdover::{Holdover, HoldoverFacts, Permission, Watch};
 
 use evergate_model::GatewayId;
 use evergate_state::{LeaseTerms, Owner};

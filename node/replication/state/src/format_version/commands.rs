@@ -3,7 +3,7 @@
 #![deny(clippy::wildcard_enum_match_arm)]
 
 use super::{FormatVersion, policy::Versioned};
-use crate::{AcmeStep, Command, ConsoleOrder, PeopleOrder, PkiChange, RecordOrder};
+use crate::{AcmeStep, Command, ConsoleSessionCommand, PeopleCommand, PkiChange, RecordCommand};
 
 impl Command {
     /// The format version that introduced this command, or the settings in it.
@@ -72,9 +72,9 @@ impl Command {
             Self::SetUser { user, .. } => user.version(),
             Self::AdvanceOrder(_, step) => of_acme(step),
             Self::ChangePki(_, change) => of_pki(change),
-            Self::OrderConsole(order) => of_console(order),
-            Self::OrderPeople(_, order) => of_people(order),
-            Self::OrderRecords(order) => of_records(order),
+            Self::ChangeConsole(order) => of_console(order),
+            Self::ChangePeople(_, order) => of_people(order),
+            Self::ChangeRecords(order) => of_records(order),
         }
     }
 }
@@ -101,34 +101,34 @@ fn of_pki(change: &PkiChange) -> FormatVersion {
     }
 }
 
-fn of_console(order: &ConsoleOrder) -> FormatVersion {
+fn of_console(order: &ConsoleSessionCommand) -> FormatVersion {
     match order {
-        ConsoleOrder::Add { .. }
-        | ConsoleOrder::End { .. }
-        | ConsoleOrder::Revoke { .. }
-        | ConsoleOrder::AddOnce { .. } => FormatVersion::SECOND,
+        ConsoleSessionCommand::Add { .. }
+        | ConsoleSessionCommand::End { .. }
+        | ConsoleSessionCommand::Revoke { .. }
+        | ConsoleSessionCommand::AddOnce { .. } => FormatVersion::SECOND,
     }
 }
 
-fn of_people(order: &PeopleOrder) -> FormatVersion {
+fn of_people(order: &PeopleCommand) -> FormatVersion {
     match order {
-        PeopleOrder::Invite { .. }
-        | PeopleOrder::SignIn { .. }
-        | PeopleOrder::SignOut { .. }
-        | PeopleOrder::EndSignIn { .. }
-        | PeopleOrder::ShutOut { .. }
-        | PeopleOrder::Confirm { .. }
-        | PeopleOrder::Link { .. }
-        | PeopleOrder::AddDevice { .. }
-        | PeopleOrder::RemoveDevice { .. }
-        | PeopleOrder::CountWrongCode => FormatVersion::SECOND,
+        PeopleCommand::Invite { .. }
+        | PeopleCommand::SignIn { .. }
+        | PeopleCommand::SignOut { .. }
+        | PeopleCommand::EndSignIn { .. }
+        | PeopleCommand::ShutOut { .. }
+        | PeopleCommand::Confirm { .. }
+        | PeopleCommand::Link { .. }
+        | PeopleCommand::AddDevice { .. }
+        | PeopleCommand::RemoveDevice { .. }
+        | PeopleCommand::CountWrongCode => FormatVersion::SECOND,
     }
 }
 
-fn of_records(order: &RecordOrder) -> FormatVersion {
+fn of_records(order: &RecordCommand) -> FormatVersion {
     match order {
-        RecordOrder::SetExpiry { .. }
-        | RecordOrder::AddVolumes { .. }
-        | RecordOrder::SetCalendarOffset { .. } => FormatVersion::SECOND,
+        RecordCommand::SetExpiry { .. }
+        | RecordCommand::AddVolumes { .. }
+        | RecordCommand::SetCalendarOffset { .. } => FormatVersion::SECOND,
     }
 }

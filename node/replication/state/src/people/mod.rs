@@ -8,9 +8,9 @@ mod orders;
 mod rules;
 mod standing;
 
-pub use orders::{PeopleOrder, Proving, SignInRefusal};
+pub use orders::{PeopleCommand, SignInProof, SignInRefusal};
 pub use rules::RuleCompiler;
-pub use standing::{Applicant, PeerAccess, Restriction, Standing};
+pub use standing::{AccessLimits, PeerAccess, PeerAttributes, Restriction};
 
 use crate::{
     calendar::TokenExpiries,
@@ -165,7 +165,7 @@ pub(crate) struct People {
     nonces: BTreeMap<TokenDigest, UnixMillis>,
     /// See [`State::sign_in_endpoints`].
     endpoints: Vec<SocketAddr>,
-    /// Counts the changes that can alter a [`Standing`].
+    /// Counts the changes that can alter a [`AccessLimits`].
     pub(crate) changes: u64,
     /// The records about all users, with or without an account.
     pub(crate) records: crate::user_records::UserRecords,

@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 
 /// The proof by which a person signs in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Proving {
+pub enum SignInProof {
     /// The token of the invitation, a new password, and a code of the invitation's key.
     Invitation {
         /// The token.
@@ -51,11 +51,11 @@ pub enum Proving {
 
 /// A change of the account of one user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PeopleOrder {
+pub enum PeopleCommand {
     /// Replaces the invitation. The user must have an entry, and no subject.
     Invite(Invitation),
     /// Makes the sign-in fresh, and adds a session.
-    SignIn(Proving, PortalSession),
+    SignIn(SignInProof, PortalSession),
     /// Ends one session. The sign-in stays fresh.
     SignOut(TokenDigest),
     /// Ends the sign-in of this time, or else any, with all sessions and the link.
@@ -128,23 +128,23 @@ fn require(condition: bool, otherwise: SignInRefusal) -> Result<(), SignInRefusa
 
 impl State {
     /// Changes a copy of the account, so that a refusal leaves nothing half made.
-    pub(crate) fn order_people(
+    pub(crate) fn change_people(
         &mut self,
         user: &str,
-        order: &PeopleOrder,
+        order: &PeopleCommand,
     ) -> Result<Outcome, Refusal> {
         let (known, now) = (self.account(user).cloned(), self.clock());
-        let is_first = matches!(order, PeopleOrder::Invite(_) | PeopleOrder::SignIn(..));
+        let is_first = matches!(order, PeopleCommand::Invite(_) | PeopleCommand::SignIn(..));
         require(known.is_some() || is_first, SignInRefusal::Spent)?;
         let mut account = known.unwrap_or_default();
         let at = account.sign_in.as_ref().map(|sign_in| sign_in.at);
         match order {
-            PeopleOrder::Invite(invitation) => {
+            PeopleCommand::Invite(invitation) => {
                 require(self.may_sign_in(user, now), SignInRefusal::Barred)?;
                 require(account.subject().is_none(), SignInRefusal::NameTaken)?;
                 account.invitation = Some(invitation.clone());
             }
-            PeopleOrder::SignIn(proving, session) => {
+            PeopleCommand::SignIn(proving, session) => {
                 let grant = self.accept_proof(user, &mut account, proving)?;
                 let at = now.max(UnixMillis(at.map_or(0, |at| at.0.saturating_add(1))));
                 let date = self.calendar_time(at);
@@ -160,13 +160,13 @@ impl State {
                 account.sessions.push(session.clone());
                 self.body.people.changes += 1;
             }
-            PeopleOrder::SignOut(digest) => account.sessions.retain(|s| s.digest != *digest),
-            PeopleOrder::EndSignIn(meant) => {
+            PeopleCommand::SignOut(digest) => account.sessions.retain(|s| s.digest != *digest),
+            PeopleCommand::EndSignIn(meant) => {
                 require(meant.is_none() || *meant == at, SignInRefusal::Spent)?;
                 account.end_sign_in();
                 self.body.people.changes += 1;
             }
-            PeopleOrder::ShutOut(meant) => {
+            PeopleCommand::ShutOut(meant) => {
                 require(meant.is_none() || *meant == at, SignInRefusal::Spent)?;
                 account.end_sign_in();
                 account.admitted_at = None;
@@ -174,7 +174,7 @@ impl State {
                 let _ = self.set_groups(user, &[]);
                 self.body.user_changes += 1;
             }
-            PeopleOrder::Confirm {
+            PeopleCommand::Confirm {
                 at,
                 refresh_token,
                 groups,
@@ -187,15 +187,15 @@ impl State {
                     self.set_groups(user, groups)?;
                 }
             }
-            PeopleOrder::Link(session, link) => {
+            PeopleCommand::Link(session, link) => {
                 require(account.has_session(session, now), SignInRefusal::Spent)?;
                 self.check_room(user, &account)?;
                 account.link = Some(link.clone());
             }
-            PeopleOrder::AddDevice { by, login, device } => {
+            PeopleCommand::AddDevice { by, login, device } => {
                 self.add_device(user, &mut account, by, (login, device))?;
             }
-            PeopleOrder::RemoveDevice { login, keep } => {
+            PeopleCommand::RemoveDevice { login, keep } => {
                 let is_valid = keep.is_none_or(|session| account.has_session(&session, now));
                 require(is_valid, SignInRefusal::Spent)?;
                 let is_own = account.devices.contains(login);
@@ -207,7 +207,7 @@ impl State {
                 self.body.people.changes += 1;
                 self.body.user_changes += 1;
             }
-            PeopleOrder::CountWrongCode => {
+            PeopleCommand::CountWrongCode => {
                 if account.codes_wait(now).is_zero() {
                     let until = account.wrong_codes_until.max(now);
                     account.wrong_codes_until = until + WRONG_CODE_INTERVAL;
@@ -224,14 +224,14 @@ impl State {
         &mut self,
         user: &str,
         account: &mut Account,
-        proving: &Proving,
+        proving: &SignInProof,
     ) -> Result<Option<ProviderGrant>, Refusal> {
         let now = self.clock();
         let is_new = self.barred_or_entry(user).is_none();
         require(is_new || self.may_sign_in(user, now), SignInRefusal::Barred)?;
         let takes_codes = account.codes_wait(now).is_zero();
         match proving {
-            Proving::Invitation {
+            SignInProof::Invitation {
                 digest,
                 password,
                 step,
@@ -248,7 +248,7 @@ impl State {
                 account.end_sign_in();
                 Ok(None)
             }
-            Proving::Code {
+            SignInProof::Code {
                 password: checked,
                 step,
             } => match &mut account.credential {
@@ -262,7 +262,7 @@ impl State {
                 }
                 _ => Err(SignInRefusal::Spent.into()),
             },
-            Proving::Provider {
+            SignInProof::Provider {
                 subject,
                 groups,
                 nonce,

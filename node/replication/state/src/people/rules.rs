@@ -1,7 +1,7 @@
 //! Compiles access rules into the lists that are enforced. The data planes and
 //! `ctl access explain` both get their [`Rights`] from here.
 
-use super::{Applicant, Restriction};
+use super::{PeerAttributes, Restriction};
 use crate::state::State;
 use evergate_ike::{
     policy::{AccessRule, AudiencePart, Connection, Policy, Source},
@@ -72,8 +72,8 @@ impl RuleCompiler {
     }
 
     /// The rights of a peer, without a rate limit.
-    pub fn rights(&mut self, applicant: &Applicant) -> Rights {
-        let Applicant { principal, .. } = applicant;
+    pub fn rights(&mut self, applicant: &PeerAttributes) -> Rights {
+        let PeerAttributes { principal, .. } = applicant;
         let mut rights = Rights {
             principal: format!("{} {}", principal.source, principal.name).into(),
             ..Rights::default()

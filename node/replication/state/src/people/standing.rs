@@ -24,7 +24,7 @@ pub enum Restriction {
 
 /// The limits on a user's access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing<'a> {
+pub struct AccessLimits<'a> {
     /// `None` if all the user's rules hold.
     pub restriction: Option<Restriction>,
     /// The next time at which the restriction may change without a commit, on the cluster's clock.
@@ -35,12 +35,12 @@ pub struct Standing<'a> {
 
 /// The facts about a peer that decide its rights.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applicant {
+pub struct PeerAttributes {
     /// Who the peer has proved to be.
     pub principal: Principal,
     /// The groups of the user's entry as it is now, or those that RADIUS has given.
     pub groups: Vec<String>,
-    /// See [`Standing::restriction`].
+    /// See [`AccessLimits::restriction`].
     pub restriction: Option<Restriction>,
     /// The name of the peer's connection.
     pub connection: String,
@@ -52,8 +52,8 @@ pub struct Applicant {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerAccess<'a> {
     /// What decides the peer's rights.
-    pub applicant: Applicant,
-    /// See [`Standing::until`].
+    pub applicant: PeerAttributes,
+    /// See [`AccessLimits::until`].
     pub until: Option<UnixMillis>,
     /// The peer's quota.
     pub quota: Option<&'a Quota>,
@@ -95,7 +95,12 @@ impl State {
 
     /// The limits on the access of a principal with these groups. Only a user who has signed in at
     /// the portal needs a sign-in. A bar or an expiry holds for namesakes of every source.
-    pub fn standing(&self, who: &Principal, groups: &[String], now: UnixMillis) -> Standing<'_> {
+    pub fn standing(
+        &self,
+        who: &Principal,
+        groups: &[String],
+        now: UnixMillis,
+    ) -> AccessLimits<'_> {
         let quota = self.policy().access.quota_for(who, groups);
         let user = &who.namesake();
         let expires = self.expiry_of(user);
@@ -119,7 +124,7 @@ impl State {
         let times = [expires, shut_out_at, fresh_until, renews]
             .into_iter()
             .flatten();
-        Standing {
+        AccessLimits {
             restriction,
             until: times.filter(|at| *at > now).min(),
             quota,
@@ -160,14 +165,14 @@ impl State {
         if device.is_some_and(|d| self.device_owner(d).as_ref() != Some(&principal.name)) {
             standing.restriction = Some(Restriction::Barred);
         }
-        let applicant = Applicant {
+        let applicant = PeerAttributes {
             principal,
             groups: groups.to_vec(),
             restriction: standing.restriction,
             connection: connection.name.clone(),
             leased_dns: self.dns_from_dhcp(record.peer_vips()).unwrap_or_default(),
         };
-        let Standing { until, quota, .. } = standing;
+        let AccessLimits { until, quota, .. } = standing;
         Some(PeerAccess {
             applicant,
             until,

@@ -1,11 +1,11 @@
 //! Outages and steps of the clocks.
 
 use super::{administration::token, enrolments::invite, user_records::upgraded, *};
-use crate::{RecordOrder, limits::MAX_CALENDAR_CORRECTIONS};
+use crate::{RecordCommand, limits::MAX_CALENDAR_CORRECTIONS};
 
 pub(super) fn set_offset(offset: i64, since: u64) -> Command {
     let since = UnixMillis(since);
-    Command::OrderRecords(Box::new(RecordOrder::SetCalendarOffset { offset, since }))
+    Command::ChangeRecords(Box::new(RecordCommand::SetCalendarOffset { offset, since }))
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::{administration, apply, apply_at};
 use crate::{
-    ApiRole, ApiToken, Command, ConsoleOrder, ConsoleSession,
+    ApiRole, ApiToken, Command, ConsoleSession, ConsoleSessionCommand,
     ConsoleSessionKind::{self, Code, Person, Token},
     FormatVersion, MAX_CONSOLE_SESSIONS, MAX_CONSOLE_SESSIONS_EACH, Outcome, Refusal, State,
 };
@@ -39,7 +39,7 @@ fn session(id: usize, kind: ConsoleSessionKind, name: &str) -> ConsoleSession {
 
 fn add(new: ConsoleSession, source: Option<usize>) -> Command {
     let source = source.map(digest);
-    Command::OrderConsole(Box::new(ConsoleOrder::Add { new, source }))
+    Command::ChangeConsole(Box::new(ConsoleSessionCommand::Add { new, source }))
 }
 
 pub(super) fn code() -> Command {
@@ -66,7 +66,10 @@ fn a_nonce_gives_one_session() {
     let mut state = State::new();
     let sign_in = |id| {
         let (new, nonce) = (session(id, Person, "alice"), ([9; 32], UnixMillis(UNTIL)));
-        Command::OrderConsole(Box::new(ConsoleOrder::AddOnce(Box::new(new), nonce)))
+        Command::ChangeConsole(Box::new(ConsoleSessionCommand::AddOnce(
+            Box::new(new),
+            nonce,
+        )))
     };
     assert_eq!(apply(&mut state, sign_in(1)), Outcome::Applied);
     assert_ne!(apply(&mut state, sign_in(2)), Outcome::Applied);
@@ -97,14 +100,17 @@ fn an_invitation_outlasts_a_sign_out_but_not_a_revocation() {
         new.inviters.insert("alice".into());
         add(new, Some(1))
     };
-    let order = |order| Command::OrderConsole(Box::new(order));
+    let order = |order| Command::ChangeConsole(Box::new(order));
     apply(&mut state, add(session(1, Person, "alice"), None));
     apply(&mut state, add(session(2, Person, "carol"), None));
     apply(&mut state, invite(3));
     assert!(has(&state, 1));
-    apply(&mut state, order(ConsoleOrder::End(digest(1))));
+    apply(&mut state, order(ConsoleSessionCommand::End(digest(1))));
     assert_eq!([1, 2, 3].map(|id| has(&state, id)), [false, true, true]);
-    apply(&mut state, order(ConsoleOrder::Revoke("alice".into())));
+    apply(
+        &mut state,
+        order(ConsoleSessionCommand::Revoke("alice".into())),
+    );
     // This call was admitted before the revocation.
     assert_eq!(apply(&mut state, invite(4)), ENDED);
     assert_eq!([2, 3, 4].map(|id| has(&state, id)), [true, false, false]);

@@ -3,8 +3,8 @@
 use super::{apply, apply_at};
 use crate::{
     Command, DeviceLink, EnrolledDevice, FormatVersion, Invitation, LoginScope,
-    MAX_PORTAL_SESSIONS, MAX_WRONG_CODES, Outcome, PeopleOrder, PortalSession, ProviderGrant,
-    Proving, Refusal, Restriction,
+    MAX_PORTAL_SESSIONS, MAX_WRONG_CODES, Outcome, PeopleCommand, PortalSession, ProviderGrant,
+    Refusal, Restriction, SignInProof,
     SignInRefusal::{self, Barred, NameTaken, Spent, TooManyDevices, UnknownDevice},
     State, Subject, WRONG_CODE_INTERVAL,
 };
@@ -27,15 +27,15 @@ type Ordered = Result<(), SignInRefusal>;
 
 pub(super) fn commands() -> [Command; 2] {
     [
-        Command::OrderPeople("alice".into(), Box::new(invite())),
+        Command::ChangePeople("alice".into(), Box::new(invite())),
         Command::SetSignInEndpoints(vec!["192.0.2.1:443".parse().unwrap()]),
     ]
 }
 
 /// Applies an order, and checks that a refusal leaves nothing behind.
-fn order(state: &mut State, at: u64, user: &str, order: PeopleOrder) -> Ordered {
+fn order(state: &mut State, at: u64, user: &str, order: PeopleCommand) -> Ordered {
     let before = state.body.people.clone();
-    let command = Command::OrderPeople(user.into(), Box::new(order));
+    let command = Command::ChangePeople(user.into(), Box::new(order));
     match apply_at(state, at, command) {
         Outcome::Applied => Ok(()),
         Outcome::Refused(Refusal::SignIn(why)) => {
@@ -46,7 +46,7 @@ fn order(state: &mut State, at: u64, user: &str, order: PeopleOrder) -> Ordered 
     }
 }
 
-fn alice(state: &mut State, at: u64, wanted: PeopleOrder) -> Ordered {
+fn alice(state: &mut State, at: u64, wanted: PeopleCommand) -> Ordered {
     order(state, at, "alice", wanted)
 }
 
@@ -54,21 +54,21 @@ fn secret(byte: u8) -> Secret {
     Secret::new(vec![byte; 20])
 }
 
-fn invite() -> PeopleOrder {
-    PeopleOrder::Invite(Invitation {
+fn invite() -> PeopleCommand {
+    PeopleCommand::Invite(Invitation {
         digest: [INVITATION; 32],
         until: UnixMillis(LINKS_END),
         totp: secret(0),
     })
 }
 
-fn sign_in(proving: Proving, session: u8) -> PeopleOrder {
+fn sign_in(proving: SignInProof, session: u8) -> PeopleCommand {
     let (digest, until) = ([session; 32], UnixMillis(u64::MAX));
-    PeopleOrder::SignIn(proving, PortalSession { digest, until })
+    PeopleCommand::SignIn(proving, PortalSession { digest, until })
 }
 
-fn accept(token: u8, password: u8) -> PeopleOrder {
-    let proving = Proving::Invitation {
+fn accept(token: u8, password: u8) -> PeopleCommand {
+    let proving = SignInProof::Invitation {
         digest: [token; 32],
         password: secret(password),
         step: 0,
@@ -77,16 +77,16 @@ fn accept(token: u8, password: u8) -> PeopleOrder {
 }
 
 /// A sign-in with alice's first password, whose session has the number of the step.
-fn code(step: u8) -> PeopleOrder {
-    let proving = Proving::Code {
+fn code(step: u8) -> PeopleCommand {
+    let proving = SignInProof::Code {
         password: secret(1),
         step: step.into(),
     };
     sign_in(proving, step)
 }
 
-fn by_provider(id: &str, nonce: u8) -> PeopleOrder {
-    let proving = Proving::Provider {
+fn by_provider(id: &str, nonce: u8) -> PeopleCommand {
+    let proving = SignInProof::Provider {
         subject: Subject {
             issuer: "https://id.example".into(),
             id: id.into(),
@@ -98,18 +98,18 @@ fn by_provider(id: &str, nonce: u8) -> PeopleOrder {
     sign_in(proving, nonce)
 }
 
-fn link() -> PeopleOrder {
+fn link() -> PeopleCommand {
     let link = DeviceLink {
         digest: [LINK; 32],
         until: UnixMillis(LINKS_END),
         label: "phone".into(),
         format: "apple".into(),
     };
-    PeopleOrder::Link([SESSION; 32], link)
+    PeopleCommand::Link([SESSION; 32], link)
 }
 
-fn add(by: u8, login: &str) -> PeopleOrder {
-    PeopleOrder::AddDevice {
+fn add(by: u8, login: &str) -> PeopleCommand {
+    PeopleCommand::AddDevice {
         by: [by; 32],
         login: login.into(),
         device: EnrolledDevice {
@@ -123,8 +123,8 @@ fn add(by: u8, login: &str) -> PeopleOrder {
     }
 }
 
-fn remove(login: &str, keep: Option<u8>) -> PeopleOrder {
-    PeopleOrder::RemoveDevice {
+fn remove(login: &str, keep: Option<u8>) -> PeopleCommand {
+    PeopleCommand::RemoveDevice {
         login: login.into(),
         keep: keep.map(|session| [session; 32]),
     }
@@ -208,11 +208,11 @@ fn a_code_works_once_and_only_with_the_current_password() {
 fn whoever_knows_the_password_gets_few_guesses_at_the_code() {
     let state = &mut signed_in();
     for _ in 1..MAX_WRONG_CODES {
-        alice(state, 0, PeopleOrder::CountWrongCode).unwrap();
+        alice(state, 0, PeopleCommand::CountWrongCode).unwrap();
     }
     assert_eq!(alice(state, 0, code(1)), Ok(()));
     for _ in 0..5 {
-        alice(state, 0, PeopleOrder::CountWrongCode).unwrap();
+        alice(state, 0, PeopleCommand::CountWrongCode).unwrap();
     }
     assert_eq!(alice(state, 0, code(2)), Err(Spent));
     let later = (UnixMillis(0) + WRONG_CODE_INTERVAL).0;
@@ -271,10 +271,10 @@ fn the_end_of_an_old_sign_in_leaves_the_new_one() {
     let state = &mut signed_in();
     let old = state.account("alice").unwrap().sign_in.as_ref().unwrap().at;
     alice(state, 0, code(1)).unwrap();
-    let late = PeopleOrder::EndSignIn(Some(old));
+    let late = PeopleCommand::EndSignIn(Some(old));
     assert_eq!(alice(state, 0, late), Err(Spent));
     let version = state.access_changes();
-    alice(state, 0, PeopleOrder::EndSignIn(None)).unwrap();
+    alice(state, 0, PeopleCommand::EndSignIn(None)).unwrap();
     assert_eq!(restriction(state, 0), Some(Restriction::SignInLapsed));
     assert!(state.access_changes() != version && !has_session(state, 1));
 }
@@ -398,7 +398,7 @@ fn a_person_who_is_no_longer_admitted_loses_groups_and_logins_at_once() {
     let state = &mut invited();
     order(state, 0, "bob", by_provider("b", 1)).unwrap();
     let (version, cursor) = (state.users_version(), state.access_changes());
-    order(state, 0, "bob", PeopleOrder::ShutOut(None)).unwrap();
+    order(state, 0, "bob", PeopleCommand::ShutOut(None)).unwrap();
     assert!(state.is_barred("bob") && state.users_version() != version);
     assert!(state.user_entry("bob").unwrap().groups.is_empty());
     // No other user's rights are looked at.

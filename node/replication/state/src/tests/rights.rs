@@ -1,7 +1,7 @@
 //! The rights that access rules give a principal (invariant 14).
 
 use super::{apply, ip};
-use crate::{Applicant, Command, FormatVersion, Outcome, Restriction, RuleCompiler, State};
+use crate::{Command, FormatVersion, Outcome, PeerAttributes, Restriction, RuleCompiler, State};
 use evergate_ike::{
     policy::{AccessRule, Audience, Policy, Principal, Source, User},
     samples,
@@ -66,9 +66,9 @@ fn state() -> State {
     state
 }
 
-fn applicant(state: &State, source: &str, name: &str) -> Applicant {
+fn applicant(state: &State, source: &str, name: &str) -> PeerAttributes {
     let principal = Principal::new(source.parse().unwrap(), name);
-    Applicant {
+    PeerAttributes {
         groups: state.groups_of(&principal).to_vec(),
         principal,
         restriction: None,

@@ -1,7 +1,7 @@
 //! Expiry, last login, monthly volume and the history of addresses.
 
 use super::*;
-use crate::{FormatVersion, RecordOrder, Refusal, user_records::end_of_month};
+use crate::{FormatVersion, RecordCommand, Refusal, user_records::end_of_month};
 use evergate_ike::policy::{Audience, Bucket, Quota, User};
 
 const DAY: u64 = 86_400_000;
@@ -41,12 +41,12 @@ pub(super) fn upgraded() -> State {
     state
 }
 
-fn order(order: RecordOrder) -> Command {
-    Command::OrderRecords(Box::new(order))
+fn order(order: RecordCommand) -> Command {
+    Command::ChangeRecords(Box::new(order))
 }
 
 pub(super) fn expire(name: &str, at: Option<u64>) -> Command {
-    order(RecordOrder::SetExpiry {
+    order(RecordCommand::SetExpiry {
         name: name.into(),
         at: at.map(UnixMillis),
         entry: None,
@@ -98,7 +98,7 @@ fn a_report_counts_once_and_only_in_its_month() {
     let alice = &state.principal_of_user("alice");
     let mut report = |at, number, bytes| {
         let version = state.access_changes();
-        let command = order(RecordOrder::AddVolumes {
+        let command = order(RecordCommand::AddVolumes {
             gateway: GW,
             epoch: 1,
             number,
@@ -126,7 +126,7 @@ fn a_report_counts_once_and_only_in_its_month() {
 fn a_wrong_date_costs_no_volume_of_the_real_month() {
     const NOW: u64 = 1000 * DAY;
     let report = |number, bytes| {
-        order(RecordOrder::AddVolumes {
+        order(RecordCommand::AddVolumes {
             gateway: GW,
             epoch: 1,
             number,

@@ -10,7 +10,7 @@ use evergate_ike::{
     record::Record,
 };
 use evergate_model::UnixMillis;
-use evergate_state::{Applicant, Command, RecordOrder, State, Traffic};
+use evergate_state::{Command, PeerAttributes, RecordCommand, State, Traffic};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::task::yield_now;
 
@@ -39,7 +39,7 @@ pub(crate) struct MeteredUser {
 pub(crate) fn watch(service: &GatewayService, spi_in: u32, so_far: Traffic) {
     let user = service.parts.log.read(|state| {
         let record = state.sa(state.spi_owner(spi_in)?)?;
-        let Applicant {
+        let PeerAttributes {
             principal, groups, ..
         } = state.access_of(record, state.clock())?.applicant;
         let granted = if principal.source.has_entries() {
@@ -101,13 +101,16 @@ impl VolumeReporter {
         let due = self.take_due(now, |bucket| log.read(|s| s.volume_of(bucket, now)));
         for some in due.chunks(AT_ONCE) {
             self.reports += 1;
-            let order = RecordOrder::AddVolumes {
+            let order = RecordCommand::AddVolumes {
                 gateway: service.gateway,
                 epoch: service.epoch,
                 number: self.reports,
                 volumes: some.to_vec(),
             };
-            if !service.report(Command::OrderRecords(Box::new(order))).await {
+            if !service
+                .report(Command::ChangeRecords(Box::new(order)))
+                .await
+            {
                 break;
             }
         }

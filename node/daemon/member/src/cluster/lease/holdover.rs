@@ -9,7 +9,7 @@ use evergate_catalog::log;
 use evergate_gateway::service::GatewayService;
 use evergate_model::GatewayId;
 use evergate_ownership::{
-    lease::{BootTime, Holdover, LeaseTiming, Permission, Standing, Watch},
+    lease::{BootTime, Holdover, HoldoverFacts, LeaseTiming, Permission, Watch},
     survey::Role,
 };
 use futures::{FutureExt, future::BoxFuture};
@@ -85,7 +85,7 @@ impl Holdovers {
             has_given_way: false,
         });
         let verdict = surveys.verdict(service.gateway, gateway.role());
-        let standing = Standing {
+        let standing = HoldoverFacts {
             lease,
             promised,
             verdict,
@@ -164,7 +164,7 @@ impl GatewayHoldover {
     fn decide(
         &mut self,
         now: BootTime,
-        standing: Standing,
+        standing: HoldoverFacts,
         start: impl FnOnce() -> Option<BoxFuture<'static, Conflict>>,
     ) {
         self.permission = self.rules.permission(now, standing, || {
