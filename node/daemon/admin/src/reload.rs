@@ -88,7 +88,7 @@ async fn own_file(here: Option<&HostEnvironment>) -> Option<Config> {
 /// Keeps the next start of a standalone member from undoing a change that an operator has just
 /// made, by a file that was edited before it.
 pub(crate) async fn outdate_file(node: &RunningMember, here: Option<&HostEnvironment>) {
-    if !crate::config::current(node).gateways.is_empty() {
+    if !node.policy().gateways.is_empty() {
         return;
     }
     if let Some(config) = own_file(here).await

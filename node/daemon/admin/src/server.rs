@@ -10,6 +10,7 @@ use crate::{
     portal::{PortalSocket, marker},
     reload::{ReloadSignals, Reloader},
     service::AdminService,
+    socket::{listen, remove},
 };
 use anyhow::Context;
 use evergate_catalog::log;
@@ -19,14 +20,13 @@ use evergate_proto::admin::admin_server::AdminServer;
 use evergate_tasks::Task;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::{
-    fs, io,
-    os::unix::fs::PermissionsExt,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 use tokio::{
-    net::{UnixListener, UnixStream},
+    net::UnixListener,
     runtime::Handle,
     sync::{mpsc, watch},
 };
@@ -269,65 +269,4 @@ fn routes(service: AdminService) -> anyhow::Result<Routes> {
         // Many clients, Python's among them, know only the older name.
         .add_service(reflection().build_v1alpha()?);
     Ok(routes.prepare())
-}
-
-/// Creates the socket with owner-only access, replacing a stale one.
-pub(crate) async fn listen(path: &Path) -> io::Result<UnixListener> {
-    let listener = bind(path).await?;
-    // Until now the umask has kept other users out.
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
-    Ok(listener)
-}
-
-/// Creates a socket, replacing a stale one.
-pub(crate) async fn bind(path: &Path) -> io::Result<UnixListener> {
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)?;
-    }
-    if path.exists() {
-        if UnixStream::connect(path).await.is_ok() {
-            return Err(io::Error::new(
-                io::ErrorKind::AddrInUse,
-                "another process listens there",
-            ));
-        }
-        fs::remove_file(path)?;
-    }
-    UnixListener::bind(path)
-}
-
-pub(crate) fn remove(path: &PathBuf) {
-    if let Err(e) = fs::remove_file(path) {
-        log!(ApiSocketKept, "cannot remove {}: {e}", path.display());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::time::{Duration, Instant};
-
-    #[tokio::test]
-    async fn a_socket_is_private_and_only_a_dead_one_is_replaced() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("sub/admin.sock");
-        let first = listen(&path).await.unwrap();
-        assert_eq!(
-            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
-            0o600
-        );
-        assert_eq!(
-            listen(&path).await.unwrap_err().kind(),
-            io::ErrorKind::AddrInUse
-        );
-        drop(first);
-        assert!(path.exists());
-        // Child processes of other tests hold the socket too, until they exec.
-        let end = Instant::now() + Duration::from_secs(20);
-        while let Err(error) = listen(&path).await {
-            assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
-            assert!(Instant::now() < end, "it is dead");
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
 }

@@ -404,7 +404,7 @@ impl Admin for AdminService {
         &self,
         request: Request<GetPeerSettingsRequest>,
     ) -> Reply<PeerSettings> {
-        let policy = config::current(&self.node);
+        let policy = self.node.policy();
         let written = blocking(move || peer_settings::get(&policy, request.get_ref()));
         Ok(Response::new(written.await??))
     }
@@ -774,7 +774,7 @@ impl Admin for AdminService {
         &self,
         _: Request<ListAuthoritiesRequest>,
     ) -> Reply<ListAuthoritiesResponse> {
-        let policy = config::current(&self.node);
+        let policy = self.node.policy();
         Ok(Response::new(certificates::authorities(&policy)))
     }
 

@@ -344,7 +344,7 @@ fn groups(
         );
         return Err(AdminError::field("groups", expected));
     }
-    let policy = crate::config::current(node);
+    let policy = node.policy();
     let new = names.iter().filter(|group| !had.contains(group));
     let known = groups_in(&policy.connections, &policy.pools, &policy.access);
     match unknown_group(new, &known) {

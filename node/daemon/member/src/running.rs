@@ -15,6 +15,7 @@ use evergate_catalog::log;
 use evergate_cluster::Replica;
 use evergate_handle::MemberHandle;
 use evergate_host::{drift::DriftTracker, remove_lasting_tables};
+use evergate_ike::policy::Policy;
 use evergate_model::UnixMillis;
 use evergate_tasks::Task;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
@@ -108,6 +109,11 @@ const _: fn(RunningMember) -> Box<dyn Send + Sync> = |member| {
 };
 
 impl RunningMember {
+    /// The policy in the replicated state. The gateways may not have it yet.
+    pub fn policy(&self) -> Arc<Policy> {
+        self.replica.read(|state| Arc::clone(state.policy()))
+    }
+
     /// The view of this member for a service such as ACME.
     pub fn handle(&self) -> Arc<MemberHandle> {
         let parts = &self.gateways.parts;

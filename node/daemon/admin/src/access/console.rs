@@ -136,7 +136,7 @@ pub(crate) fn server() -> Server {
 
 /// Creates the socket with access for its owner and its group, replacing a stale one.
 pub(crate) async fn listen(path: &Path) -> io::Result<UnixListener> {
-    let listener = crate::server::bind(path).await?;
+    let listener = crate::socket::bind(path).await?;
     // If the console can write to the directory, it could put a link in the socket's place.
     let mut options = fs::OpenOptions::new();
     options.read(true).custom_flags(O_PATH | O_NOFOLLOW);

@@ -4,8 +4,7 @@
 mod caller;
 mod connection;
 pub(crate) mod console;
-mod provider_test;
-mod providers;
+pub(crate) mod providers;
 mod revocations;
 mod roles;
 mod sessions;
@@ -98,7 +97,7 @@ impl Places {
 
 /// State shared by all connections of a member.
 pub(crate) struct Access {
-    node: Arc<RunningMember>,
+    pub(crate) node: Arc<RunningMember>,
     /// The TLS settings, if the API is served over TCP.
     tls: Option<Arc<ApiTls>>,
     /// The client of the OpenID providers.

@@ -24,12 +24,12 @@ evergate_catalog::limits! {
 }
 
 /// Whether a provider can give anybody a role.
-pub(super) fn gives_roles(provider: &OidcProvider) -> bool {
+pub(crate) fn gives_roles(provider: &OidcProvider) -> bool {
     provider.console != ConsoleGroups::default()
 }
 
 /// The highest role that one of these groups gives.
-pub(super) fn role_of(roles: &ConsoleGroups, groups: &[String]) -> Option<ApiRole> {
+pub(crate) fn role_of(roles: &ConsoleGroups, groups: &[String]) -> Option<ApiRole> {
     let all = [
         (ApiRole::Administrator, &roles.administrators),
         (ApiRole::Operator, &roles.operators),
@@ -48,7 +48,7 @@ fn session_name(claimed: &str) -> String {
         .collect()
 }
 
-pub(super) fn failed(error: OidcError) -> AdminError {
+pub(crate) fn failed(error: OidcError) -> AdminError {
     match error {
         OidcError::Refused(why) => AdminError::Denied(why),
         OidcError::Unavailable(why) => AdminError::Unavailable(why),
@@ -57,7 +57,7 @@ pub(super) fn failed(error: OidcError) -> AdminError {
 
 impl Access {
     pub(crate) fn list_providers(&self) -> ListProvidersResponse {
-        let policy = crate::config::current(&self.node);
+        let policy = self.node.policy();
         let all = policy.access.providers.iter().filter(|p| gives_roles(p));
         ListProvidersResponse {
             names: all.map(|provider| provider.name.clone()).collect(),
@@ -68,7 +68,7 @@ impl Access {
         &self,
         request: BeginProviderSignInRequest,
     ) -> Result<BeginProviderSignInResponse, AdminError> {
-        let policy = crate::config::current(&self.node);
+        let policy = self.node.policy();
         let provider = policy.access.provider(&request.provider);
         let unknown = || AdminError::NotFound("no provider of this name gives roles".into());
         let mut provider = provider
@@ -116,7 +116,7 @@ impl Access {
         call: &Call,
         request: &FinishProviderSignInRequest,
     ) -> Result<(String, ConsoleSession), AdminError> {
-        let (node, policy) = (&*self.node, crate::config::current(&self.node));
+        let (node, policy) = (&*self.node, self.node.policy());
         let times = Times {
             cluster: sessions::now(node),
             calendar: node.gateways.parts.local.clock.calendar(),

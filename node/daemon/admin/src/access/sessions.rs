@@ -239,7 +239,7 @@ impl Access {
     /// The reason why a session or code is not valid.
     fn session_refusal(&self, session: &ConsoleSession) -> Option<String> {
         if let Some((subject, _)) = session.provider.as_deref() {
-            let policy = crate::config::current(&self.node);
+            let policy = self.node.policy();
             let mut providers = policy.access.providers.iter();
             if !providers.any(|known| known.issuer == subject.issuer && gives_roles(known)) {
                 return Some("has ended with its provider".into());

@@ -163,7 +163,7 @@ impl PolicyCall<'_> {
         terms: ApplyOptions,
     ) -> Result<Vec<String>, AdminError> {
         let of_users = |state: &State| crate::users::review_policy(state, whole);
-        let mut warnings = refuse_new_paths(given, &current(self.node))
+        let mut warnings = refuse_new_paths(given, &self.node.policy())
             .and_then(|()| refuse_unknown_pools(given, whole))
             .and_then(|()| self.node.replica.read(of_users))
             .inspect_err(|error| self.note_refusal(terms, error.code(), error))?;
@@ -171,7 +171,7 @@ impl PolicyCall<'_> {
             let members = reach::known_members(&self.node.coordinator.cluster);
             let said = here.reached_otherwise(whole, &members).into_iter();
             warnings.extend(said.map(|text| format!("warning: {text}")));
-            let gets_hooks = whole.has_hooks() && !current(self.node).has_hooks();
+            let gets_hooks = whole.has_hooks() && !self.node.policy().has_hooks();
             if let Some(why) = here.privileges.hook_refusal().filter(|_| gets_hooks) {
                 warnings.push(format!("warning: {} runs no hook: {why}", self.node.name));
             }
@@ -210,7 +210,7 @@ impl PolicyCall<'_> {
         mut warnings: Vec<String>,
     ) -> Result<ApplyConfigResponse, AdminError> {
         let (node, author) = (self.node, &self.call.caller.name);
-        let before = current(node);
+        let before = node.policy();
         let dry_run = ApplyOptions {
             dry_run: true,
             ..terms
@@ -354,11 +354,6 @@ pub(crate) fn versioned(node: &RunningMember) -> (u64, Arc<Policy>) {
     (node.replica).read(|state| (state.policy_version(), Arc::clone(state.policy())))
 }
 
-/// The policy that is in force.
-pub(crate) fn current(node: &RunningMember) -> Arc<Policy> {
-    node.replica.read(|state| Arc::clone(state.policy()))
-}
-
 /// The versions that were applied and are kept, newest first.
 fn applied(node: &RunningMember) -> Vec<Revision> {
     let all = |state: &State| {
@@ -409,7 +404,7 @@ pub(crate) fn diff(
     let from = kept(node, request.from)?;
     let to = request
         .to
-        .map_or_else(|| Ok(current(node)), |to| kept(node, to))?;
+        .map_or_else(|| Ok(node.policy()), |to| kept(node, to))?;
     Ok(DiffRevisionsResponse {
         changes: to_proto(changes::between(&from, &to), &from, &to),
     })

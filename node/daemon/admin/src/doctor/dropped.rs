@@ -1,15 +1,13 @@
 //! Recent packet drops. Totals since startup say little about the present.
 
 use super::Doctor;
+use crate::history::SAMPLING_PERIOD;
 use evergate_dataplane::Drops;
 use evergate_member::running::RunningMember;
 use evergate_proto::admin::Severity;
 use evergate_sync::Mutex;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::time::{MissedTickBehavior, interval};
-
-/// Sampling interval of the counters. A report covers up to twice this time.
-pub(crate) const PERIOD: Duration = Duration::from_secs(5);
 
 /// Minimum number of drops worth reporting.
 const MANY: u64 = 5;
@@ -67,7 +65,7 @@ fn counts(drops: &Drops) -> DropCounts {
 
 /// Samples the counters of dropped and relayed packets, and the history, until cancelled.
 pub(crate) async fn remember(doctor: Arc<Doctor>, node: Arc<RunningMember>) {
-    let mut period = interval(PERIOD);
+    let mut period = interval(SAMPLING_PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         period.tick().await;

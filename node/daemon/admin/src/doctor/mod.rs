@@ -13,7 +13,7 @@ mod rules;
 pub(crate) mod topology;
 mod waiting;
 
-pub(crate) use dropped::{Dropped, PERIOD as SAMPLING_PERIOD, remember};
+pub(crate) use dropped::{Dropped, remember};
 pub(crate) use relayed::Relayed;
 pub(crate) use waiting::diagnose_start;
 

@@ -1,6 +1,7 @@
 //! Findings on relaying: packets that cannot be relayed, and many that take the extra hop for long.
 
-use super::{Doctor, dropped::PERIOD};
+use super::Doctor;
+use crate::history::SAMPLING_PERIOD;
 use evergate_dataplane::Totals;
 use evergate_member::{relay::RelayedPackets, running::RunningMember, streamed::Kind};
 use evergate_proto::admin::Severity;
@@ -34,7 +35,7 @@ pub(super) fn findings(node: &RunningMember, doctor: &Doctor) -> Vec<(Severity, 
 pub(crate) struct Relayed(Mutex<[Share; 2]>);
 
 impl Relayed {
-    /// Takes a sample. It is called once in each [`PERIOD`].
+    /// Takes a sample. It is called once in each [`SAMPLING_PERIOD`].
     pub(super) fn note(&self, received: RelayedPackets, totals: &Totals) {
         let mut shares = self.0.lock();
         shares[0].note(received.esp, totals.packets_in);
@@ -90,7 +91,7 @@ impl Share {
         // Relayed packets that are dropped are not in the total.
         let percent = more * 100 / total.saturating_sub(self.total).max(more).max(1);
         let large_for = match more >= MANY && percent >= LARGE_SHARE {
-            true => self.large_for + PERIOD,
+            true => self.large_for + SAMPLING_PERIOD,
             false => Duration::ZERO,
         };
         *self = Self {

@@ -3,7 +3,7 @@
 
 use crate::{
     backup::{self, MAX_BACKUP_AGE},
-    config, pki, pools,
+    pki, pools,
     subject::Subject,
 };
 use evergate_member::running::RunningMember;
@@ -21,7 +21,7 @@ pub(super) async fn failures(
     let of_pools = of_pools.into_iter();
     let mut of_policy = Vec::from_iter(node.replica.read(unconfirmed));
     of_policy.extend(node.replica.read(unchecked));
-    of_policy.extend(providers.unusable(&config::current(node).access).await);
+    of_policy.extend(providers.unusable(&node.policy().access).await);
     of_policy.extend(pki::warnings(node).await);
     let overdue = backup::age(node).filter(|age| *age > MAX_BACKUP_AGE);
     let overdue =

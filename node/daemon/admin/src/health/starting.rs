@@ -48,7 +48,7 @@ impl StartingSocket {
         checks: HealthChecks,
         reason: watch::Receiver<String>,
     ) -> io::Result<Self> {
-        let connections = UnixListenerStream::new(crate::server::listen(path).await?);
+        let connections = UnixListenerStream::new(crate::socket::listen(path).await?);
         let stop = CancellationToken::new();
         let server = Server::builder()
             .add_service(checks.service())
@@ -69,7 +69,7 @@ impl StartingSocket {
 
 impl Drop for StartingSocket {
     fn drop(&mut self) {
-        crate::server::remove(&self.path);
+        crate::socket::remove(&self.path);
     }
 }
 

@@ -7,7 +7,7 @@
 mod takeovers;
 mod traffic;
 
-use crate::{doctor::SAMPLING_PERIOD, forward};
+use crate::forward;
 use evergate_member::running::RunningMember;
 use evergate_model::{GatewayId, UnixMillis};
 use evergate_proto::{
@@ -22,6 +22,9 @@ use futures::future::join_all;
 use std::{collections::BTreeMap, time::Duration};
 use takeovers::Takeovers;
 use traffic::{Reading, STEP_MS, Samples};
+
+/// Sampling interval of the counters. A report of the doctor covers up to twice this time.
+pub(crate) const SAMPLING_PERIOD: Duration = Duration::from_secs(5);
 
 /// Time beyond the sampling period in which every member has taken its next sample.
 const SAMPLING_SLACK: Duration = Duration::from_secs(1);

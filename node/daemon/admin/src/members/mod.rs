@@ -85,7 +85,7 @@ pub(super) async fn set_address(
 
 /// Refuses the address of a gateway as the address of a member.
 fn check_no_gateway_has(node: &RunningMember, address: &str) -> Result<(), AdminError> {
-    let policy = crate::config::current(node);
+    let policy = node.policy();
     for given in split(address).flat_map(str::parse::<std::net::SocketAddr>) {
         let gateways = policy.gateways.iter();
         let mut moving = gateways.flat_map(|gateway| gateway.outer.iter().chain(&gateway.inner));

@@ -10,7 +10,7 @@ mod policy;
 mod tests;
 pub(crate) mod upkeep;
 
-use crate::{AdminError, access::tokens, blocking, config};
+use crate::{AdminError, access::tokens, blocking};
 use base16ct::lower::{decode_vec, encode_string};
 use evergate_ike::{certificate::Crl, policy::Policy, signature::KeyKind};
 use evergate_member::{running::RunningMember, time::confirmed_date};
@@ -176,7 +176,7 @@ pub(crate) async fn change(
     };
     let pki = current(node);
     let revision = pki.revision;
-    let policy = config::current(node);
+    let policy = node.policy();
     let mut warnings = Vec::new();
     if matches!(&wanted, Change::Revoke(which) if !is_on_record(&pki, which)) {
         warnings.push(
@@ -382,7 +382,7 @@ pub(crate) async fn brought_up_to_date(
 /// The doctor's warnings.
 pub(crate) async fn warnings(node: &RunningMember) -> Vec<String> {
     let issuers = get(node).await.unwrap_or_default().issuers;
-    let is_unused = !is_in_use(&current(node), &config::current(node));
+    let is_unused = !is_in_use(&current(node), &node.policy());
     match &issuers[..] {
         [_, ..] if is_unused => vec![NOT_TRUSTED.to_owned()],
         [only] if only.permitted.is_empty() => vec![UNLIMITED.to_owned()],

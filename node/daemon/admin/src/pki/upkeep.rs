@@ -117,7 +117,7 @@ pub(super) async fn update_policy(
 /// Gives all portals one self-signed certificate, so that a browser's exception survives a
 /// takeover.
 async fn renew_portal(node: &RunningMember, now: UnixMillis) -> Result<(), AdminError> {
-    let policy = config::current(node);
+    let policy = node.policy();
     let Some((_, host)) = policy
         .access
         .portal

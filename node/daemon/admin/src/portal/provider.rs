@@ -1,7 +1,7 @@
 //! Sign-ins at OpenID providers: the step from a verified ID token to a user.
 
 use super::PortalApi;
-use crate::{AdminError, config};
+use crate::AdminError;
 use evergate_ike::{
     identity::{IdPattern, Identity},
     policy::{OidcProvider, Policy, Portal, is_device_name, names_in, user_identity, user_name},
@@ -35,7 +35,7 @@ impl PortalApi {
         &self,
         name: &str,
     ) -> Result<BeginProviderSignInResponse, AdminError> {
-        let (uri, policy) = (redirect_uri(&self.settings()?), config::current(&self.node));
+        let (uri, policy) = (redirect_uri(&self.settings()?), self.node.policy());
         let provider = policy.access.provider(name).filter(|p| serves_portal(p));
         let unknown = || AdminError::NotFound("there is no such provider".into());
         let provider = provider.ok_or_else(unknown)?;
@@ -59,7 +59,7 @@ impl PortalApi {
         &self,
         request: &FinishProviderSignInRequest,
     ) -> Result<Verified, AdminError> {
-        let (uri, policy) = (redirect_uri(&self.settings()?), config::current(&self.node));
+        let (uri, policy) = (redirect_uri(&self.settings()?), self.node.policy());
         let _slot = self.at_provider.take()?;
         let finished = self.access.providers.finish(
             &policy.access,
@@ -98,7 +98,7 @@ impl PortalApi {
             )));
         }
         // A person can take the scope for it out of the request, so as never to be checked.
-        let policy = config::current(&self.node);
+        let policy = self.node.policy();
         let provider = policy.access.provider(&person.provider);
         if person.grant.refresh_token.is_none() && provider.is_none_or(|p| p.require_refresh_token)
         {
@@ -122,7 +122,7 @@ impl PortalApi {
     pub(super) async fn log_out(&self, token: &str) -> Result<(), AdminError> {
         self.settings()?;
         let _slot = self.logging_out.take()?;
-        let (policy, providers) = (config::current(&self.node), &self.access.providers);
+        let (policy, providers) = (self.node.policy(), &self.access.providers);
         let invalid = |error| match error {
             OidcError::Refused(why) => AdminError::Invalid(why),
             OidcError::Unavailable(why) => AdminError::Unavailable(why),

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     AdminError,
     access::{Access, console},
-    background, config, console_certificate,
+    background, console_certificate,
     error::clipped,
     people,
 };
@@ -138,7 +138,7 @@ impl PortalApi {
 impl Portal for PortalApi {
     async fn get_site(&self, _: Request<GetSiteRequest>) -> Reply<Site> {
         let settings = people::portal_settings(&self.node)?;
-        let policy = config::current(&self.node);
+        let policy = self.node.policy();
         let providers = policy.access.providers.iter().filter(|p| serves_portal(p));
         Ok(Response::new(Site {
             title: settings.title,

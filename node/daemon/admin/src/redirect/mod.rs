@@ -181,7 +181,7 @@ fn permitted_target(
     to: Option<&str>,
     role: ApiRole,
 ) -> Result<RedirectPolicy, AdminError> {
-    let (to, policy) = (redirect_target(node, to)?, crate::config::current(node));
+    let (to, policy) = (redirect_target(node, to)?, node.policy());
     let RedirectPolicy::Outside(host) = &to else {
         return Ok(to);
     };

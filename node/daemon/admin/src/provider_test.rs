@@ -1,12 +1,11 @@
 //! `ctl oidc test`: one sign-in and one refresh, judged as the portal and the console would.
 
-use super::{
+use crate::access::{
     Access,
     providers::{failed, gives_roles, role_of},
-    sessions,
 };
 use crate::{
-    AdminError, config,
+    AdminError,
     portal::provider::{redirect_uri, serves_portal, user_of},
 };
 use evergate_ike::policy::{AccessPolicy, OidcProvider};
@@ -29,16 +28,16 @@ impl Access {
         &self,
         request: BeginProviderSignInRequest,
     ) -> Result<BeginProviderSignInResponse, AdminError> {
-        let policy = config::current(&self.node);
+        let policy = self.node.policy();
         let provider = find(&policy.access, &request.provider)?;
         let given = Some(request.redirect_uri).filter(|uri| !uri.is_empty());
         let uri = given.or(policy.access.portal.as_ref().map(redirect_uri));
         let uri = uri.ok_or_else(|| {
             AdminError::field("redirect_uri", "is needed, since there is no portal")
         })?;
-        let begun = self
-            .providers
-            .begin(provider, &uri, sessions::now(&self.node));
+        let begun =
+            self.providers
+                .begin(provider, &uri, self.node.gateways.parts.local.clock.now());
         let begun = begun.await.map_err(failed)?;
         Ok(BeginProviderSignInResponse {
             url: begun.url,
@@ -50,10 +49,10 @@ impl Access {
         &self,
         request: FinishProviderSignInRequest,
     ) -> Result<ProviderTest, AdminError> {
-        let policy = config::current(&self.node);
+        let policy = self.node.policy();
         let (access, providers) = (&policy.access, &self.providers);
         let times = Times {
-            cluster: sessions::now(&self.node),
+            cluster: self.node.gateways.parts.local.clock.now(),
             calendar: self.node.gateways.parts.local.clock.calendar(),
         };
         let finished = providers.finish(
