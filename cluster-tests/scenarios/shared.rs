@@ -76,7 +76,8 @@ fn an_owner_that_misses_the_outcome_of_a_move_gives_the_sa_up_when_it_learns() -
         former.attract_packets();
         cluster.peer.start()?;
         reaches(former)?;
-        let (tunnel, traffic) = (cluster.tunnel()?, Traffic::start()?);
+        let tunnel = cluster.tunnel()?;
+        let traffic = Traffic::start()?;
         leader.attract_packets();
         // The move is due after 2 s, and its proposal still gets through a cut that has just begun.
         pass(millis(1950));
@@ -109,7 +110,8 @@ fn survives_a_cut_from_the_leader(begins_at_leader: bool) -> Result<()> {
         first.attract_packets();
         cluster.peer.start()?;
         reaches(first)?;
-        let (tunnel, traffic) = (cluster.tunnel()?, Traffic::start()?);
+        let tunnel = cluster.tunnel()?;
+        let traffic = Traffic::start()?;
         follower.attract_packets();
         follower.cut_towards(*leader);
         leader.cut_towards(*follower);

@@ -74,8 +74,9 @@ fn leader_and_term(cluster: &Cluster) -> Result<(Member, u64)> {
     let leader = cluster.leader()?;
     pass(secs(1));
     let log = leader.log();
-    let (_, rest) =
-        (log.rsplit_once("\"leader-elected\" term=")).context("no election is logged")?;
+    let (_, rest) = log
+        .rsplit_once("\"leader-elected\" term=")
+        .context("no election is logged")?;
     let term = rest.split_whitespace().next().unwrap_or_default();
     Ok((leader, term.parse()?))
 }

@@ -77,7 +77,8 @@ impl Routers {
     fn run(self, lab: &Lab, host: &str, daemon: Daemon, config: &str) -> Result<Vec<Process>> {
         let path = lab.dir_of(&format!("{host}-{daemon:?}"))?;
         fs::write(path.join("config"), config)?;
-        let (dir, namespace) = (path.display(), lab.namespace(host));
+        let dir = path.display();
+        let namespace = lab.namespace(host);
         let start = |name: &str, script: String| {
             let command = ["ip", "netns", "exec", &namespace, "sh", "-c", &script];
             Process::start(&command, &[], &path.join(format!("{name}.out")))

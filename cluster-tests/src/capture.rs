@@ -29,7 +29,8 @@ pub struct Capture {
 impl Capture {
     /// Starts capturing. No frame is missed once this returns.
     pub fn start(lab: &Lab) -> Result<Self> {
-        let (file, log) = (lab.dir().join(FILE), lab.dir().join("tcpdump.log"));
+        let file = lab.dir().join(FILE);
+        let log = lab.dir().join("tcpdump.log");
         let namespace = lab.namespace("inet");
         let path = file.to_str().context("path")?;
         // tcpdump outranks the drills, so that a small ring does for a busy machine.
@@ -52,7 +53,8 @@ impl Capture {
 
     /// The frames up to now, while the capture goes on.
     pub fn so_far(&self) -> Result<Vec<Frame>> {
-        let (asked, end) = (now(), Instant::now() + secs(5));
+        let asked = now();
+        let end = Instant::now() + secs(5);
         let mut known = None;
         loop {
             std::thread::sleep(millis(200));
@@ -98,7 +100,8 @@ impl Capture {
     pub fn stop(mut self) -> Result<Vec<Frame>> {
         // tcpdump discards unread frames when it is stopped. It sleeps only if there are none. On a
         // busy wire this wait takes a while.
-        let (mut size, mut since) = (0, Instant::now());
+        let mut size = 0;
+        let mut since = Instant::now();
         let quiet = until(secs(3), "the capture grows no more", || {
             let status = std::fs::read_to_string(format!("/proc/{}/status", self.tcpdump.pid()))?;
             let length = std::fs::metadata(&self.file)?.len();
@@ -177,7 +180,8 @@ pub fn read(path: &Path) -> Result<Vec<Frame>> {
         word(0) == Some(0xa1b2_c3d4) && word(20) == Some(1),
         "not a little-endian pcap file of Ethernet frames"
     );
-    let (mut at, mut frames) = (24, Vec::new());
+    let mut at = 24;
+    let mut frames = Vec::new();
     let header = |at: usize| Some((word(at)?, word(at + 4)?, word(at + 8)?, word(at + 12)?));
     while let Some((seconds, micros, length, original)) = header(at) {
         if original != length {

@@ -433,7 +433,8 @@ impl<P: Endpoint> Trio<P> {
     pub fn traffic(&self, family: Family, interval: u64) -> Result<Flow> {
         let index = usize::from(family == Family::V6);
         let addresses = inside(1);
-        let (a, b) = (("peer1", &*addresses[index]), ("host", PROTECTED[index]));
+        let a = ("peer1", &*addresses[index]);
+        let b = ("host", PROTECTED[index]);
         Flow::start(&self.lab, a, b, millis(interval), 200)
     }
 
@@ -454,7 +455,8 @@ impl<P: Endpoint> Trio<P> {
         let active = self.active(gateway)?;
         let mut agreed = Spis::default();
         until(secs(30), "both sides agree on their SAs", || {
-            let (member, peer) = (self.members[active].sas()?, self.peer.sas()?);
+            let member = self.members[active].sas()?;
+            let peer = self.peer.sas()?;
             agreed = Spis::of(&member);
             if agreed == Spis::of(&peer).mirrored() && agreed.child.len() == children {
                 return Ok(true);
@@ -660,7 +662,8 @@ pub fn leader(members: &mut [Member]) -> Result<usize> {
 /// Moves a gateway to or away from the leader, and returns the member that serves it.
 pub fn place(members: &mut [Member], gateway: &str, on_leader: bool) -> Result<usize> {
     until(secs(20), "the gateway is where it is wanted", || {
-        let (leader, active) = (leader(members)?, active(members, gateway)?);
+        let leader = leader(members)?;
+        let active = active(members, gateway)?;
         if (leader == active) == on_leader {
             return Ok(true);
         }

@@ -317,7 +317,8 @@ impl Connection {
     /// The children: their names and selectors, local and remote.
     fn children(&self) -> Vec<(String, Vec<String>, Vec<String>)> {
         if !self.split {
-            let (local, remote) = (self.local_ts.clone(), self.remote_ts.clone());
+            let local = self.local_ts.clone();
+            let remote = self.remote_ts.clone();
             return vec![(self.name.clone(), local, remote)];
         }
         let of = |list: &[String], v6: bool| {
@@ -437,7 +438,8 @@ impl Connection {
         }
         let mut children = String::new();
         for (name, local, remote) in self.children() {
-            let (local, remote) = (selectors(&local), selectors(&remote));
+            let local = selectors(&local);
+            let remote = selectors(&remote);
             let mut settings = self.child_settings();
             if self.per_cpu_sas != "no" {
                 let _ = writeln!(settings, " per_cpu_sas = {}", self.per_cpu_sas);

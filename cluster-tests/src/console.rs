@@ -29,7 +29,8 @@ impl Console {
     /// Starts a console without capabilities, and waits until it serves. `member` runs on `host`
     /// with [`WITH_CONSOLE`](crate::member::WITH_CONSOLE), and has the inner IPv4 `address`.
     pub fn start(lab: &Lab, host: &str, member: &Member, address: &str) -> Result<Self> {
-        let (namespace, program) = (lab.namespace(host), binary()?);
+        let namespace = lab.namespace(host);
+        let program = binary()?;
         let dir = lab.dir_of(&format!("{host}-console"))?;
         let socket = member.dir().join(CONSOLE_SOCKET).display().to_string();
         let state = dir.join("state").display().to_string();
@@ -53,7 +54,8 @@ impl Console {
 
     /// Starts the console of member number `n` of a cluster, from 0.
     pub fn of_cluster(lab: &Lab, members: &[Member], n: usize) -> Result<Self> {
-        let (host, address) = (crate::cluster::host(n), format!("10.10.2.{}", 11 + n));
+        let host = crate::cluster::host(n);
+        let address = format!("10.10.2.{}", 11 + n);
         Self::start(lab, &host, &members[n], &address)
     }
 
@@ -164,7 +166,8 @@ impl Client {
 
     /// Sends a request with these options of curl.
     pub fn request(&self, path: &str, options: &[&str]) -> Result<Answer> {
-        let (url, seconds) = (self.url(path), (30 * patience()).to_string());
+        let url = self.url(path);
+        let seconds = (30 * patience()).to_string();
         let mut command = self.curl();
         command.extend(options);
         command.extend(["--include", "--max-time", &seconds, &url]);
@@ -236,7 +239,8 @@ pub struct Answer {
 impl Answer {
     /// Fails unless the response has this status.
     pub fn has_status(self, status: u16) -> Result<Self> {
-        let (url, found) = (&self.url, self.status);
+        let url = &self.url;
+        let found = self.status;
         ensure!(
             found == status,
             "{url}: {found} instead of {status}: {}",

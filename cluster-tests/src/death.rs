@@ -157,10 +157,8 @@ impl Group {
 
     /// A group of version 2 with this process in it.
     fn around(pid: u32) -> Result<Self> {
-        let (mounts, hybrid) = (
-            Path::new(Self::MOUNTS),
-            Path::new(Self::MOUNTS).join("unified"),
-        );
+        let mounts = Path::new(Self::MOUNTS);
+        let hybrid = Path::new(Self::MOUNTS).join("unified");
         let group = Self::new(if hybrid.exists() { &hybrid } else { mounts }, pid)?;
         group.set("cgroup.procs", pid)?;
         Ok(group)

@@ -101,7 +101,10 @@ impl Counts {
     fn add_devices(&mut self, table: &str) -> Result<()> {
         for line in table.lines().skip(2) {
             let (name, numbers) = line.split_once(':').with_context(|| line.to_owned())?;
-            let drops = (numbers.split_whitespace().nth(11)).with_context(|| line.to_owned())?;
+            let drops = numbers
+                .split_whitespace()
+                .nth(11)
+                .with_context(|| line.to_owned())?;
             let drops = drops.parse().with_context(|| line.to_owned())?;
             self.devices.insert(name.trim().to_owned(), drops);
         }

@@ -144,7 +144,8 @@ impl<G: Endpoint> Duo<G> {
     pub fn agree(&self, children: usize) -> Result<Spis> {
         let mut agreed = Spis::default();
         until(secs(30), "both sides agree on their SAs", || {
-            let (member, peer) = (self.member.sas()?, self.peer.sas()?);
+            let member = self.member.sas()?;
+            let peer = self.peer.sas()?;
             agreed = Spis::of(&member);
             if agreed == Spis::of(&peer).mirrored() && agreed.child.len() == children {
                 return Ok(true);

@@ -98,7 +98,8 @@ impl Eap {
 
     /// The user's table at a member.
     pub(crate) fn user_toml(&self) -> Option<String> {
-        let (user, password) = (&self.user, &self.password);
+        let user = &self.user;
+        let password = &self.password;
         // A group that no connection names is refused.
         let groups = self
             .wanted

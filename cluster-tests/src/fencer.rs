@@ -12,7 +12,8 @@ use std::path::PathBuf;
 
 /// Starts a fencer that stands alone on `host`, as in a container of its own.
 pub fn start(lab: &Lab, host: &str, socket: &str) -> Result<Process> {
-    let (namespace, program) = (lab.namespace(host), binary()?);
+    let namespace = lab.namespace(host);
+    let program = binary()?;
     let command = ["ip", "netns", "exec", &namespace, &program];
     let command = [&command[..], &["fencer", "--socket", socket]].concat();
     Process::start(&command, &[], &lab.dir_of(host)?.join("fencer.log"))

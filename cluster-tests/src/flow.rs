@@ -121,7 +121,8 @@ impl Flow {
             let other = addresses[1 - index];
             socket.set_read_timeout(Some(millis(50)))?;
             let receiving = socket.try_clone()?;
-            let (sends, receives) = (flow.sides[index].clone(), flow.sides[1 - index].clone());
+            let sends = flow.sides[index].clone();
+            let receives = flow.sides[1 - index].clone();
             let stop = Arc::clone(&flow.stop_sending);
             let without_route = if StrongSwan::is_on(lab, [a.0, b.0][index]) {
                 ROUTE_REPLACED
@@ -165,7 +166,8 @@ impl Flow {
     pub fn delays(&self) -> Vec<(Duration, Duration)> {
         let mut all = Vec::new();
         for side in &self.sides {
-            let (sent, arrived) = (side.sent.lock(), side.arrived.lock());
+            let sent = side.sent.lock();
+            let arrived = side.arrived.lock();
             all.extend(arrived.iter().filter_map(|(number, at)| {
                 let sent = *sent.get(usize::try_from(*number).ok()?)?;
                 Some((sent, at.saturating_sub(sent)))
@@ -402,10 +404,14 @@ impl Side {
             let stalled: Duration = stalls.iter().map(within).sum();
             to.saturating_sub(from).saturating_sub(stalled)
         };
-        let (sent, arrived) = (self.sent.lock(), self.arrived.lock());
+        let sent = self.sent.lock();
+        let arrived = self.arrived.lock();
         let mut seen = HashSet::new();
-        let (mut duplicated, mut reordered, mut highest) = (0, 0, None);
-        let (mut last, mut longest_gap) = (Duration::ZERO, Duration::ZERO);
+        let mut duplicated = 0;
+        let mut reordered = 0;
+        let mut highest = None;
+        let mut last = Duration::ZERO;
+        let mut longest_gap = Duration::ZERO;
         let mut longest_outage = Duration::ZERO;
         for &(number, at) in arrived.iter() {
             if !seen.insert(number) {

@@ -144,10 +144,8 @@ impl FreeRadius {
     /// Starts it, and waits until it serves.
     pub fn start(&mut self) -> Result<()> {
         const READY: &str = "Ready to process requests";
-        let (dir, log) = (
-            self.dir.to_str().context("path")?,
-            self.dir.join("radius.log"),
-        );
+        let dir = self.dir.to_str().context("path")?;
+        let log = self.dir.join("radius.log");
         let before = self.logged(READY);
         let server = "exec /usr/sbin/freeradius -f -l stdout";
         // The shipped files name their own directory. `ip netns exec` keeps the mount private.
@@ -216,10 +214,8 @@ impl FreeRadius {
     pub fn request(&self, to: &str, kind: &str, attributes: &str) -> Result<String> {
         let file = self.dir.join("request");
         fs::write(&file, format!("{attributes}\n"))?;
-        let (file, tries) = (
-            file.to_str().context("path")?,
-            (15 * patience()).to_string(),
-        );
+        let file = file.to_str().context("path")?;
+        let tries = (15 * patience()).to_string();
         let to = format!("{to}:3799");
         let client = ["radclient", "-x", "-t", "2", "-r", &tries, "-f", file];
         let inside = ["ip", "netns", "exec", &self.namespace];

@@ -130,10 +130,8 @@ impl Hosts {
 
     /// Puts a package of this version into each `/root`, in place of any other.
     pub fn provide_package(&self, version: &str) -> Result<()> {
-        let (build, directory) = (
-            format!("{TOP}/packaging/build"),
-            self.lab.dir_of("packages")?,
-        );
+        let build = format!("{TOP}/packaging/build");
+        let directory = self.lab.dir_of("packages")?;
         let script = "rm -f \"$1\"/../m?/root/*.deb \"$1\"/*.deb";
         let directory = directory.to_str().context("path")?;
         shell(script, directory)?;
@@ -181,7 +179,8 @@ impl Hosts {
 
     /// Cuts the power of a host, by its number from 0, and boots a new one with its addresses.
     pub fn replace(&mut self, n: usize) -> Result<()> {
-        let (name, host) = (name_of(n), host(n));
+        let name = name_of(n);
+        let host = host(n);
         self.containers.remove(&name);
         // The namespace outlasts the host, but what a member has put into it must not.
         let forget = "nft flush ruleset; ip addr del 192.0.2.2/24 dev up0

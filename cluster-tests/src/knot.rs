@@ -82,7 +82,8 @@ impl Knot {
             delegations += &self.prepare(name, *signing, records)?;
         }
         self.sign(".", &delegations, &[])?;
-        let (dir, address) = (self.dir.display(), &self.address);
+        let dir = self.dir.display();
+        let address = &self.address;
         let mut conf = format!(
             "server:\n rundir: {dir}\n listen: {address}@53\n udp-workers: 1\n tcp-workers: 1\n \
              background-workers: 1\ndatabase:\n storage: {dir}\nzone:\n"
@@ -91,7 +92,8 @@ impl Knot {
             let file = file_of(name);
             writeln!(conf, " - domain: {name}\n   file: {dir}/signed/{file}")?;
         }
-        let (path, log) = (format!("{dir}/knot.conf"), self.dir.join("knot.log"));
+        let path = format!("{dir}/knot.conf");
+        let log = self.dir.join("knot.log");
         fs::write(&path, conf)?;
         let server = ["/usr/sbin/knotd", "-c", &path];
         let command = [&["ip", "netns", "exec", &self.namespace], &server[..]].concat();
@@ -135,9 +137,11 @@ impl Knot {
 
     /// Signs a zone, with new keys unless it has some, and returns its DS records.
     fn sign(&self, name: &str, records: &str, options: &[&str]) -> Result<String> {
-        let (dir, file) = (self.dir.to_str().context("path")?, file_of(name));
+        let dir = self.dir.to_str().context("path")?;
+        let file = file_of(name);
         fs::write(self.dir.join(&file), format!("{APEX}{records}\n"))?;
-        let (conf, out) = (format!("{dir}/sign.conf"), format!("{dir}/signed"));
+        let conf = format!("{dir}/sign.conf");
+        let out = format!("{dir}/signed");
         let text = format!(
             "database:\n storage: {dir}\nzone:\n - domain: {name}\n   file: {dir}/{file}\n   dnssec-signing: on\n"
         );

@@ -126,10 +126,12 @@ impl Lab {
     /// Adds a host behind a NAT whose outer side is number `n` on the internet
     /// segment; the host itself has [`BEHIND_NAT`].
     pub fn add_peer_behind_nat(&mut self, n: u8) -> Result<String> {
-        let (nat, host) = (format!("nat{n}"), format!("peer{n}"));
+        let nat = format!("nat{n}");
+        let host = format!("peer{n}");
         self.add_outer(&nat, n)?;
         self.add_namespace(&host)?;
-        let (nat_ns, host_ns) = (self.namespace(&nat), self.namespace(&host));
+        let nat_ns = self.namespace(&nat);
+        let host_ns = self.namespace(&host);
         run(&words(&format!(
             "ip link add in0 netns {nat_ns} type veth peer name up0 netns {host_ns}"
         )))?;
@@ -158,9 +160,11 @@ impl Lab {
     /// Adds a host behind peer number `n`, which routes for it. It has the addresses that end in 10
     /// in the networks of the peer's [`inside`] addresses.
     pub fn add_host_behind(&mut self, n: u8) -> Result<String> {
-        let (peer, host) = (format!("peer{n}"), format!("host{n}"));
+        let peer = format!("peer{n}");
+        let host = format!("host{n}");
         self.add_namespace(&host)?;
-        let (peer_ns, host_ns) = (self.namespace(&peer), self.namespace(&host));
+        let peer_ns = self.namespace(&peer);
+        let host_ns = self.namespace(&host);
         run(&words(&format!(
             "ip link add in0 netns {peer_ns} type veth peer name eth0 netns {host_ns}"
         )))?;
@@ -207,7 +211,9 @@ impl Lab {
 
     fn add_outer(&mut self, host: &str, n: u8) -> Result<()> {
         self.add_namespace(host)?;
-        let (mtu, host_ns, inet_ns) = (self.mtu, self.namespace(host), self.namespace("inet"));
+        let mtu = self.mtu;
+        let host_ns = self.namespace(host);
+        let inet_ns = self.namespace("inet");
         run(&words(&format!(
             "ip link add up0 mtu {mtu} netns {host_ns} type veth peer name p{n} mtu {mtu} netns {inet_ns}"
         )))?;
@@ -231,7 +237,8 @@ impl Lab {
 
     fn add_protected(&mut self) -> Result<()> {
         self.add_namespace("host")?;
-        let (gw, host) = (self.namespace("gw"), self.namespace("host"));
+        let gw = self.namespace("gw");
+        let host = self.namespace("host");
         run(&words(&format!(
             "ip link add in0 netns {gw} type veth peer name eth0 netns {host}"
         )))?;

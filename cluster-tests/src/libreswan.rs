@@ -80,7 +80,8 @@ impl<'a> Setup<'a> {
     fn write(&self, dir: &Path) -> Result<()> {
         let path = |name: &str| dir.join(name).display().to_string();
         let lines = self.lines.join("\n    ");
-        let (options, gateway) = (self.options.join("\n    "), self.gateway);
+        let options = self.options.join("\n    ");
+        let gateway = self.gateway;
         let conf =
             format!("config setup\n    {options}\n{CONF}    rightid=@{gateway}\n    {lines}\n");
         fs::write(path("ipsec.conf"), conf)?;
@@ -99,7 +100,8 @@ impl<'a> Setup<'a> {
             run(&[&export[..], &files].concat())?;
         }
         if !self.has_esp {
-            let (source, library) = (path("without_esp.c"), path("without_esp.so"));
+            let source = path("without_esp.c");
+            let library = path("without_esp.so");
             fs::write(&source, include_str!("libreswan/without_esp.c"))?;
             run(&["cc", "-shared", "-fPIC", "-o", &library, &source])?;
         }

@@ -58,7 +58,9 @@ pub fn first(log: &str, event: &str, after: u64) -> Option<u64> {
 /// time.
 fn timestamp(line: &str) -> Option<u64> {
     let field = |from: usize, to: usize| line.get(from..to)?.parse::<u64>().ok();
-    let (year, month, day) = (field(0, 4)?, field(5, 7)?, field(8, 10)?);
+    let year = field(0, 4)?;
+    let month = field(5, 7)?;
+    let day = field(8, 10)?;
     // Days since 1970, with years that begin in March.
     let (y, m) = if month > 2 {
         (year, month - 3)

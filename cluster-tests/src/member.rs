@@ -306,7 +306,8 @@ impl Member {
     /// Has the member commit the replay edges of its gateways, so that traffic writes to the log of
     /// every member. No packet may have arrived yet.
     pub fn write_log_with_traffic(&mut self) -> Result<()> {
-        let (pid, state) = (self.process()?.pid(), self.path("state")?);
+        let pid = self.process()?.pid();
+        let state = self.path("state")?;
         Ok(std::fs::create_dir(format!(
             "/proc/{pid}/root{state}/replay-edges"
         ))?)
@@ -314,7 +315,8 @@ impl Member {
 
     /// Leaves no room on the member's [`DISK`], which is in a mount namespace of its own.
     pub fn fill_disk(&mut self) -> Result<()> {
-        let (pid, state) = (self.process()?.pid(), self.path("state")?);
+        let pid = self.process()?.pid();
+        let state = self.path("state")?;
         let mut file = std::fs::File::create(format!("/proc/{pid}/root{state}/filler"))?;
         let block = [0x55; 4096];
         let is_full = (0..8192).any(|_| std::io::Write::write_all(&mut file, &block).is_err());
@@ -324,7 +326,8 @@ impl Member {
 
     /// Undoes [`Self::fill_disk`].
     pub fn free_disk(&mut self) -> Result<()> {
-        let (pid, state) = (self.process()?.pid(), self.path("state")?);
+        let pid = self.process()?.pid();
+        let state = self.path("state")?;
         Ok(std::fs::remove_file(format!(
             "/proc/{pid}/root{state}/filler"
         ))?)
@@ -372,7 +375,8 @@ impl Member {
 
     /// Like [`Self::ctl`], and returns whether `doctor` or `trace` has found a fault.
     pub fn diagnosis(&self, args: &[&str]) -> Result<(String, bool)> {
-        let (program, socket) = (binary()?, self.path("admin.sock")?);
+        let program = binary()?;
+        let socket = self.path("admin.sock")?;
         let mut command = vec![program.as_str(), "ctl", "--socket", &socket];
         command.extend(args);
         let output = output(&command, &[])?;
@@ -392,7 +396,8 @@ impl Member {
     /// Runs `evergate COMMAND --config … ARGS` on the host of a stopped member and returns all its
     /// output.
     pub fn offline(&self, arguments: &[&str]) -> Result<String> {
-        let (program, config) = (binary()?, self.path("evergate.toml")?);
+        let program = binary()?;
+        let config = self.path("evergate.toml")?;
         let (command, arguments) = arguments.split_first().context("no command")?;
         let in_namespace = ["ip", "netns", "exec", &self.namespace, &program];
         let all = [
@@ -539,7 +544,8 @@ fn program(name: &str, variable: &str) -> Result<String> {
 }
 
 fn ike_sa(sa: &Value) -> IkeSa {
-    let (own, other) = (number(&sa["id"]), number(&sa["remote_spi"]));
+    let own = number(&sa["id"]);
+    let other = number(&sa["remote_spi"]);
     let initiator = sa["initiator"] == true;
     IkeSa {
         name: sa["connection"].as_str().unwrap_or_default().to_owned(),

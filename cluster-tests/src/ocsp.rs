@@ -57,7 +57,8 @@ impl Responder {
         let dir = lab.dir_of(&format!("ocsp-{host}"))?;
         let file = dir.join("index.txt");
         std::fs::write(&file, index)?;
-        let (namespace, port) = (lab.namespace(host), PORT.to_string());
+        let namespace = lab.namespace(host);
+        let port = PORT.to_string();
         let [file, between, certificate, key] =
             [&file, &own.between, &own.own, &own.key].map(|path| path.to_str().context("path"));
         let command = [

@@ -40,10 +40,12 @@ impl Provider {
     pub fn start(lab: &Lab, address: &str, origins: &[&str]) -> Result<Self> {
         let installed = run(&[&format!("{TESTS}/scripts/oidc-provider")])?;
         let (node, modules) = installed.trim().split_once('\n').context("no two paths")?;
-        let (dir, pki) = (lab.dir_of("provider")?, Pki::new("Company", Key::P256)?);
+        let dir = lab.dir_of("provider")?;
+        let pki = Pki::new("Company", Key::P256)?;
         let name = SanType::IpAddress(address.parse()?);
         let tls = pki.issue_with("provider", Key::P256, |p| p.subject_alt_names = vec![name])?;
-        let (tls_root, secret_file) = (dir.join("root.pem"), dir.join("secret"));
+        let tls_root = dir.join("root.pem");
+        let secret_file = dir.join("secret");
         fs::copy(&tls.root, &tls_root)?;
         fs::write(&secret_file, CLIENT_SECRET)?;
         let issuer = format!("https://{address}");
@@ -75,7 +77,8 @@ impl Provider {
     }
 
     fn command(&self, name: &str, argument: &Value) -> Result<Value> {
-        let (path, body) = (format!("/control/{name}"), argument.to_string());
+        let path = format!("/control/{name}");
+        let body = argument.to_string();
         let answer = self.control.request(&path, &["--json", &body])?;
         answer.has_status(200)?.json()
     }

@@ -37,7 +37,8 @@ impl Overload {
         if realtime.exists() {
             fs::write(realtime, "300000")?;
         }
-        let (go, log) = (lab.dir().join("overload"), lab.dir().join("overload.log"));
+        let go = lab.dir().join("overload");
+        let log = lab.dir().join("overload.log");
         let script = r#"until [ -e "$0" ]; do sleep 0.5; done; while :; do :; done"#;
         let command = ["sh", "-c", script, go.to_str().context("path")?];
         for _ in 0..load {

@@ -47,7 +47,9 @@ pub fn read(path: &str) -> Result<String> {
 
 /// All blocks of a page, also those that are indented in lists.
 pub fn blocks(page: &str) -> Result<Vec<Block>> {
-    let (text, mut heading, mut all) = (read(page)?, "", Vec::new());
+    let text = read(page)?;
+    let mut heading = "";
+    let mut all = Vec::new();
     let mut lines = text.lines();
     while let Some(line) = lines.next() {
         if line.starts_with('#') {

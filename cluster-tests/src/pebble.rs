@@ -29,11 +29,14 @@ impl Pebble {
     /// Adds the host `peerN`, and starts a CA whose certificates have this lifetime.
     pub fn start(lab: &mut Lab, n: u8, lifetime: Duration) -> Result<Self> {
         let host = lab.add_peer(n)?;
-        let (dir, namespace) = (lab.dir_of(&host)?, lab.namespace(&host));
-        let (pki, address) = (Pki::new("Pebble", Key::P256)?, format!("192.0.2.{n}"));
+        let dir = lab.dir_of(&host)?;
+        let namespace = lab.namespace(&host);
+        let pki = Pki::new("Pebble", Key::P256)?;
+        let address = format!("192.0.2.{n}");
         let name = SanType::IpAddress(address.parse()?);
         let tls = pki.issue_with("pebble", Key::P256, |p| p.subject_alt_names = vec![name])?;
-        let (tls_root, root) = (dir.join("tls-root.pem"), dir.join("root.pem"));
+        let tls_root = dir.join("tls-root.pem");
+        let root = dir.join("root.pem");
         fs::copy(&tls.root, &tls_root)?;
         for (from, to) in [(&tls.chain, "tls.pem"), (&tls.key, "tls.key")] {
             fs::copy(from, dir.join(to))?;

@@ -16,7 +16,8 @@ pub const URL: &str = "https://192.0.2.2";
 /// Starts `evergate portal` with the one capability that its port needs. `member` runs on `host`
 /// with [`WITH_PORTAL`](crate::member::WITH_PORTAL).
 pub fn start(lab: &Lab, host: &str, member: &Member) -> Result<Process> {
-    let (namespace, program) = (lab.namespace(host), binary()?);
+    let namespace = lab.namespace(host);
+    let program = binary()?;
     let dir = lab.dir_of(&format!("{host}-portal"))?;
     let socket = member.dir().join(PORTAL_SOCKET).display().to_string();
     let state = dir.join("state").display().to_string();

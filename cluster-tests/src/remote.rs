@@ -20,7 +20,8 @@ pub struct Operator {
 impl Operator {
     /// Somebody on `host` without credentials. `servers` is as for `--server`.
     pub fn on(lab: &Lab, host: &str, servers: &str, ca: &Path) -> Result<Self> {
-        let (namespace, program) = (lab.namespace(host), binary()?);
+        let namespace = lab.namespace(host);
+        let program = binary()?;
         let command = [
             "ip", "netns", "exec", &namespace, &program, "ctl", "--server", servers,
         ];

@@ -167,7 +167,8 @@ impl WithdrawalScenario {
     }
 
     fn pki(&self, command: &str, options: &[&str]) -> Result<()> {
-        let (program, pki) = (binary()?, self.path("pki"));
+        let program = binary()?;
+        let pki = self.path("pki");
         run(&[&[&program, "pki", "user", command, &pki], options].concat()).map(drop)
     }
 
@@ -210,7 +211,8 @@ impl WithdrawalScenario {
 
     /// Starts the command that takes a peer's access away, at member `n`.
     pub fn withdraw(&self, n: usize, peer: &mut Resister, how: Withdrawal) -> Result<Order> {
-        let (sa, policy) = (format!("0x{}", peer.report()?.sa), self.path("policy.toml"));
+        let sa = format!("0x{}", peer.report()?.sa);
+        let policy = self.path("policy.toml");
         // Names are compared without case.
         let upper = peer.name.to_uppercase();
         let in_domain = format!("CORP\\{upper}");
@@ -230,9 +232,11 @@ impl WithdrawalScenario {
     /// Starts `ctl ARGUMENTS` at member `n`. `name` is for its log.
     pub fn order(&self, n: usize, name: &str, arguments: &[&str]) -> Result<Order> {
         let socket = self.crowd.members[n].dir().join("admin.sock");
-        let (program, socket) = (binary()?, socket.display().to_string());
+        let program = binary()?;
+        let socket = socket.display().to_string();
         let command = [&[&program, "ctl", "--socket", &socket], arguments].concat();
-        let (log, at) = (self.path(&format!("{name}.ctl.log")), now());
+        let log = self.path(&format!("{name}.ctl.log"));
+        let at = now();
         let process = Process::start(&command, &[], log.as_ref())?;
         Ok(Order { at, process })
     }
@@ -255,10 +259,12 @@ impl WithdrawalScenario {
         last: fn(&Report) -> f64,
         limit: f64,
     ) -> Result<Option<f64>> {
-        let (began, mut at) = (now(), 0.0);
+        let began = now();
+        let mut at = 0.0;
         let wait = Duration::try_from_secs_f64(limit - began).unwrap_or_default() + secs(30);
         until(wait, &format!("{} stays or goes", peer.name), || {
-            let (served, report) = (self.bystander()?.report()?.answered, peer.report()?);
+            let served = self.bystander()?.report()?.answered;
+            let report = peer.report()?;
             at = last(&report);
             let quiet = served.min(report.now) - at.max(self.served_since);
             Ok(at > limit || quiet > QUIET)

@@ -39,7 +39,8 @@ pub struct Search {
 impl Search {
     /// Creates a search for these secrets. A partial key is a leak too.
     pub fn new(secrets: impl IntoIterator<Item = Vec<u8>>) -> Self {
-        let (mut bytes, mut texts) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut texts = Vec::new();
         for secret in secrets {
             let part = &secret[..secret.len().min(12)];
             let hexadecimal: String = part.iter().map(|b| format!("{b:02x}")).collect();

@@ -169,7 +169,8 @@ impl StrongSwan {
 
     /// Replaces all connections.
     pub fn load(&self, connections: &[Connection]) -> Result<()> {
-        let (mut all, mut secrets) = (String::new(), String::new());
+        let mut all = String::new();
+        let mut secrets = String::new();
         for connection in connections {
             connection.install(&self.dir)?;
             let mut connection = connection.clone();

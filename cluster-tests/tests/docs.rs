@@ -400,7 +400,8 @@ fn comments_and_pages_are_wrapped() -> Result<()> {
     let sources = sources.into_iter().collect::<Result<Vec<_>>>()?.concat();
     let sources = sources.iter().filter(|path| !path.contains("/generated/"));
     for path in pages.iter().chain(sources) {
-        let (text, is_page) = (read(path)?, path.ends_with(".md"));
+        let text = read(path)?;
+        let is_page = path.ends_with(".md");
         let mut is_quoted = false;
         for (number, line) in (1..).zip(text.lines()) {
             let words = line.trim_start_matches(['/', '!', ' ']);

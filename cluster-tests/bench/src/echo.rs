@@ -42,7 +42,8 @@ impl Tunnel {
         };
         let outbound = OutboundSa::new(child.spi_out, key(child.key_out.expose())?, esn);
         outbound.extend(1..RESERVATION)?;
-        let (selectors, window) = (Selectors::default(), ReplayWindow::new(WINDOW));
+        let selectors = Selectors::default();
+        let window = ReplayWindow::new(WINDOW);
         let key = key(child.key_in.expose())?;
         Ok(Self {
             link,
@@ -130,7 +131,8 @@ mod tests {
 
     #[test]
     fn a_request_is_a_packet_and_its_answer_is_known() {
-        let (from, to) = (Ipv4Addr::new(10, 128, 0, 1), Ipv4Addr::new(10, 10, 2, 1));
+        let from = Ipv4Addr::new(10, 128, 0, 1);
+        let to = Ipv4Addr::new(10, 10, 2, 1);
         let mut packet = request(from, to, 70_000);
         let inner = evergate_esp::packet::parse(&packet).unwrap();
         assert_eq!(

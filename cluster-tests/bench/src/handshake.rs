@@ -198,7 +198,8 @@ pub(super) fn measure(options: &Options) -> anyhow::Result<Report> {
         false => Usage::of(&options.responder_pids).map(Some),
     };
 
-    let (usage_before, own_before) = (usage()?, own_cpu());
+    let usage_before = usage()?;
+    let own_before = own_cpu();
     let began = Instant::now();
     let deadline = began + Duration::from_secs(options.timeout);
     on_threads(&mut loads, |load| load.connect_all(deadline))?;

@@ -176,10 +176,8 @@ mod tests {
     use std::time::{Duration, Instant};
 
     fn pair() -> (Link, UdpSocket, UdpSocket) {
-        let (ike, nat) = (
-            UdpSocket::bind("127.0.0.1:0").unwrap(),
-            UdpSocket::bind("127.0.0.1:0").unwrap(),
-        );
+        let ike = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let nat = UdpSocket::bind("127.0.0.1:0").unwrap();
         let link = Link::open(Ends {
             local: "127.0.0.1".parse().unwrap(),
             local_ports: (0, 0),

@@ -169,7 +169,8 @@ impl Report {
         tally.latencies.sort_unstable();
         let established = tally.latencies.len() as u64;
         let took = tally.last.map_or(Duration::ZERO, |t| t - measured.began);
-        let (seconds, own) = (took.as_secs_f64(), measured.own_cpu.as_secs_f64());
+        let seconds = took.as_secs_f64();
+        let own = measured.own_cpu.as_secs_f64();
         let n = established as f64;
         Self {
             against: measured.against,

@@ -125,8 +125,10 @@ impl Bench<'_> {
 
     /// Sets up `count` more IKE SAs.
     fn connect(&mut self, what: &'static str, count: u32, rate: u32) -> anyhow::Result<()> {
-        let (before, began) = (self.handshakes(), Instant::now());
-        let (mut begun, deadline) = (0, began + self.timeout);
+        let before = self.handshakes();
+        let began = Instant::now();
+        let mut begun = 0;
+        let deadline = began + self.timeout;
         while begun < count && Instant::now() < deadline {
             let due = if rate > 0 {
                 let due = began.elapsed().as_micros() * u128::from(rate) / 1_000_000 + 1;

@@ -335,10 +335,8 @@ fn failures_are_told_apart() {
 #[test]
 fn silence_ends_with_the_time() {
     // Sockets that nobody reads.
-    let (ike, nat) = (
-        UdpSocket::bind("127.0.0.1:0").unwrap(),
-        UdpSocket::bind("127.0.0.1:0").unwrap(),
-    );
+    let ike = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let nat = UdpSocket::bind("127.0.0.1:0").unwrap();
     let port = |s: &UdpSocket| s.local_addr().unwrap().port().to_string();
     let line = Line::try_parse_from([
         "bench",

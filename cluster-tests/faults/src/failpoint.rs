@@ -66,7 +66,8 @@ impl FailPoint {
 
     /// Adds `before-commit` and `after-commit`, for the exchange of the first message that waits.
     pub(crate) fn around_commits(&self, parts: &mut ServiceParts) {
-        let (point, history) = (self.clone(), SendHistory::record(parts));
+        let point = self.clone();
+        let history = SendHistory::record(parts);
         log::on_propose(parts, move |log, command| {
             let waiting = history.waiting_for(&command, log);
             let Some(exchange) = waiting.first().map(|first| first.header.exchange) else {
@@ -85,7 +86,8 @@ impl FailPoint {
 
     /// Adds `request-sent` and `response-sent`.
     pub(crate) fn after_sends(&self, parts: &mut ServiceParts) {
-        let (point, log) = (self.clone(), parts.log.clone());
+        let point = self.clone();
+        let log = parts.log.clone();
         plane::on_send(parts, move |plane, ends, message| {
             plane.send_ike(ends, message)?;
             if let Ok(header) = Header::parse(message)

@@ -49,7 +49,8 @@ impl KeyLog {
 
     /// Writes the keys of IKE SAs when they are proposed, and of Child SAs when they are installed.
     pub(crate) fn wrap(self: &Arc<Self>, parts: &mut ServiceParts) {
-        let (keys, log) = (Arc::clone(self), parts.log.clone());
+        let keys = Arc::clone(self);
+        let log = parts.log.clone();
         plane::on_start(parts, move |spi_in| keys.write_child(spi_in, &log));
         let keys = Arc::clone(self);
         log::on_propose(parts, move |log, command| {

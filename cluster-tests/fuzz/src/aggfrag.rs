@@ -12,7 +12,9 @@ use evergate_esp::{
 /// If more bytes come out than went in, or a packet is not as long as its header says.
 pub(crate) fn payloads(window: u8, mut input: &[u8]) {
     let mut decoder = Decoder::new(window);
-    let (mut seq, mut given, mut passed) = (1000_u64, 0, 0);
+    let mut seq = 1000_u64;
+    let mut given = 0;
+    let mut passed = 0;
     while let Some((&[step, len], rest)) = input.split_first_chunk() {
         let (payload, rest) = rest.split_at(rest.len().min(len.into()));
         seq = seq.wrapping_add_signed(step.cast_signed().into());

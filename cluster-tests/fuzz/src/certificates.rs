@@ -35,7 +35,9 @@ pub(crate) mod part {
 /// If a peer is accepted without the corpus certificate.
 pub fn certificates(input: &[u8]) {
     let mut rest = Unstructured::new(input);
-    let (mut sent, mut crls, mut signed) = (Vec::new(), Vec::new(), None);
+    let mut sent = Vec::new();
+    let mut crls = Vec::new();
+    let mut signed = None;
     while let Some((kind, detail, bytes)) = next(&mut rest) {
         match kind % 3 {
             part::CERTIFICATE => {

@@ -94,7 +94,8 @@ impl<'a> Conversation<'a> {
             methods: known,
             nt_hash: Some(&hash),
         };
-        let ((mut server, mut request), mut peer) = (Server::start(254), Peer::default());
+        let (mut server, mut request) = Server::start(254);
+        let mut peer = Peer::default();
         for _ in 0..ROUNDS {
             let stored = postcard::to_stdvec(&(server, peer)).expect("plain values");
             (server, peer) = postcard::from_bytes(&stored).expect("what was written");

@@ -70,7 +70,8 @@ pub(crate) fn seeds() -> [Vec<u8>; 2] {
         pins: vec![KeyDigest([1; 32]).into()],
         addresses: vec!["192.0.2.1:4510".into(), "m2.example.org:4510".into()],
     };
-    let ((host, mut member), mut hello) = (duplex(BUFFER), Vec::new());
+    let (host, mut member) = duplex(BUFFER);
+    let mut hello = Vec::new();
     let key = credentials().key;
     let _ = invitation.ask(Box::new(host), &key, b"").now_or_never();
     let _ = member.read_to_end(&mut hello).now_or_never();

@@ -32,7 +32,8 @@ pub fn import(input: &[u8]) {
         return;
     }
     let root = tempfile::tempdir().expect("a temporary directory");
-    let (root, format) = (root.path(), FORMATS[usize::from(format & 3)]);
+    let root = root.path();
+    let format = FORMATS[usize::from(format & 3)];
     let etc = root.join("etc");
     write(&etc, format, text).expect("room for the files");
     let options = Options {
@@ -80,7 +81,8 @@ fn write(etc: &Path, format: Option<Format>, text: &[u8]) -> io::Result<()> {
 }
 
 fn check(import: &Import, root: &Path, source: &[u8]) {
-    let (out, text) = (root.join("out"), &import.policy);
+    let out = root.join("out");
+    let text = &import.policy;
     import.save(&out).expect("room for the result");
     let policy = match evergate_config::load(&out.join(POLICY_FILE)) {
         Ok(config) => config.policy,

@@ -47,7 +47,8 @@ pub fn oidc(input: &[u8]) {
     );
 
     let has_reason = [&own, &other].into_iter().any(has_reason);
-    let (mut claims, provider) = (Claims(own), provider());
+    let mut claims = Claims(own);
+    let provider = provider();
     claims.complete_with(Claims(other));
     assert!(has_reason || claims.admission(&provider) != Ok(true));
     assert!(!claims.name(&provider).is_ok_and(|name| name.is_empty()));

@@ -49,7 +49,9 @@ fn put(root: &Path, target: &str, inputs: impl IntoIterator<Item = Vec<u8>>) -> 
 
 /// Runs every setup and returns the messages, their plaintexts and the resulting records.
 fn conversations() -> (Vec<Vec<u8>>, Vec<Vec<u8>>, Vec<Record>) {
-    let (mut messages, mut contents, mut records) = (Vec::new(), Vec::new(), Vec::new());
+    let mut messages = Vec::new();
+    let mut contents = Vec::new();
+    let mut records = Vec::new();
     for policies in policies() {
         let mut pair = Pair::new(policies);
         let mut talk = |pair: &mut Pair, work: &dyn Fn(&mut Pair)| {
@@ -183,17 +185,20 @@ fn scripts() -> Vec<Vec<u8>> {
 /// Returns scripts in which an end gets a command, followed by message faults, crashes or
 /// takeovers.
 fn commanded(connected: u8, end: u8, what: u8) -> Vec<Vec<u8>> {
-    let (other, command) = (1 - end, [connected, op::COMMAND, end, what, 0]);
+    let other = 1 - end;
+    let command = [connected, op::COMMAND, end, what, 0];
     let then = |events: &[u8]| [&command[..], events, &HOUR].concat();
     let mut all = vec![then(&[op::SETTLE])];
     for event in [op::DROP, op::DUPLICATE, op::DELIVER] {
-        let (there, here) = ([op::TAKE_OVER, other], [op::TAKE_OVER, end]);
+        let there = [op::TAKE_OVER, other];
+        let here = [op::TAKE_OVER, end];
         all.push(then(
             &[&[event, 0], &there[..], &[op::SETTLE], &here].concat(),
         ));
     }
     for committed in [0, 1] {
-        let (here, there) = ([op::CRASH, end, committed], [op::CRASH, other, committed]);
+        let here = [op::CRASH, end, committed];
+        let there = [op::CRASH, other, committed];
         all.push(then(&[&here[..], &there, &[op::SETTLE]].concat()));
         all.push(then(&[&[op::COMMAND, other, what, 0], &here[..]].concat()));
     }
@@ -269,7 +274,8 @@ fn packets() -> Vec<Vec<u8>> {
 fn replicated(records: Vec<Record>) -> Vec<Vec<u8>> {
     let bytes = |entry: &Entry| postcard::to_stdvec(entry).expect("plain values");
     let mut all: Vec<Vec<u8>> = Vec::new();
-    let (member, gateway) = ("m1".to_owned(), GatewayId(0));
+    let member = "m1".to_owned();
+    let gateway = GatewayId(0);
     let begin = Entry {
         at: records[0].created,
         commands: vec![

@@ -95,7 +95,8 @@ impl Checks {
             violated("well-formed messages", "no IKE header");
         };
         self.requests.see(&header);
-        let (i, r) = (header.initiator_spi, header.responder_spi);
+        let i = header.initiator_spi;
+        let r = header.responder_spi;
         if let Some(at) = iv_at(message) {
             let iv: [u8; 8] = message[at..at + 8].try_into().unwrap_or_default();
             let name = (i, r, header.from_initiator, iv);

@@ -287,7 +287,8 @@ pub(crate) fn member(
     let joins = n > layout.first;
     out.push_str(if joins { "join = [" } else { "members = [" });
     for m in 1..=layout.first {
-        let (addresses, arbiter) = (layout.addresses(m), layout.is_arbiter(m));
+        let addresses = layout.addresses(m);
+        let arbiter = layout.is_arbiter(m);
         let _ = match joins {
             true => write!(out, "'{}',", addresses[0]),
             false => write!(

@@ -78,7 +78,8 @@ impl Claims {
 
     /// Records that a host may send from an address until `until`, replacing its earlier deadline.
     pub(crate) fn open(&mut self, address: IpAddr, host: HostId, until: u64) {
-        let (claim, opens) = (self.of(address, host), until > conductor::now());
+        let claim = self.of(address, host);
+        let opens = until > conductor::now();
         claim.open_until = until;
         if opens && claim.watch.is_some() {
             return;
@@ -177,7 +178,8 @@ fn defender(scene: &WorldState, address: IpAddr, host: HostId) -> Option<HostId>
 
 /// Announces an address to the neighbours and to the hosts that watch it.
 pub(crate) fn announce(world: &World, host: HostId, address: IpAddr) {
-    let (mut scene, now) = (world.scene(), conductor::now());
+    let mut scene = world.scene();
+    let now = conductor::now();
     // The dead-man switch blocks announcements too.
     if !scene.claims.is_open(address, host) {
         return;
@@ -217,7 +219,8 @@ fn is_awake(scene: &WorldState, host: HostId) -> bool {
 
 /// Checks that every owner in holdover has fallen silent if it could know of a successor.
 pub(crate) fn check_silence(world: &World) {
-    let (scene, now) = (world.scene(), conductor::now());
+    let scene = world.scene();
+    let now = conductor::now();
     for ((address, host), claim) in &scene.claims.0 {
         let is_late = claim.warned.is_some_and(|at| at + REACTION < now);
         if is_late && claim.open_until > now && is_awake(&scene, *host) {
@@ -235,7 +238,8 @@ pub(crate) struct SimulatedDetector(pub(crate) HostId);
 impl ConflictDetector for SimulatedDetector {
     fn watch(&mut self, gateway: &GatewayConfig) -> Option<BoxFuture<'static, Conflict>> {
         let on_link = gateway.outer.iter().find(|net| net.prefix_len() < 32);
-        let (host, address) = (self.0, on_link?.addr());
+        let host = self.0;
+        let address = on_link?.addr();
         let announced = Arc::<Notify>::default();
         world().count("watch for a successor");
         world().scene().claims.of(address, host).watch = Some(Arc::clone(&announced));

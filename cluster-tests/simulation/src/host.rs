@@ -162,8 +162,9 @@ impl Host {
             address: this.address,
             proof: OnceLock::new(),
         };
-        let (text, directory, name) =
-            (this.text.clone(), this.directory.clone(), this.name.clone());
+        let text = this.text.clone();
+        let directory = this.directory.clone();
+        let name = this.name.clone();
         let text = match world.layout.changes_lease {
             true => config::with_any_lease(&text, &mut scene.random),
             false => text,
@@ -179,7 +180,8 @@ impl Host {
     /// Starts a process with a member's configuration and certificate, on an empty disk and at an
     /// address that no member knows.
     pub(crate) fn start_clone(world: &World, host: HostId) -> Pid {
-        let (process, scene) = (conductor::new_process(), world.scene());
+        let process = conductor::new_process();
+        let scene = world.scene();
         let this = &scene.hosts[host];
         let machine = SimulatedMachine {
             host,
@@ -190,7 +192,8 @@ impl Host {
             address: None,
             proof: OnceLock::new(),
         };
-        let (text, directory) = (this.text.clone(), this.directory.clone());
+        let text = this.text.clone();
+        let directory = this.directory.clone();
         drop(scene);
         trace::name(process, "clone");
         conductor::spawn(process, "clone".to_owned(), move || {

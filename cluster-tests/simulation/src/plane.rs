@@ -175,10 +175,13 @@ impl Plane {
         } else {
             0
         };
-        let (boot, wall) = (self.boot_time(), self.wall_clock());
+        let boot = self.boot_time();
+        let wall = self.wall_clock();
         let mut content = self.content();
-        let (holds, local) = (content.holds.clone(), content.sender_of(&packet));
-        let (lane, selectors) = (Lane::default(), packet.selectors());
+        let holds = content.holds.clone();
+        let local = content.sender_of(&packet);
+        let lane = Lane::default();
+        let selectors = packet.selectors();
         if let Some(queue) = self
             .directory
             .queue_for(lane, &selectors, local, &holds, is_fed, boot)
@@ -211,7 +214,8 @@ impl Plane {
             from: packet.from,
             to: packet.to,
         };
-        let (local, remote) = (child.sa.outer.local, child.sa.outer.remote);
+        let local = child.sa.outer.local;
+        let remote = child.sa.outer.remote;
         drop(content);
         if let Some(spi_in) = low {
             self.tell(PlaneEvent::LowReservation {
@@ -271,14 +275,17 @@ impl Plane {
         if let Some(hold) = holds.of_child(esp.spi) {
             return hold.push(HeldPacket::Outer(datagram));
         }
-        let (wall, now) = (self.wall_clock(), conductor::now());
+        let wall = self.wall_clock();
+        let now = conductor::now();
         let mut content = self.content();
         content
             .children
             .retain(|_, c| c.removed.is_none_or(|until| now < until));
         let Some(child) = content.children.get_mut(&esp.spi) else {
             drop(content);
-            let (spi, local, remote) = (esp.spi, datagram.local, datagram.remote);
+            let spi = esp.spi;
+            let local = datagram.local;
+            let remote = datagram.remote;
             if is_fed || !self.directory.relay_esp(spi, holds, || datagram) {
                 self.tell(PlaneEvent::UnknownSpi { spi, local, remote });
             }

@@ -169,7 +169,9 @@ pub(crate) fn check_replays(world: &World) {
         return;
     };
     let takeovers = sum(world, |member| {
-        let any = (member.replica).read(|s| s.gateways().any(|(_, g)| g.taken_over.is_some()));
+        let any = member
+            .replica
+            .read(|s| s.gateways().any(|(_, g)| g.taken_over.is_some()));
         u64::from(any)
     });
     if takeovers == 0 {
@@ -233,12 +235,14 @@ fn window(world: &World) -> Option<String> {
         });
         (relayed, world.scene().routing.routed.iter().sum::<u64>())
     };
-    let (before, first) = (counts(), world.scene().ids + 1);
+    let before = counts();
+    let first = world.scene().ids + 1;
     world.run_until(conductor::now() + WINDOW);
     let last = world.scene().ids;
     world.run_until(conductor::now() + 250 * MILLI + world.layout.round_trip);
     let after = counts();
-    let (relayed, routed) = (after.0.saturating_sub(before.0), after.1 - before.1);
+    let relayed = after.0.saturating_sub(before.0);
+    let routed = after.1 - before.1;
     let scene = world.scene();
     let lost = (first..=last).filter(|number| !scene.ledger.accepted.contains(number));
     match lost.count() {

@@ -188,7 +188,9 @@ fn observe_members(world: &World, peer: &str, owner: Option<HostId>) -> Vec<Arc<
     let mut records = Vec::new();
     for (member, process) in world.running() {
         if conductor::paused_until(process).is_none() {
-            let open = (member.replica).read(|state| resistance.observe(state, process, peer));
+            let open = member
+                .replica
+                .read(|state| resistance.observe(state, process, peer));
             records.extend(open.into_iter().filter(|_| owner == Some(process)));
         }
         conductor::leak_foreign(member);
@@ -201,7 +203,8 @@ fn observe_members(world: &World, peer: &str, owner: Option<HostId>) -> Vec<Arc<
 fn perhaps_kill(world: &World, host: HostId) {
     let mut random = Random::new(world.scene().random.next());
     if random.one_in(2) {
-        let (at, machine) = (random.below(1200 * MILLI), random.one_in(3));
+        let at = random.below(1200 * MILLI);
+        let machine = random.one_in(3);
         world.schedule(
             conductor::now() + at,
             Event::Act(Act::Kill { host, machine }),

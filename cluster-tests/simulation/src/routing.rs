@@ -151,7 +151,8 @@ pub(crate) fn draw(script: &Script, seed: u64) -> Vec<(u64, Act)> {
         &[Kind::Esp],
         &[Kind::Protected],
     ];
-    let (mut acts, random) = (Vec::new(), &mut Random::new(seed ^ 0x0de7_0012));
+    let mut acts = Vec::new();
+    let random = &mut Random::new(seed ^ 0x0de7_0012);
     if !script.layout.misdelivers {
         return acts;
     }

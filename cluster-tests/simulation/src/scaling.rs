@@ -94,7 +94,8 @@ fn form_cluster(world: &World) {
 }
 
 fn connect_peers(world: &World) {
-    let (members, peers) = (world.scene().members, world.peers().len());
+    let members = world.scene().members;
+    let peers = world.peers().len();
     let before = applied(world);
     Act::Start(members).perform(world);
     for (peer, n) in (0..peers).zip(0..) {
@@ -124,11 +125,13 @@ fn steady_state(world: &World) {
             routed[Kind::Protected as usize],
         ]
     };
-    let (before, index) = (counts(), applied(world));
+    let before = counts();
+    let index = applied(world);
     world.run_until(conductor::now() + STEADY * SECOND);
     let after = counts();
     let share = |at: usize| {
-        let (relayed, all) = (after[at] - before[at], after[at + 1] - before[at + 1]);
+        let relayed = after[at] - before[at];
+        let all = after[at + 1] - before[at + 1];
         format!("{:.1} % of {all}", 100.0 * ratio(relayed, all))
     };
     println!("  peers' packets relayed: {}", share(0));
@@ -163,7 +166,8 @@ fn sas(world: &World) -> Vec<usize> {
     let of = |host| {
         read(world, host, |member| {
             let served = member.gateways.all();
-            let count: u32 = (member.replica)
+            let count: u32 = member
+                .replica
                 .read(|state| served.iter().map(|s| state.established(s.gateway)).sum());
             conductor::leak_foreign(served);
             count as usize
@@ -173,9 +177,11 @@ fn sas(world: &World) -> Vec<usize> {
 }
 
 fn spread(counts: &[usize]) -> String {
-    let (least, most) = (counts.iter().min(), counts.iter().max());
+    let least = counts.iter().min();
+    let most = counts.iter().max();
     let mean = ratio(counts.iter().sum::<usize>() as u64, counts.len() as u64);
-    let (least, most) = (least.unwrap_or(&0), most.unwrap_or(&0));
+    let least = least.unwrap_or(&0);
+    let most = most.unwrap_or(&0);
     format!("{least} to {most}, mean {mean:.1}")
 }
 

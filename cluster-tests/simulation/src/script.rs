@@ -412,7 +412,8 @@ impl Script {
         // A two-member cluster must not lose a disk, or it would lose its majority permanently.
         // Nor may a single member be left with an arbiter.
         let may_shrink = !(loses_disk || self.layout.has_arbiter) || self.layout.first > 3;
-        let (at, host) = (at(random), (host + 1) % self.layout.first);
+        let at = at(random);
+        let host = (host + 1) % self.layout.first;
         let replaces = random.one_in(2).then_some(host);
         if self.layout.first == self.members {
             if may_shrink {

@@ -197,7 +197,9 @@ pub fn many(range: &Range<'_>) -> ExitCode {
     let jobs = range.jobs.unwrap_or(processors.len()).max(1);
     let began = Instant::now();
     let mut running: BTreeMap<u64, Running> = BTreeMap::new();
-    let (mut next, mut done, mut findings) = (range.from, 0, Vec::new());
+    let mut next = range.from;
+    let mut done = 0;
+    let mut findings = Vec::new();
     let mut faults = BTreeMap::new();
     let end = range.from + range.count;
     // When a specific violation is expected, other findings do not stop the run.

@@ -19,7 +19,8 @@ pub(crate) fn flow_from(peer: usize) -> u32 {
 
 /// The time since which one direction of a peer's tunnel has delivered nothing.
 pub(crate) fn last_delivery(world: &World, peer: usize) -> u64 {
-    let (scene, flow) = (world.scene(), flow_from(peer));
+    let scene = world.scene();
+    let flow = flow_from(peer);
     let last = |flow| scene.delivered.get(&flow).copied().unwrap_or_default();
     last(flow).min(last(flow + 1))
 }
@@ -69,7 +70,8 @@ pub(crate) fn send(world: &World, at: usize) {
     };
     let (here, there) = {
         let scene = &mut *world.scene();
-        let (gateway, address) = (peer.gateway.into(), peer.address.into());
+        let gateway = peer.gateway.into();
+        let address = peer.address.into();
         let here = routing::route(scene, Kind::Protected, gateway, address);
         let here = here.filter(|host| scene.cuts.ports.is_connected(*host, Side::Inner));
         (here, scene.members + peer.host)

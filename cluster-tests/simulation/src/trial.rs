@@ -179,7 +179,8 @@ fn expect_takeover(world: &World, former: HostId) {
     let layout = world.layout;
     let lease = if layout.changes_lease { 2000 } else { 1100 } * MILLI;
     let bound = lease + SECOND + 10 * (layout.round_trip + layout.sync);
-    let (began, mut unserved) = (conductor::now(), conductor::now());
+    let began = conductor::now();
+    let mut unserved = conductor::now();
     while last_delivery(world, 0) <= unserved {
         if conductor::now() > began + bound {
             let what = format!("no successor serves peer1 after {} ms", bound / MILLI);

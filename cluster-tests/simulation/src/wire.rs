@@ -97,7 +97,8 @@ impl Connection {
 
     /// Delivers the next chunk sent by `side`, if the receiver is reachable.
     pub(crate) fn arrive(self: &Arc<Self>, side: usize, world: &World) {
-        let (from, to) = (self.ends[side], self.ends[1 - side]);
+        let from = self.ends[side];
+        let to = self.ends[1 - side];
         let reachable = world.connects(from.0, to.0, self.path) && !world.is_off(to);
         let one_way = world.delivers_one_way(from.0, to.0, self.path) && !world.is_off(to);
         let now = conductor::now();

@@ -479,7 +479,8 @@ impl World {
 
     /// The host to which the network delivers a datagram.
     fn destination(&self, datagram: &Datagram) -> Option<HostId> {
-        let (from, to) = (datagram.local.ip(), datagram.remote.ip());
+        let from = datagram.local.ip();
+        let to = datagram.remote.ip();
         let scene = &mut *self.scene();
         if let Some(peer) = self.peers.iter().find(|peer| to == peer.address) {
             return Some(scene.members + peer.host);

@@ -49,7 +49,8 @@ impl Trio {
 
     /// Runs `evergate pki` in the directory of the cluster's CA.
     pub fn pki(&self, arguments: &[&str]) -> Result<()> {
-        let (program, authority) = (binary()?, self.lab.dir().join("pki/ca"));
+        let program = binary()?;
+        let authority = self.lab.dir().join("pki/ca");
         let authority = authority.to_str().context("path")?;
         run(&[&[program.as_str(), "pki"], arguments, &[authority]].concat()).map(drop)
     }

@@ -85,7 +85,8 @@ impl Conditions {
         let far = (0..MEMBERS).filter(|other| !self.third_alone || n.max(*other) == 2);
         let one_way = self.round_trip.as_secs_f64() / 2.0;
         let delays: Vec<_> = far.map(|m| format!("{}={one_way}", address(m))).collect();
-        let (namespace, own) = (trio.lab.namespace(&host(n)), address(n));
+        let namespace = trio.lab.namespace(&host(n));
+        let own = address(n);
         let mut command = vec!["ip", "netns", "exec", &namespace, "python3", "-c"];
         command.extend([include_str!("distance.py"), &own, "4510"]);
         command.extend(delays.iter().map(String::as_str));
@@ -99,10 +100,8 @@ impl Conditions {
         let source = trio.lab.dir().join("slow_sync.c");
         fs::write(&source, include_str!("slow_sync.c"))?;
         let source = source.to_str().context("path")?;
-        let (library, time) = (
-            format!("{source}.so"),
-            format!("-DSYNC_MS={}", self.sync.as_millis()),
-        );
+        let library = format!("{source}.so");
+        let time = format!("-DSYNC_MS={}", self.sync.as_millis());
         run(&["cc", "-shared", "-fPIC", &time, "-o", &library, source])?;
         Ok(library)
     }

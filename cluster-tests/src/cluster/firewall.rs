@@ -48,8 +48,11 @@ impl<P> Trio<P> {
 
     /// Adds a line to a table of all members' files, which they read when they start.
     pub fn configure_all(&self, table: &str, line: &str) -> Result<()> {
-        let (old, new) = (format!("[{table}]\n"), format!("[{table}]\n{line}\n"));
-        (self.members.iter()).try_for_each(|member| member.reconfigure(&old, &new))
+        let old = format!("[{table}]\n");
+        let new = format!("[{table}]\n{line}\n");
+        self.members
+            .iter()
+            .try_for_each(|member| member.reconfigure(&old, &new))
     }
 
     /// Opens connections from the peer's network to the protected host, in this inner family. The
@@ -62,7 +65,8 @@ impl<P> Trio<P> {
     ) -> Result<TcpConnections> {
         let index = usize::from(family == Family::V6);
         let addresses = inside(1);
-        let (client, server) = (("peer1", &*addresses[index]), ("host", PROTECTED[index]));
+        let client = ("peer1", &*addresses[index]);
+        let server = ("host", PROTECTED[index]);
         TcpConnections::open(&self.lab, client, server, count, interval)
     }
 
@@ -79,7 +83,8 @@ impl<P> Trio<P> {
         let what = format!("m{} has {count} entries for port {port}", n + 1);
         until(secs(20), &what, || {
             let entries = self.tracked(n, port)?;
-            let (found, first) = (entries.len(), entries.first());
+            let found = entries.len();
+            let first = entries.first();
             ensure!(found == count, "it has {found}, such as {first:?}");
             Ok(true)
         })

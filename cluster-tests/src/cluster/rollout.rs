@@ -85,7 +85,8 @@ impl<'a> Rollout<'a> {
         let successor = self.trio.active(G)?;
         self.flow.runs(50, secs(20))?;
         self.launch(n)?;
-        let (from, to) = (self.builds[n].name, self.builds[successor].name);
+        let from = self.builds[n].name;
+        let to = self.builds[successor].name;
         self.conclude(format!("m{} is killed: {to} takes over from {from}", n + 1))
     }
 
@@ -100,13 +101,15 @@ impl<'a> Rollout<'a> {
     /// # Errors
     /// If a datagram arrived twice or changed.
     pub fn stop(self) -> Result<(Trio, Losses)> {
-        let (report, steps) = (self.flow.stop(), self.steps);
+        let report = self.flow.stop();
+        let steps = self.steps;
         report.has_no_duplicate()?;
         Ok((self.trio, Losses { report, steps }))
     }
 
     fn launch(&mut self, n: usize) -> Result<()> {
-        let (member, build) = (&mut self.trio.members[n], self.builds[n]);
+        let member = &mut self.trio.members[n];
+        let build = self.builds[n];
         member.use_program(build.program);
         member.spawn(build.env)?;
         wait(&self.trio, n)
@@ -125,7 +128,8 @@ impl<'a> Rollout<'a> {
 
 /// Runs `ctl wait` at member `n`, whose socket need not exist yet.
 fn wait(trio: &Trio, n: usize) -> Result<()> {
-    let (seconds, voters) = ((60 * patience()).to_string(), MEMBERS.to_string());
+    let seconds = (60 * patience()).to_string();
+    let voters = MEMBERS.to_string();
     let said = trio.members[n].ctl(&["wait", "--timeout", &seconds, "--voters", &voters])?;
     ensure!(said == "healthy\n", "{said}");
     Ok(())

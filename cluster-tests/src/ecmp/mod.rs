@@ -131,7 +131,8 @@ impl Ecmp {
     /// Joins the remaining members, and adds a sibling for each. The routes stay as they are.
     pub fn grow(&mut self) -> Result<()> {
         for n in MEMBERS..self.trio.members.len() {
-            let (name, address) = (format!("m{}", n + 1), format!("10.77.0.{}:4510", 11 + n));
+            let name = format!("m{}", n + 1);
+            let address = format!("10.77.0.{}:4510", 11 + n);
             self.trio.join(n, 0, &["add", &name, &address])?;
             until(secs(60), "the new member votes", || {
                 let member = self.trio.member(0, &name)?;
@@ -246,8 +247,11 @@ fn wire_routers(lab: &mut Lab, hosts: usize) -> Result<()> {
     // Cleartext that a member sends by its default route must show in the capture.
     lab.ip(OUTER_ROUTER, "route add 10.0.0.0/8 via 192.0.2.1")?;
     for n in 0..hosts {
-        let (host, router, own) = (host(n), on_segment(n, 1), on_segment(n, 2));
-        let (namespace, table) = (lab.namespace(&host), FIRST_TABLE + n);
+        let host = host(n);
+        let router = on_segment(n, 1);
+        let own = on_segment(n, 2);
+        let namespace = lab.namespace(&host);
+        let table = FIRST_TABLE + n;
         lab.ip(&host, "link del up0")?;
         lab.ip_batch(
             OUTER_ROUTER,

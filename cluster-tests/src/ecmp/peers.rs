@@ -25,7 +25,8 @@ impl Ecmp {
 
     /// The same behind a NAT.
     pub fn add_peer_behind_nat(&mut self, n: u8) -> Result<String> {
-        let (lab, nat) = (&mut self.trio.lab, format!("nat{n}"));
+        let lab = &mut self.trio.lab;
+        let nat = format!("nat{n}");
         let host = lab.add_peer_behind_nat(n)?;
         lab.exec(
             &nat,
@@ -58,7 +59,8 @@ impl Ecmp {
     /// Starts datagrams of `size` bytes between branch `n` and the protected host.
     pub fn branch_traffic(&self, n: u8, interval: Duration, size: usize) -> Result<Flow> {
         let own = inside_branch(n);
-        let (a, b) = (("peer1", own.as_str()), ("host", PROTECTED[0]));
+        let a = ("peer1", own.as_str());
+        let b = ("host", PROTECTED[0]);
         Flow::start(&self.trio.lab, a, b, interval, size)
     }
 }
@@ -89,7 +91,8 @@ pub struct WindowsClients {
 impl WindowsClients {
     /// Creates the gateway's certificate, and returns the tables that members need for the clients.
     pub fn tables(lab: &Lab) -> Result<String> {
-        let (program, pki) = (binary()?, authority(lab));
+        let program = binary()?;
+        let pki = authority(lab);
         run(&[
             &program,
             "pki",
@@ -122,7 +125,8 @@ impl WindowsClients {
     /// Starts `count` clients on a host behind a NAT, and waits until all have had a reply.
     pub fn connect(lab: &Lab, host: &str, count: u8) -> Result<Self> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/devices/stay.py");
-        let (namespace, count) = (lab.namespace(host), count.to_string());
+        let namespace = lab.namespace(host);
+        let count = count.to_string();
         let certificate = format!("{}/ca.pem", authority(lab));
         let mut command = vec!["ip", "netns", "exec", &namespace, "/usr/bin/python3", "-B"];
         command.extend([script, &certificate, ADDRESS, USER, SECRET, &count]);

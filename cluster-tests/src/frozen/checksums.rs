@@ -43,7 +43,8 @@ pub fn add_release(root: &Path, version: &str) -> Result<()> {
 
 /// Fails if a file has changed, is missing, or is not in the list.
 pub fn verify(root: &Path) -> Result<()> {
-    let (listed, found) = (fs::read_to_string(root.join(LIST))?, compute(root, root)?);
+    let listed = fs::read_to_string(root.join(LIST))?;
+    let found = compute(root, root)?;
     let listed: BTreeSet<&str> = listed.lines().collect();
     let found: BTreeSet<&str> = found.lines().collect();
     let different = listed.symmetric_difference(&found);

@@ -40,13 +40,15 @@ const TUNNELS: &str = "tunnels.txt";
 /// Runs a member with real peers, and writes what it leaves to the directory `release`.
 pub fn make(release: &Path) -> Result<()> {
     let mut lab = new_lab()?;
-    let (config, pki) = (release.join("config"), Pki::new("Company", Key::P256)?);
+    let config = release.join("config");
+    let pki = Pki::new("Company", Key::P256)?;
     let [site, laptop] = configure(&config, &pki)?;
     let mut member = install(&lab, &config)?;
     start(&mut member)?;
     let peers = [("peer1", site), ("peer3", laptop)];
     let [site, laptop] = peers.map(|(host, c)| StrongSwan::start(&lab, host, Esp::InUdp, &[c]));
-    let (site, laptop) = (site?, laptop?);
+    let site = site?;
+    let laptop = laptop?;
 
     let password = lab.dir().join("password");
     fs::write(&password, PASSWORD)?;
@@ -68,7 +70,8 @@ pub fn make(release: &Path) -> Result<()> {
     member.stop()?;
 
     fs::copy(member.dir().join("cluster.key"), config.join("cluster.key"))?;
-    let (archive, from) = (release.join(STATE), text(member.dir())?);
+    let archive = release.join(STATE);
+    let from = text(member.dir())?;
     let tar = ["tar", "--sparse", "--owner=0", "--group=0", "-C", from];
     run(&[&tar[..], &["-czf", text(&archive)?, "state"]].concat())?;
     drop((site, laptop));
@@ -80,7 +83,8 @@ pub fn make(release: &Path) -> Result<()> {
 pub fn open(release: &Path) -> Result<()> {
     let mut lab = new_lab()?;
     let mut member = install(&lab, &release.join("config"))?;
-    let (archive, backup) = (release.join(STATE), release.join(BACKUP));
+    let archive = release.join(STATE);
+    let backup = release.join(BACKUP);
     run(&["tar", "-C", text(member.dir())?, "-xzf", text(&archive)?])?;
     let has_tunnels = |member: &Member| same(&release.join(TUNNELS), &tunnels(member)?);
     start(&mut member)?;
@@ -136,7 +140,8 @@ fn install(lab: &Lab, config: &Path) -> Result<Member> {
         // Git keeps no modes.
         fs::set_permissions(copy, fs::Permissions::from_mode(0o600))?;
     }
-    let (program, pki) = (binary()?, member.dir().join("pki"));
+    let program = binary()?;
+    let pki = member.dir().join("pki");
     run(&[&program, "pki", "init", text(&pki)?])?;
     run(&[&program, "pki", "issue", "--name", "m1", text(&pki)?])?;
     Ok(member)
@@ -192,8 +197,11 @@ fn tunnels(member: &Member) -> Result<String> {
     for sa in member.sas()?.iter().filter(|sa| sa.established) {
         all += &format!("{} {:016x} {:016x}\n", sa.name, sa.spis.0, sa.spis.1);
         for child in sa.children.iter().filter(|child| child.installed) {
-            let (name, spi_in, spi_out) = (&child.name, child.spi_in, child.spi_out);
-            let (local, remote) = (child.local_ts.join(","), child.remote_ts.join(","));
+            let name = &child.name;
+            let spi_in = child.spi_in;
+            let spi_out = child.spi_out;
+            let local = child.local_ts.join(",");
+            let remote = child.remote_ts.join(",");
             all += &format!("  {name} {spi_in:08x} {spi_out:08x} {local} {remote}\n");
         }
     }

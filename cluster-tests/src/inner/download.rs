@@ -29,7 +29,8 @@ pub struct Download {
 impl Download {
     /// Connects from `client` to a new server at `ADDRESS:PORT` on the host behind the gateway.
     pub fn start(lab: &Lab, client: &str, server: &str) -> Result<Self> {
-        let (to, timeout) = (server.parse::<SocketAddr>()?, secs(10) * patience());
+        let to = server.parse::<SocketAddr>()?;
+        let timeout = secs(10) * patience();
         let listener = lab.on("host", || Ok(TcpListener::bind(to)?))?;
         let mut reader = lab.on(client, || Ok(TcpStream::connect_timeout(&to, timeout)?))?;
         let (mut writer, from) = listener.accept()?;
@@ -84,7 +85,8 @@ impl Download {
             8.0 * (self.received() - before) as f64 / began.elapsed().as_secs_f64()
         };
         // A slow sender leaves tokens for later, so only the whole download has an upper bound.
-        let (rate, beyond_bucket) = (rate_since(steady), rate_since((first.0, first.1 + bucket)));
+        let rate = rate_since(steady);
+        let beyond_bucket = rate_since((first.0, first.1 + bucket));
         let limit = f64::from(limit);
         ensure!(
             rate > limit * 0.5 / f64::from(patience()) && beyond_bucket < limit * 1.4,

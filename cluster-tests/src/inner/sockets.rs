@@ -276,7 +276,8 @@ impl Sockets {
     fn run(mut self, calls: &Receiver<Call>, interval: Duration) -> Result<()> {
         let tick = Duration::from_millis(TICK_MS.into());
         let turns = usize::try_from(interval.as_millis() / tick.as_millis())?.max(1);
-        let (mut turn, mut ticked) = (0, Instant::now());
+        let mut turn = 0;
+        let mut ticked = Instant::now();
         let mut events = [EpollEvent::empty(); 256];
         loop {
             match calls.try_recv() {

@@ -48,7 +48,8 @@ impl TcpConnections {
         setrlimit(Resource::RLIMIT_NOFILE, limit, limit)?;
         let room = usize::try_from(limit)?.saturating_sub(OTHER_FILES);
         ensure!(count <= room, "the limit on open files is only {limit}");
-        let (from, interval) = (client.1.parse::<IpAddr>()?, interval * patience());
+        let from = client.1.parse::<IpAddr>()?;
+        let interval = interval * patience();
         let to = SocketAddr::new(server.1.parse()?, new_port());
         let server = Worker::start(lab, server.0, interval, 2 * count > room)?;
         server.call(move |sockets| sockets.listen(to))??;
@@ -93,7 +94,8 @@ impl TcpConnections {
 
     /// Fails unless each connection answers a probe. `what` names the event before, for the error.
     pub fn survived(&self, what: &str) -> Result<()> {
-        let (outcome, to) = (self.probe(secs(30))?, self.to);
+        let outcome = self.probe(secs(30))?;
+        let to = self.to;
         ensure!(
             outcome.survived == self.count,
             "connections to {to} after {what}: {outcome:?}"

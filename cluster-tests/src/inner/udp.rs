@@ -25,7 +25,8 @@ impl UdpConnection {
             socket.set_read_timeout(Some(millis(200)))?;
             Ok(socket)
         };
-        let (client, server) = (bind(client, 0)?, bind(server, port)?);
+        let client = bind(client, 0)?;
+        let server = bind(server, port)?;
         client.connect(server.local_addr()?)?;
         let mut seen_as = client.local_addr()?;
         until(secs(20), "the server gets a datagram", || {

@@ -29,14 +29,13 @@ impl ApiServer {
     /// Starts it and waits until it is ready.
     pub fn start(lab: &Lab) -> Result<Self> {
         let tools = run(&[&repository("cluster-tests/scripts/kubernetes-tools")])?;
-        let (namespace, dir) = (lab.namespace(HOST), lab.dir_of("api")?);
+        let namespace = lab.namespace(HOST);
+        let dir = lab.dir_of("api")?;
         // The daemons end with their PID namespace, however the drill ends.
         let contained = ["unshare", "--pid", "--mount-proc", "--kill-child"];
         let script = r#""$0" start "$1" && touch "$1/ready" && exec sleep infinity"#;
-        let (program, path) = (
-            repository("cluster-tests/scripts/kubernetes-api"),
-            text(&dir),
-        );
+        let program = repository("cluster-tests/scripts/kubernetes-api");
+        let path = text(&dir);
         let command = [
             &["ip", "netns", "exec", &namespace][..],
             &contained,
@@ -72,7 +71,8 @@ impl ApiServer {
 
     /// The command line of a tool, as the administrator and with all its files in the lab.
     fn command(&self, tool: &str, arguments: &[&str]) -> Vec<String> {
-        let (home, program) = (text(&self.dir), format!("{}/{tool}", self.tools));
+        let home = text(&self.dir);
+        let program = format!("{}/{tool}", self.tools);
         let environment = [
             format!("HOME={home}"),
             format!("KUBECONFIG={}", self.kubeconfig()),

@@ -203,10 +203,8 @@ impl Release {
 
     /// Makes the directory of a pod's mounts, in which its own key has a name of its own.
     fn mounts_of(&self, n: usize) -> Result<PathBuf> {
-        let (all, own) = (
-            self.lab.dir().join("mounts"),
-            self.members[n].dir().join("mounts"),
-        );
+        let all = self.lab.dir().join("mounts");
+        let own = self.members[n].dir().join("mounts");
         if !own.exists() {
             fs::create_dir(&own)?;
             let cluster_key = (n != self.arbiter()).then_some("key");
@@ -295,7 +293,8 @@ impl Release {
     /// Waits until a condition of an object's present generation has this status, and returns its
     /// message.
     pub fn has_condition(&self, object: &str, kind: &str, status: bool) -> Result<String> {
-        let (status, mut message) = (if status { "True" } else { "False" }, String::new());
+        let status = if status { "True" } else { "False" };
+        let mut message = String::new();
         until(secs(60), &format!("{object} has {kind}={status}"), || {
             let found = self.api.json(&["get", object])?;
             let mut conditions = found["status"]["conditions"]

@@ -38,7 +38,8 @@ fn every_recipe_is_run_by_a_test_or_marked_as_not_run() -> Result<()> {
 fn every_promise_is_shown_by_a_test_or_marked_as_not_run() -> Result<()> {
     let mut sections = BTreeSet::new();
     for page in files("docs/how-to", "md")? {
-        let (link, text) = (link_to(&page), read(&page)?);
+        let link = link_to(&page);
+        let text = read(&page)?;
         let headings = text.lines().filter_map(|line| line.strip_prefix("## "));
         sections.extend(headings.map(|heading| format!("{link}#{}", anchor(heading))));
     }
@@ -53,7 +54,8 @@ fn every_promise_is_shown_by_a_test_or_marked_as_not_run() -> Result<()> {
 /// Checks that a page's table has each of these sections once, with tests that exist or with a
 /// remark on what is not run. A link to a page stands for all its sections.
 fn accounts_for(page: &str, head: [&str; 3], mut sections: BTreeSet<String>) -> Result<()> {
-    let (text, mut source) = (read(page)?, Source::default());
+    let text = read(page)?;
+    let mut source = Source::default();
     let mut complaints = Vec::new();
     for (line, row) in rows(&text, &head) {
         let [links, tests, not_run] = row[..] else {
@@ -80,7 +82,8 @@ fn accounts_for(page: &str, head: [&str; 3], mut sections: BTreeSet<String>) -> 
 
 #[test]
 fn commands_have_only_options_that_exist() -> Result<()> {
-    let (program, mut commands) = (binary()?, BTreeSet::new());
+    let program = binary()?;
+    let mut commands = BTreeSet::new();
     for page in documents()? {
         commands.extend(
             pages::blocks(&page)?
@@ -120,10 +123,8 @@ const SWANCTL_CONF: &str = "connections { c {\n remote_addrs = 192.0.2.1\n local
 fn nested(setting: &str) -> Option<String> {
     let (path, value) = setting.split_once(" = ")?;
     let path = path.replace("child.", "children.c.");
-    let (open, close) = (
-        path.replace('.', " { "),
-        "} ".repeat(path.matches('.').count()),
-    );
+    let open = path.replace('.', " { ");
+    let close = "} ".repeat(path.matches('.').count());
     Some(format!(
         "connections {{ c {{ {open} = {value}\n{close}}} }}\n"
     ))
@@ -135,7 +136,8 @@ fn imported(format: &str, text: &str) -> Result<Vec<String>> {
     let file = directory.path().join("source.conf");
     fs::write(&file, text)?;
     fs::write(directory.path().join("ipsec.secrets"), "")?;
-    let (program, file) = (binary()?, file.to_str().context("path")?);
+    let program = binary()?;
+    let file = file.to_str().context("path")?;
     let import = [
         &program,
         "import",
@@ -146,7 +148,8 @@ fn imported(format: &str, text: &str) -> Result<Vec<String>> {
         "192.0.2.2",
     ];
     let policy = String::from_utf8(output(&import, &[])?.stdout)?;
-    let (mut table, mut settings) = (String::new(), Vec::new());
+    let mut table = String::new();
+    let mut settings = Vec::new();
     for line in policy.lines() {
         match line.strip_prefix('[') {
             Some(head) => {
@@ -161,7 +164,8 @@ fn imported(format: &str, text: &str) -> Result<Vec<String>> {
 
 #[test]
 fn each_line_of_the_migration_is_what_the_import_makes() -> Result<()> {
-    let (text, mut complaints) = (read("docs/how-to/migration.md")?, Vec::new());
+    let text = read("docs/how-to/migration.md")?;
+    let mut complaints = Vec::new();
     let rows = rows(
         &text,
         &["ipsec.conf of strongSwan", "of Libreswan", "swanctl.conf"],

@@ -173,10 +173,8 @@ fn overlapping_selectors_take_nothing_from_the_narrower_peer() -> Result<()> {
 /// Traffic between peer `n`'s own address and the protected host.
 pub(crate) fn flow_of(lab: &Lab, n: u8, inner: Family) -> Result<Flow> {
     let index = usize::from(inner == V6);
-    let (host, address) = (
-        format!("peer{n}"),
-        &evergate_cluster_tests::lab::inside(n)[index],
-    );
+    let host = format!("peer{n}");
+    let address = &evergate_cluster_tests::lab::inside(n)[index];
     Flow::start(
         lab,
         (&host, address),

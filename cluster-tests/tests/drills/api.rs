@@ -32,7 +32,8 @@ struct LeaderView {
 impl LeaderView {
     fn start() -> Result<Self> {
         let pki = Pki::new("Company", Key::P256)?;
-        let (own, [_, crl]) = (pki.issue("gw.test", Key::P256)?, pki.revoke(&[])?);
+        let own = pki.issue("gw.test", Key::P256)?;
+        let [_, crl] = pki.revoke(&[])?;
         let peer = Connection::peer(1, V4);
         let mut gateway = peer.mirrored();
         gateway.admin = format!(
@@ -95,7 +96,8 @@ impl LeaderView {
 #[drill]
 fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
     let office = LeaderView::start()?;
-    let (pki, member) = (&office.pki, &office.crowd.member);
+    let pki = &office.pki;
+    let member = &office.crowd.member;
     office
         .anybody
         .is_told(&["status"], "certificate or a bearer token is needed")?;
@@ -118,7 +120,8 @@ fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
     };
     office.ends_stream(&office.holder(&alice), revoke, "CertificateRevoked")?;
 
-    let (brief, robot) = (office.bearer("brief", "1s")?, office.bearer("robot", "1h")?);
+    let brief = office.bearer("brief", "1s")?;
+    let robot = office.bearer("robot", "1h")?;
     until(secs(30), "the token expires", || {
         brief.is_told(&["status"], "has expired").map(|()| true)
     })?;
@@ -135,7 +138,8 @@ fn wrong_and_withdrawn_credentials_are_refused() -> Result<()> {
 #[drill]
 fn ctl_shows_its_token_to_no_server_with_the_certificate_of_an_arbiter() -> Result<()> {
     let mut lab = Lab::new(1500)?;
-    let (program, ca) = (binary()?, lab.dir().join("ca"));
+    let program = binary()?;
+    let ca = lab.dir().join("ca");
     let directory = ca.display().to_string();
     run(&[&program, "pki", "init", &directory])?;
     run(&[
@@ -247,7 +251,8 @@ fn ten_thousand_silent_clients_cost_neither_tunnels_nor_operators() -> Result<()
 
 #[drill]
 fn connections_leases_and_certificates_are_listed() -> Result<()> {
-    let (pki, mut setup) = (Pki::new("Company", Key::P256)?, Setup::new(V4));
+    let pki = Pki::new("Company", Key::P256)?;
+    let mut setup = Setup::new(V4);
     setup.peer = roaming(1, &["0.0.0.0"]).0;
     setup.certify(&pki, Key::P256, "pubkey")?;
     setup.gateway.vips.clear();

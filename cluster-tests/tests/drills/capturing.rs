@@ -39,7 +39,8 @@ impl Capturing {
 
     /// Waits for exit and returns standard output and standard error.
     fn end(mut self) -> Result<(Vec<u8>, String)> {
-        let (mut out, mut said) = (Vec::new(), String::new());
+        let mut out = Vec::new();
+        let mut said = String::new();
         self.0
             .stdout
             .take()
@@ -214,7 +215,8 @@ fn a_slow_reader_loses_its_capture_and_no_traffic() -> Result<()> {
     duo.peer.initiate(C1, C1)?;
     let spis = duo.agree(1)?;
     let spi = format!("0x{:08x}", spis.child.iter().next().context("a child")?.0);
-    let (a, b) = (inside(1)[0].clone(), PROTECTED[0]);
+    let a = inside(1)[0].clone();
+    let b = PROTECTED[0];
     let flow = Flow::start(&duo.lab, ("peer1", &a), ("host", b), millis(2), 1200)?;
     flow.runs(10, secs(20))?;
     // Nobody reads the pipe until it is over.

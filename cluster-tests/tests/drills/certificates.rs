@@ -183,10 +183,8 @@ fn a_key_of_the_peer_and_a_certificate_of_ours() -> Result<()> {
 fn mixed(by: By, change: impl Fn(&mut Connection, Certificate, Certificate)) -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let mut setup = Setup::new(V4);
-    let (peer, member) = (
-        pki.issue("peer1.test", Key::P256)?,
-        pki.issue("gw.test", Key::P256)?,
-    );
+    let peer = pki.issue("peer1.test", Key::P256)?;
+    let member = pki.issue("gw.test", Key::P256)?;
     change(&mut setup.peer, peer, member);
     setup.gateway = setup.peer.mirrored();
     runs(by, &setup)?.finish().map(drop)
@@ -233,7 +231,8 @@ fn certificate_is_refused(
 
 #[drill]
 fn a_certificate_of_another_authority() -> Result<()> {
-    let (ours, theirs) = (Pki::new("ours", Key::P256)?, Pki::new("theirs", Key::P256)?);
+    let ours = Pki::new("ours", Key::P256)?;
+    let theirs = Pki::new("theirs", Key::P256)?;
     let own = theirs.issue("peer3.test", Key::P256)?;
     let trusted = ours.issue("peer3.test", Key::P256)?;
     certificate_is_refused(
@@ -275,7 +274,8 @@ fn a_certificate_of_somebody_else() -> Result<()> {
 
 #[drill]
 fn a_member_does_not_trust_a_responder_of_another_authority() -> Result<()> {
-    let (ours, theirs) = (Pki::new("ours", Key::P256)?, Pki::new("theirs", Key::P256)?);
+    let ours = Pki::new("ours", Key::P256)?;
+    let theirs = Pki::new("theirs", Key::P256)?;
     let mut setup = Setup::new(V4);
     setup.certify(&theirs, Key::P256, "pubkey")?;
     setup.gateway.remote_auth = Auth::pubkey(ours.issue("peer1.test", Key::P256)?);

@@ -183,11 +183,9 @@ fn roles_are_enforced_and_changes_are_audited_on_all_members() -> Result<()> {
     let mut trio = start()?;
     let ca = certify(&trio.lab)?;
     let at = |name, n| holder(&trio.lab, &ca, name, &[n]);
-    let (reader, operator, administrator) = (
-        at("reader", 0)?,
-        at("operator", 1)?,
-        at("administrator", 2)?,
-    );
+    let reader = at("reader", 0)?;
+    let operator = at("operator", 1)?;
+    let administrator = at("administrator", 2)?;
     at("m2", 0)?.is_told(&["status"], "certificate of member m2")?;
     reader.is_told(&["initiate", C1], "needs the role operator")?;
     operator.ctl(&["initiate", C1])?;
@@ -300,11 +298,10 @@ fn a_generated_python_client_lists_sas_over_mutual_tls() -> Result<()> {
     until(secs(60), "the standby has all SAs", || {
         Ok(crowd.sas(standby)?.0.to_string() == SAS)
     })?;
-    let (ca, generated) = (certify(&crowd.lab)?, crowd.lab.dir_of("python")?);
-    let (ca, generated) = (
-        ca.to_str().context("path")?,
-        generated.to_str().context("path")?,
-    );
+    let ca = certify(&crowd.lab)?;
+    let generated = crowd.lab.dir_of("python")?;
+    let ca = ca.to_str().context("path")?;
+    let generated = generated.to_str().context("path")?;
     let tests = env!("CARGO_MANIFEST_DIR");
     run(&[
         "protoc",
@@ -314,14 +311,10 @@ fn a_generated_python_client_lists_sas_over_mutual_tls() -> Result<()> {
         "--plugin=protoc-gen-grpc=/usr/bin/grpc_python_plugin",
         "admin.proto",
     ])?;
-    let (script, path) = (
-        format!("{tests}/tests/drills/api_client.py"),
-        format!("PYTHONPATH={generated}"),
-    );
-    let (name, address) = (
-        format!("m{}", standby + 1),
-        format!("10.10.2.{}:{PORT}", standby + 11),
-    );
+    let script = format!("{tests}/tests/drills/api_client.py");
+    let path = format!("PYTHONPATH={generated}");
+    let name = format!("m{}", standby + 1);
+    let address = format!("10.10.2.{}:{PORT}", standby + 11);
     crowd.lab.exec(
         "host",
         &[
@@ -350,7 +343,8 @@ fn grpcurl_finds_the_api_by_reflection_and_probes_its_health() -> Result<()> {
     let program = run(&[concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/grpcurl")])?;
     let mut trio = start()?;
     trio.up(G)?;
-    let (ca, owner) = (certify(&trio.lab)?, trio.active(G)?);
+    let ca = certify(&trio.lab)?;
+    let owner = trio.active(G)?;
     let grpcurl = |n: usize, request: &str, what: &str| {
         let line = format!(
             "{} -cacert {ca}/ca.pem -cert {ca}/reader.pem -key {ca}/reader.key -authority m{} \

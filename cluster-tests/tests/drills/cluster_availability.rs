@@ -107,7 +107,8 @@ fn a_log_that_nobody_reads_stops_neither_a_rekey_nor_the_exit() -> Result<()> {
             .map(str::to_owned)
             .context("path")
     };
-    let (pipe, program) = (path("pipe")?, path("piped")?);
+    let pipe = path("pipe")?;
+    let program = path("piped")?;
     let script = format!("#!/bin/sh\nexec {} \"$@\" 2>{pipe}\n", binary()?);
     let make = r#"mkfifo "$1" && printf %s "$3" >"$2" && chmod +x "$2""#;
     run(&["sh", "-c", make, "-", &pipe, &program, &script])?;

@@ -78,7 +78,8 @@ fn load_that_shifts_and_shifts_back_moves_no_peer_twice() -> Result<()> {
     flow.stop().is_lossless()?;
 
     // Now the first member's peers leave, but nobody is sent back.
-    let (before, redirects) = (overloads(&fleet, second)?, fleet.redirects()?);
+    let before = overloads(&fleet, second)?;
+    let redirects = fleet.redirects()?;
     ensure!(redirects > 0);
     fleet.disconnect_from(first)?;
     until(secs(60), "the second member is overloaded", || {

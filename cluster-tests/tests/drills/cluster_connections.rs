@@ -126,8 +126,10 @@ struct Bystanders {
 
 impl Bystanders {
     fn open(trio: &Trio, member: usize) -> Result<Self> {
-        let (lab, number) = (&trio.lab, 11 + member);
-        let (own, server) = (format!("10.10.2.{number}"), ("host", PROTECTED[0]));
+        let lab = &trio.lab;
+        let number = 11 + member;
+        let own = format!("10.10.2.{number}");
+        let server = ("host", PROTECTED[0]);
         lab.ip("gw", "addr add 10.77.0.1/24 dev raft")?;
         lab.ip(
             "gw",

@@ -36,7 +36,8 @@ fn start() -> Result<Trio> {
 /// Moves the gateway to a member with this role, and returns its number.
 fn place(trio: &mut Trio, role: Role) -> Result<usize> {
     until(secs(20), &format!("the gateway's member {role:?}"), || {
-        let (leader, active) = (trio.leader()?, trio.active(G)?);
+        let leader = trio.leader()?;
+        let active = trio.active(G)?;
         let to = match role {
             Role::Leads if active != leader => leader,
             _ => return Ok(true),
@@ -55,7 +56,8 @@ fn set_aside(
     aside: impl Fn(&mut Trio, usize) -> Result<()>,
     back: impl Fn(&mut Trio, usize) -> Result<()>,
 ) -> Result<()> {
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     let active = place(&mut trio, role)?;
     let flow = trio.traffic(V4, 2)?;
     flow.runs(100, secs(10))?;

@@ -53,7 +53,8 @@ fn logs_in_over_a_death(trio: &mut Trio, dying: usize, nth: u32) -> Result<bool>
     trio.members[dying].start_again(&[("EVERGATE_FAILPOINT", &point)])?;
     trio.move_to(dying, G, dying)?;
     let restarts = |trio: &Trio| trio.peer.logged("server requested EAP_IDENTITY");
-    let (attempts, asked) = (trio.peer.logged("initiating IKE_SA")?, restarts(trio)?);
+    let attempts = trio.peer.logged("initiating IKE_SA")?;
+    let asked = restarts(trio)?;
     let Trio { peer, members, .. } = trio;
     std::thread::scope(|scope| {
         let login = scope.spawn(|| peer.initiate(C1, C1));
@@ -106,7 +107,8 @@ fn failures_and_users_are_the_same_at_every_member() -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let (mut trio, connection) = start(&pki, Esp::InUdp)?;
     let first = trio.active(G)?;
-    let (second, third) = ((first + 1) % 3, (first + 2) % 3);
+    let second = (first + 1) % 3;
+    let third = (first + 2) % 3;
     let password = "a guess".to_owned();
     trio.peer.load(&[connection(&Eap {
         password,
@@ -115,10 +117,8 @@ fn failures_and_users_are_the_same_at_every_member() -> Result<()> {
     // A slow machine earns further attempts meanwhile.
     let mut allowed = Instant::now();
     until(secs(120), "the guesses are slowed down", || {
-        let (asked, blocked) = (
-            Instant::now(),
-            trio.members[first].ctl(&["blocked", "--json"])?,
-        );
+        let asked = Instant::now();
+        let blocked = trio.members[first].ctl(&["blocked", "--json"])?;
         if let Some(wait) =
             serde_json::from_str::<Value>(&blocked)?["logins"][0]["wait_ms"].as_u64()
         {

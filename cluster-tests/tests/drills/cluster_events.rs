@@ -40,7 +40,8 @@ fn moves_redirects_and_leases_are_told_by_every_member() -> Result<()> {
     trio.up(G)?;
     let first = trio.active(G)?;
     let [second, third] = [1, 2].map(|step| (first + step) % MEMBERS);
-    let (old, new) = (name(first), name(second));
+    let old = name(first);
+    let new = name(second);
     trio.move_to(first, G, second)?;
     tells(&trio.members[third], ["gateway-released", "", &old])?;
     tells(&trio.members[third], ["gateway-assigned", "handover", &new])?;
@@ -161,7 +162,8 @@ fn listings_show_the_traffic_of_another_member_and_a_takeover() -> Result<()> {
         };
         until(secs(60), "the listings show the takeover", || {
             let takeovers = list("takeovers")?;
-            let (last, topology) = (&takeovers[0], list("topology")?);
+            let last = &takeovers[0];
+            let topology = list("topology")?;
             let is_it = last["from"] == name(owner) && last["to"] == name(successor);
             ensure!(is_it && last["gap_us"].is_u64(), "{takeovers}");
             let points = &topology["single_points_of_failure"];

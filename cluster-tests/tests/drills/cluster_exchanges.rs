@@ -188,7 +188,8 @@ fn settle(trio: &mut Trio, active: usize, by: By, during: During) -> Result<()> 
                 drive(member, during).ok();
             }
             until(secs(30), "both sides have deleted it", || {
-                let (member, peer) = (Spis::of(&member.sas()?), Spis::of(&trio.peer.sas()?));
+                let member = Spis::of(&member.sas()?);
+                let peer = Spis::of(&trio.peer.sas()?);
                 let ike = usize::from(during == During::DeleteChild);
                 if member == peer.mirrored() && member.child.is_empty() && member.ike.len() == ike {
                     return Ok(true);
@@ -299,10 +300,8 @@ failpoints! {
 /// Both sides have certificates.
 fn certified(by: By, point: &str) -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
-    let (peer, member) = (
-        pki.issue("peer1.test", Key::P256)?,
-        pki.issue("gw.test", Key::P256)?,
-    );
+    let peer = pki.issue("peer1.test", Key::P256)?;
+    let member = pki.issue("gw.test", Key::P256)?;
     at_failpoint_with(by, During::Establish, point, |c| {
         c.local_auth = Auth::pubkey(peer.clone());
         c.remote_auth = Auth::pubkey(member.clone());
@@ -375,7 +374,8 @@ fn at_each_moment(
     asker: u8,
     agree: impl Fn(&mut Trio) -> Result<Spis>,
 ) -> Result<()> {
-    let (spis, established) = (agree(trio)?, now());
+    let spis = agree(trio)?;
+    let established = now();
     for (from, kind) in moments(asker) {
         let active = trio.active(G)?;
         trio.capture

@@ -28,7 +28,9 @@ const G: &str = "g1";
 fn rounds(by: By, point: &str) -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
     let issue = |name| pki.issue(name, Key::P256).map(Auth::pubkey);
-    let (peer, member, second) = (issue("peer1.test")?, issue("gw.test")?, issue("gw2.test")?);
+    let peer = issue("peer1.test")?;
+    let member = issue("gw.test")?;
+    let second = issue("gw2.test")?;
     at_failpoint_with(by, During::Establish, point, |c| {
         (c.local_auth, c.remote_auth) = (peer.clone(), member.clone());
         c.local_rounds = vec![(Auth::Psk, "alice@staff.test".to_owned())];
@@ -54,10 +56,8 @@ fn between_own_rounds() -> Result<()> {
 /// Raw public keys (RFC 7670) and a post-quantum pre-shared key (RFC 8784) at once.
 fn with_raw_keys_and_ppk(by: By) -> Result<()> {
     let pki = Pki::new("root", Key::P256)?;
-    let (peer, member) = (
-        pki.issue("peer1.test", Key::P256)?,
-        pki.issue("gw.test", Key::P256)?,
-    );
+    let peer = pki.issue("peer1.test", Key::P256)?;
+    let member = pki.issue("gw.test", Key::P256)?;
     at_failpoint_with(by, During::Establish, "after-commit:IKE_AUTH:1", |c| {
         c.local_auth = Auth::RawKey(peer.clone());
         c.remote_auth = Auth::RawKey(member.clone());
@@ -164,7 +164,8 @@ fn a_cookie_of_a_dead_member() -> Result<()> {
     let mut message = first_message(&trio.capture)?;
     message[..8].copy_from_slice(&Random(5).bytes(8));
     let own = V4.outer(9);
-    let (member, begun) = (V4.outer(2), now());
+    let member = V4.outer(2);
+    let begun = now();
     socket(&trio.lab, &unknown_peer, &format!("{own}:0"))?.send_to(&message, (&*member, 500))?;
     trio.capture
         .wait_since(begun, &member, Exchange::SaInit, Kind::Response)?;
@@ -286,7 +287,8 @@ fn ciphers_of_every_kind() -> Result<()> {
             c.proposals = vec![ike.to_owned()];
             c.esp = vec![esp.to_owned()];
         })?;
-        let (spis, established) = (trio.up(G)?, now());
+        let spis = trio.up(G)?;
+        let established = now();
         let flow = trio.traffic(V6, 4)?;
         for _ in 0..2 {
             flow.runs(50, secs(10))?;

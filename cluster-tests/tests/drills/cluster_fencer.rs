@@ -93,7 +93,8 @@ impl Run {
         self.flow.runs(20, secs(20))?;
         self.pings.run(20, secs(20))?;
         self.trio.keeps(G, &self.spis)?;
-        let (lab, host) = (&self.trio.lab, host(dead));
+        let lab = &self.trio.lab;
+        let host = host(dead);
         let addresses = lab.exec(&host, &["ip", "-br", "address"])?;
         let mut all = Gateway::usual()
             .outer
@@ -127,7 +128,8 @@ impl Run {
     ) -> Result<(usize, Option<u64>)> {
         let dead = place(&mut self.trio.members, G, leads)?;
         let since = self.settled()?;
-        let (process, killed) = (self.trio.members[dead].process()?, now());
+        let process = self.trio.members[dead].process()?;
+        let killed = now();
         end(process)?;
         until(secs(20), "it ends", || Ok(process.ended()?.is_some()))?;
         let status = process.ended()?.context("no status")?;
@@ -158,8 +160,10 @@ impl Run {
 
     /// Records the proofs that cross the members' network.
     fn eavesdrop(&self) -> Result<Process> {
-        let (lab, filter) = (&self.trio.lab, "tcp[(tcp[12] >> 4) * 4:4] = 0x45564744");
-        let (namespace, file) = (lab.namespace("gw"), lab.dir().join("certificates"));
+        let lab = &self.trio.lab;
+        let filter = "tcp[(tcp[12] >> 4) * 4:4] = 0x45564744";
+        let namespace = lab.namespace("gw");
+        let file = lab.dir().join("certificates");
         let mut command = vec!["ip", "netns", "exec", &namespace, "tcpdump", "-Z", "root"];
         command.extend(["--immediate-mode", "-U", "-i", "raft", "-w"]);
         command.extend([file.to_str().context("path")?, filter]);
@@ -211,7 +215,8 @@ fn any_death_is_certified_and_no_false_proof_counts() -> Result<()> {
     let eavesdropper = run.eavesdrop()?;
 
     // A fencer that dies is replaced.
-    let (active, since) = (place(&mut run.trio.members, G, false)?, now());
+    let active = place(&mut run.trio.members, G, false)?;
+    let since = now();
     kill_child_of(run.trio.members[active].process()?.pid())?;
     logged(&run.trio.members[active], "fencer-lost", since)?;
     logged(&run.trio.members[active], "fencer-ready", since)?;
@@ -306,7 +311,9 @@ fn what_a_peer_sends_while_its_sa_is_installed_is_delayed_and_not_lost() -> Resu
     let slow = [WITH_FENCER, ("EVERGATE_SLOW_INSTALL", "3000")];
     let mut run = Run::start(trio, [&slow; MEMBERS])?;
     let since = run.settled()?;
-    let (active, before, killed) = (run.trio.active(G)?, run.flow.elapsed(), now());
+    let active = run.trio.active(G)?;
+    let before = run.flow.elapsed();
+    let killed = now();
     run.trio.members[active].kill9()?;
     until(secs(30), "datagrams have waited at the successor", || {
         let has_waited = |(sent, delay): &(Duration, Duration)| *sent > before && *delay > secs(1);
@@ -330,7 +337,8 @@ fn a_standby_follows_a_rekey_and_has_nothing_to_install_in_the_takeover() -> Res
         run.spis = run.trio.agree(G, 1)?;
         Ok(run.spis != before)
     })?;
-    let (dead, since) = (run.trio.active(G)?, run.settled()?);
+    let dead = run.trio.active(G)?;
+    let since = run.settled()?;
     for n in (0..MEMBERS).filter(|n| *n != dead) {
         run.trio.has_caught_up(n)?;
     }
@@ -362,7 +370,8 @@ fn a_member_that_is_alone_is_started_again_with_its_tunnel() -> Result<()> {
     duo.peer.initiate(C1, C1)?;
     let spis = duo.agree(1)?;
     for _ in 0..2 {
-        let (fencer, killed) = (duo.member.process()?.pid(), now());
+        let fencer = duo.member.process()?.pid();
+        let killed = now();
         kill_child_of(fencer)?;
         let back = logged(&duo.member, "gateway-taken", killed)?;
         eprintln!("back after {} ms", (back - killed) / 1000);

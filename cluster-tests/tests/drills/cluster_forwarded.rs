@@ -159,7 +159,8 @@ fn wire(trio: &mut Trio) -> Result<()> {
 /// knows the peer's flow by then, but the balancer does not.
 fn the_tunnel_follows(family: Family, hides_peer: bool, mobike: bool) -> Result<()> {
     let mut lb = Balanced::start(family, hides_peer, |c| c.mobike = mobike)?;
-    let (spis, established) = (lb.trio.up(G)?, now());
+    let spis = lb.trio.up(G)?;
+    let established = now();
     let flow = lb.trio.traffic(V4, 10)?;
     flow.runs(20, secs(20))?;
     let first = lb.trio.active(G)?;

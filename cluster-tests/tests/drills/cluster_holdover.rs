@@ -29,7 +29,8 @@ fn refuses_a_rekey(trio: &Trio) -> Result<()> {
 fn the_only_switch_between_members_fails_and_no_packet_is_lost() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     trio.start_members(&[])?;
-    let (up, owner) = (trio.up(G)?, trio.active(G)?);
+    let up = trio.up(G)?;
+    let owner = trio.active(G)?;
     let flow = trio.traffic(V6, 5)?;
     flow.runs(50, secs(10))?;
     let failed = now();
@@ -85,7 +86,8 @@ fn with_all_disks_full_the_tunnel_lasts_for_the_holdover_time() -> Result<()> {
 fn an_owner_that_missed_the_announcement_finds_its_successor() -> Result<()> {
     let mut trio = Trio::with_defaults()?;
     trio.start_members(&[])?;
-    let (up, owner) = (trio.up(G)?, trio.active(G)?);
+    let up = trio.up(G)?;
+    let owner = trio.active(G)?;
     let chain = "chain in { type filter hook ingress devices = { up0, in0 } priority 0; drop; }";
     let nft = |trio: &Trio, rules: &str| trio.lab.exec(&host(owner), &["nft", rules]);
     nft(&trio, &format!("table netdev deaf {{ {chain}; }}"))?;
@@ -98,7 +100,9 @@ fn an_owner_that_missed_the_announcement_finds_its_successor() -> Result<()> {
         Ok(taken.is_some_and(|at| now() > at + 5_500_000))
     })?;
     // The former owner's own ARP may have this effect when it is back on the link.
-    let mac = (trio.lab).exec(&host(owner), &["cat", "/sys/class/net/up0/address"])?;
+    let mac = trio
+        .lab
+        .exec(&host(owner), &["cat", "/sys/class/net/up0/address"])?;
     let entry = format!("192.0.2.2 dev up0 lladdr {} nud reachable", mac.trim());
     trio.lab.ip("peer1", &format!("neigh replace {entry}"))?;
     nft(&trio, "delete table netdev deaf")?;

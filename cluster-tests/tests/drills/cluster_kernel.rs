@@ -89,7 +89,8 @@ impl Run {
 
     /// Waits until a member has the entries of the connections, as it needs to before a takeover.
     fn is_prepared(&self, n: usize) -> Result<()> {
-        let (port, count) = (self.connections.port(), self.connections.count());
+        let port = self.connections.port();
+        let count = self.connections.count();
         self.trio.tracks(n, port, count)
     }
 
@@ -173,7 +174,8 @@ impl Run {
             self.trio.serves(successor, G)
         })?;
         self.flow.runs(SOME, secs(20))?;
-        let (taken, before) = (now(), self.sent(n)?);
+        let taken = now();
+        let before = self.sent(n)?;
         // Simulate an inside host that has not learned of the gateway's move.
         let [_, to] = inside(1);
         let old = format!("fd00:10:2::{}", 11 + n);

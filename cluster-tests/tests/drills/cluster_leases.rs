@@ -58,7 +58,8 @@ fn only_the_threads_of_leases_run_in_real_time_and_a_member_without_the_right_sa
     })?;
     ensure!(realtime_threads(crowd.pid(2)?)?.is_empty());
     // The machine that runs the drills may grant neither.
-    let (pid, log) = (crowd.pid(0)?, crowd.members[0].log()?);
+    let pid = crowd.pid(0)?;
+    let log = crowd.members[0].log()?;
     if run(&["chrt", "--fifo", "10", "true"]).is_ok() {
         until(secs(30), "three threads of m1 run in real time", || {
             let names = realtime_threads(pid)?;

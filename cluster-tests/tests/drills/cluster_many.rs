@@ -163,7 +163,8 @@ fn agree(trio: &Trio, running: &BTreeSet<usize>) -> Result<Spis> {
     until(secs(30), "all agree on the SAs", || {
         agreed = Spis::of(&trio.members[*running.first().context("nobody runs")?].sas()?);
         let peer = Spis::of(&trio.peer.sas()?).mirrored();
-        let (have, of) = (agreed.child.len(), peer.child.len());
+        let have = agreed.child.len();
+        let of = peer.child.len();
         ensure!(agreed == peer && have == PEERS, "{have} beside {of}");
         Ok(true)
     })?;
@@ -228,7 +229,8 @@ fn one_dies(trio: &mut Trio, leads: bool, spis: &Spis) -> Result<Death> {
         flow.runs(50, secs(20))?;
     }
     let moved: BTreeSet<usize> = (0..GATEWAYS).filter(|n| served[*n] == dead).collect();
-    let (mut longest, mut still) = (Duration::ZERO, Duration::ZERO);
+    let mut longest = Duration::ZERO;
+    let mut still = Duration::ZERO;
     for (peer, flow) in flows.into_iter().enumerate() {
         let report = flow.stop();
         let gap = report.forth.longest_outage.max(report.back.longest_outage);
@@ -271,7 +273,8 @@ fn one_dies(trio: &mut Trio, leads: bool, spis: &Spis) -> Result<Death> {
 fn only_the_dead_members_gateways_move_and_they_are_spread() -> Result<()> {
     let mut trio = hundred()?;
     let all: BTreeSet<usize> = (0..MEMBERS).collect();
-    let (spis, established) = (agree(&trio, &all)?, now());
+    let spis = agree(&trio, &all)?;
+    let established = now();
     let mut deaths = Vec::new();
     for leads in [false, true] {
         deaths.push(one_dies(&mut trio, leads, &spis)?);

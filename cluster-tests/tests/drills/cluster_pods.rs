@@ -58,7 +58,8 @@ impl Pods {
         };
         let trio = Trio::unstarted(Esp::InUdp, gateway, |_| {})?;
         let dir = trio.lab.dir().to_owned();
-        let (hosts, policy) = (dir.join("hosts"), dir.join("policy.toml"));
+        let hosts = dir.join("hosts");
+        let policy = dir.join("policy.toml");
         for path in [&dir, &dir.join("pki"), &dir.join("pki/ca")] {
             share(path, 0o755)?;
         }
@@ -248,7 +249,8 @@ fn watchers_see_a_drain_that_lasts_until_the_restart() -> Result<()> {
         Ok(())
     })?;
     ensure!(!pods.is(0, "ready")? && !pods.is(0, "gateway/g1")?);
-    let (leader, second) = (pods.trio.leader()?, pods.trio.active(G)?);
+    let leader = pods.trio.leader()?;
+    let second = pods.trio.active(G)?;
     let dying = if leader == 0 { second } else { leader };
     pods.trio.move_to(dying, G, dying)?;
     pods.trio.members[dying].kill9()?;

@@ -190,7 +190,8 @@ fn without_a_majority_the_owner_falls_silent_and_goes_on_later() -> Result<()> {
         member.spawn(&[])?;
     }
     trio.all_serve()?;
-    let (up, established) = (trio.up(G)?, now());
+    let up = trio.up(G)?;
+    let established = now();
     let owner = trio.active(G)?;
     let flow = trio.traffic(V4, 5)?;
     flow.runs(50, secs(10))?;

@@ -18,7 +18,8 @@ fn roams_while_members_are_killed(esp: Esp) -> Result<()> {
         c.mobike = true;
         c.local = "%any".into();
     })?;
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     // Otherwise strongSwan may prefer it.
     trio.lab.ip("peer1", "addr del 2001:db8::1/64 dev up0")?;
     let flow = trio.traffic(V4, 4)?;
@@ -72,10 +73,12 @@ fn changes_family_while_members_are_killed(esp: Esp, moves: usize) -> Result<()>
         c.local = "%any".into();
         c.remote = "192.0.2.2,2001:db8::2".into();
     })?;
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     let flow = trio.traffic(V4, 4)?;
     for n in 0..moves {
-        let ((lost, _), (gained, where_to)) = (HOMES[n % 2], HOMES[(n + 1) % 2]);
+        let (lost, _) = HOMES[n % 2];
+        let (gained, where_to) = HOMES[(n + 1) % 2];
         flow.runs(50, secs(10))?;
         let active = trio.active(G)?;
         trio.members[active].kill9()?;

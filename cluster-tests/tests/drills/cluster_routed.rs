@@ -25,7 +25,8 @@ fn file(lab: &Lab, host: &str, name: &str) -> Result<String> {
 }
 
 fn bird(lab: &Lab, host: &str, configuration: &str) -> Result<Process> {
-    let (path, socket) = (file(lab, host, "bird.conf")?, file(lab, host, "bird.ctl")?);
+    let path = file(lab, host, "bird.conf")?;
+    let socket = file(lab, host, "bird.ctl")?;
     fs::write(&path, configuration)?;
     let namespace = lab.namespace(host);
     let line = format!("ip netns exec {namespace} bird -f -c {path} -s {socket}");
@@ -71,7 +72,8 @@ fn behind_router(lab: &mut Lab) -> Result<Vec<Process>> {
 
 /// Waits until the router hears of the gateway from exactly one member, which is not `former`.
 fn sole_announcer(lab: &Lab, former: Option<usize>) -> Result<usize> {
-    let (socket, mut found) = (file(lab, ROUTER, "bird.ctl")?, 0);
+    let socket = file(lab, ROUTER, "bird.ctl")?;
+    let mut found = 0;
     until(secs(20), "one member announces the gateway", || {
         let routes = run(&["birdc", "-s", &socket, "show route 203.0.113.1/32"])?;
         let announces = |n: &usize| routes.contains(&format!("[m{} ", n + 1));
@@ -94,7 +96,8 @@ fn a_former_owner_stops_attracting_traffic_however_it_fails() -> Result<()> {
     let birds = behind_router(&mut trio.lab)?;
     trio.start_members(&[WITH_FENCER])?;
     let first = sole_announcer(&trio.lab, None)?;
-    let (sas, flow) = (trio.up(G)?, trio.traffic(Family::V4, 20)?);
+    let sas = trio.up(G)?;
+    let flow = trio.traffic(Family::V4, 20)?;
     let successor = |trio: &Trio, former: usize| -> Result<usize> {
         let owner = sole_announcer(&trio.lab, Some(former))?;
         flow.runs(10, secs(10))?;
@@ -139,10 +142,8 @@ fn a_former_owner_stops_attracting_traffic_however_it_fails() -> Result<()> {
 /// Starts moto on the protected host, and returns the hook's command.
 fn aws(lab: &Lab) -> Result<(Process, String)> {
     let python = run(&[&format!("{TESTS}/scripts/moto")])?;
-    let (namespace, script) = (
-        lab.namespace("host"),
-        format!("{TESTS}/tests/drills/aws.py"),
-    );
+    let namespace = lab.namespace("host");
+    let script = format!("{TESTS}/tests/drills/aws.py");
     let command = ["ip", "netns", "exec", &namespace, python.trim(), &script];
     let log = lab.dir_of("host")?.join("aws.out");
     let moto = Process::start(&command, &[("no_proxy", "*")], &log)?;
@@ -181,7 +182,8 @@ fn the_hook_for_aws_follows_the_gateway_and_undoes_a_late_call() -> Result<()> {
     }
     trio.serve_metrics()?;
     trio.start_members(&[WITH_FENCER])?;
-    let (sas, first) = (trio.up(G)?, trio.active(G)?);
+    let sas = trio.up(G)?;
+    let first = trio.active(G)?;
     aws_leads_to(&trio.lab, first)?;
 
     let withdrawals = |trio: &Trio| -> Result<usize> {
@@ -189,7 +191,8 @@ fn the_hook_for_aws_follows_the_gateway_and_undoes_a_late_call() -> Result<()> {
         Ok(log.matches("withdraw for gateway g1").count())
     };
     trio.members[first].kill9()?;
-    let (before, second) = (withdrawals(&trio)?, trio.active(G)?);
+    let before = withdrawals(&trio)?;
+    let second = trio.active(G)?;
     aws_leads_to(&trio.lab, second)?;
     ask_aws(&trio.lab, &format!("give/{}", first + 1))?;
     trio.start_again(first)?;

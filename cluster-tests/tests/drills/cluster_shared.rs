@@ -69,7 +69,8 @@ struct ClusterLink {
 impl ClusterLink {
     fn watch(lab: &Lab) -> Result<Self> {
         let file = lab.dir().join("members.pcap").display().to_string();
-        let (namespace, log) = (lab.namespace("gw"), lab.dir().join("members.log"));
+        let namespace = lab.namespace("gw");
+        let log = lab.dir().join("members.log");
         let line = format!("ip netns exec {namespace} tcpdump -i raft -Z root -w {file}");
         let tcpdump = Process::start(&Vec::from_iter(line.split(' ')), &[], &log)?;
         until(secs(10), "tcpdump listens", || {
@@ -124,7 +125,9 @@ fn a_flood_stays_where_it_arrives(ecmp: &Ecmp) -> Result<()> {
     const REQUEST: [u8; 16] = [46, 0x20, 37, 8, 0, 0, 0, 2, 0, 0, 0, 64, 0, 0, 0, 36];
     let relayed = || -> Result<_> { Ok([ecmp.relayed(&ALL, "esp")?, ecmp.relayed(&ALL, "ike")?]) };
     let unknown = |n: usize| ecmp.counted(&[n], "/data_plane/drops/unknown_spi");
-    let (before, mut random, mut dropped) = (relayed()?, Random(45), Vec::new());
+    let before = relayed()?;
+    let mut random = Random(45);
+    let mut dropped = Vec::new();
     for n in ALL {
         dropped.push(unknown(n)?);
         let socket = raw::socket(&ecmp.trio.lab, "peer1", "192.0.2.1:0")?;
@@ -174,13 +177,15 @@ fn peers_of_a_shared_address_spread_follow_their_packets_and_survive_a_kill() ->
     let for_windows = |lab: &Lab, all: &mut Connection| {
         WindowsClients::tables(lab).map(|tables| all.tables = tables)
     };
-    let (pace, shared) = (Pace::Patient, Gateways::Shared);
+    let pace = Pace::Patient;
+    let shared = Gateways::Shared;
     let mut ecmp = Ecmp::unstarted(pace, MEMBERS, shared, Esp::Plain, for_windows)?;
     let laptop = ecmp.add_peer_behind_nat(3)?;
     ecmp.start(&[])?;
     ecmp.connect_branches(BRANCHES)?;
     let windows = WindowsClients::connect(&ecmp.trio.lab, &laptop, 1)?;
-    let (first, established) = (agreed(&ecmp, 0, &ecmp.trio.peer, |_| true)?, now());
+    let first = agreed(&ecmp, 0, &ecmp.trio.peer, |_| true)?;
+    let established = now();
     let owners = ecmp.owners(0)?;
     let serving: BTreeSet<_> = owners.values().collect();
     let is_complete = owners.len() == usize::from(BRANCHES) + 1;
@@ -231,8 +236,10 @@ fn peers_of_a_shared_address_spread_follow_their_packets_and_survive_a_kill() ->
 
 /// Starts traffic between peer number `n` and the protected host, and waits until it arrives.
 fn traffic_of(ecmp: &Ecmp, n: u8) -> Result<Flow> {
-    let (host, [own, _]) = (format!("peer{n}"), inside(n));
-    let (a, b) = ((host.as_str(), own.as_str()), ("host", PROTECTED[0]));
+    let host = format!("peer{n}");
+    let [own, _] = inside(n);
+    let a = (host.as_str(), own.as_str());
+    let b = ("host", PROTECTED[0]);
     let flow = Flow::start(&ecmp.trio.lab, a, b, millis(40), 200)?;
     flow.runs(3, secs(30))?;
     Ok(flow)
@@ -250,7 +257,8 @@ fn is_served_by(ecmp: &Ecmp, n: u8, wanted: usize) -> Result<()> {
 
 /// Initiates to `peer1` twice, with its answers at two members. At least one is not the initiator.
 fn answers_reach_the_initiator(ecmp: &Ecmp) -> Result<()> {
-    let (before, peer) = (ecmp.relayed(&ALL, "ike")?, &ecmp.trio.peer);
+    let before = ecmp.relayed(&ALL, "ike")?;
+    let peer = &ecmp.trio.peer;
     for arrival in [0, 1] {
         ecmp.pin("from 192.0.2.1", arrival)?;
         ecmp.trio.members[2].initiate(C1, C1)?;
@@ -267,7 +275,8 @@ fn answers_reach_the_initiator(ecmp: &Ecmp) -> Result<()> {
 
 #[drill]
 fn nat_tcp_mobike_and_initiated_peers_work_on_a_shared_address() -> Result<()> {
-    let (pace, shared) = (Pace::Patient, Gateways::Shared);
+    let pace = Pace::Patient;
+    let shared = Gateways::Shared;
     let mut ecmp = Ecmp::unstarted(pace, MEMBERS, shared, Esp::InUdp, |_, all| {
         all.enable_tcp = "fallback";
         all.tables = Ecmp::peer(1).mirrored().toml();
@@ -307,7 +316,8 @@ fn nat_tcp_mobike_and_initiated_peers_work_on_a_shared_address() -> Result<()> {
     firewalled.initiate("c5", "c5")?;
     let behind_nat = agreed(&ecmp, 0, &hidden, |_| true)?;
     let roaming = agreed(&ecmp, 1, &mobile, |_| true)?;
-    let (in_tcp, established) = (agreed(&ecmp, 2, &firewalled, |_| true)?, now());
+    let in_tcp = agreed(&ecmp, 2, &firewalled, |_| true)?;
+    let established = now();
     let flows = [
         traffic_of(&ecmp, 3)?,
         traffic_of(&ecmp, 4)?,
@@ -365,7 +375,8 @@ fn relays_through_the_leader(ecmp: &mut Ecmp, branch: &str) -> Result<()> {
 
 #[drill(quick)]
 fn a_planned_move_loses_nothing_while_the_network_follows_late() -> Result<()> {
-    let (pace, ordinary) = (Pace::Patient, Gateways::Ordinary);
+    let pace = Pace::Patient;
+    let ordinary = Gateways::Ordinary;
     let mut ecmp = Ecmp::unstarted(pace, MEMBERS, ordinary, Esp::Plain, |_, served| {
         *served = Ecmp::peer(1).mirrored();
         served.actions = "start_action = \"trap\"".into();
@@ -382,7 +393,8 @@ fn a_planned_move_loses_nothing_while_the_network_follows_late() -> Result<()> {
         let ping = ["ping", "-c1", "-W1", &branch];
         ecmp.trio.lab.exec("host", &ping).map(|_| true)
     })?;
-    let (first, established) = (ecmp.trio.agree(G, 1)?, now());
+    let first = ecmp.trio.agree(G, 1)?;
+    let established = now();
 
     ecmp.route(&[former])?;
     let flow = ecmp.trio.traffic(V4, 20)?;

@@ -65,7 +65,8 @@ fn kills(
     rounds: usize,
     before: impl Fn(&mut Trio) -> Result<()>,
 ) -> Result<()> {
-    let (spis, established) = (up(&mut trio, by)?, now());
+    let spis = up(&mut trio, by)?;
+    let established = now();
     let mut gaps = Vec::new();
     for round in 0..rounds {
         before(&mut trio)?;
@@ -111,7 +112,8 @@ fn the_tunnel_outlives_the_active_member_ten_times() -> Result<()> {
 #[drill(timed)]
 fn the_tunnel_outlives_its_member_on_the_fast_path_too() -> Result<()> {
     kills(start_on_fast_path(Esp::InUdp)?, By::Peer, 4, |trio| {
-        let (active, flow) = (trio.active(G)?, trio.traffic(V4, 2)?);
+        let active = trio.active(G)?;
+        let flow = trio.traffic(V4, 2)?;
         for (interface, side) in [("up0", "outer"), ("in0", "inner")] {
             for direction in ["in", "out"] {
                 let labels =
@@ -137,7 +139,8 @@ fn the_tunnel_outlives_the_leader_as_initiator() -> Result<()> {
 #[drill(timed)]
 fn tunnels_outlive_all_members() -> Result<()> {
     let mut trio = start(Esp::InUdp)?;
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     let flow = trio.traffic(V6, 4)?;
     flow.runs(50, secs(10))?;
     for member in &mut trio.members {
@@ -185,7 +188,8 @@ fn lost_nothing(trio: &Trio, handovers: usize, what: &str, report: &Report) -> R
 
 /// Under load: each member is drained in turn.
 fn drains(mut trio: Trio, family: Family) -> Result<()> {
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     let mut gaps = Vec::new();
     for _ in 0..MEMBERS {
         let flow = trio.traffic(family, 1)?;
@@ -233,7 +237,8 @@ fn a_drained_member_loses_nothing_on_the_fast_path() -> Result<()> {
 #[drill(everything, timed)]
 fn a_gateway_that_moves_again_and_again_loses_no_packet() -> Result<()> {
     let mut trio = start(Esp::InUdp)?;
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     let flow = trio.traffic(V4, 1)?;
     flow.runs(200, secs(10))?;
     let first = trio.active(G)?;
@@ -286,7 +291,8 @@ fn rekeys_go_on_while_a_gateway_moves() -> Result<()> {
 #[drill(timed)]
 fn a_clean_stop_hands_over_at_once() -> Result<()> {
     let mut trio = start(Esp::InUdp)?;
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     let flow = trio.traffic(V4, 2)?;
     flow.runs(100, secs(10))?;
     let active = trio.active(G)?;

@@ -53,7 +53,8 @@ fn talk([server, client]: &[TcpStream; 2]) -> Result<()> {
 /// Opens connections through each translation of the gateway on the host `owner`.
 fn open_translated(lab: &Lab, owner: &str) -> Result<Vec<[TcpStream; 2]>> {
     let [peer4, peer6] = inside(1);
-    let (inwards, outwards) = (("peer1", "host"), ("host", "peer1"));
+    let inwards = ("peer1", "host");
+    let outwards = ("host", "peer1");
     let mut connections = Vec::new();
     let mut open = |hosts: (&str, &str), to: &str, seen_as: &str| -> Result<()> {
         let (ends, seen) = connect(lab, hosts, to)?;

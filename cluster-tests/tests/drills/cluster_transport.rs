@@ -28,7 +28,8 @@ fn what_not_every_plane_can(connection: &mut Connection) {
 fn the_address_takes_its_sa_along() -> Result<()> {
     let mut trio: Trio<Member> =
         Trio::start_against_member(Pace::Patient, &[Gateway::usual()], what_not_every_plane_can)?;
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     let sas = trio.peer.ctl(&["sas", "--json"])?;
     ensure!(
         sas.contains("\"mode\": \"transport\"") && sas.contains(IMPLICIT),

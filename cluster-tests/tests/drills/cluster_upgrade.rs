@@ -139,7 +139,9 @@ fn listed_keys(trio: &Trio) -> Result<Vec<Value>> {
     until(secs(30), "each member has one key", || {
         let keys = |n| anyhow::Ok(trio.member(0, &format!("m{n}"))?["keys"].take());
         all = (1..=MEMBERS).map(keys).collect::<Result<_>>()?;
-        Ok((all.iter()).all(|keys| keys[0].is_string() && keys[1].is_null()))
+        Ok(all
+            .iter()
+            .all(|keys| keys[0].is_string() && keys[1].is_null()))
     })?;
     Ok(all)
 }

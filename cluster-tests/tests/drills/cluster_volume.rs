@@ -50,10 +50,8 @@ fn packets_are_counted_on_by_the_successor() -> Result<()> {
     let carried = counted_on(trio, BEFORE, "the Child SA is another", |before, after| {
         after.child.is_disjoint(&before.child)
     })?;
-    let (least, by_itself) = (
-        usize::try_from(REKEY / 10 * 9)?,
-        BEFORE + usize::try_from(REKEY / 10 * 9)?,
-    );
+    let least = usize::try_from(REKEY / 10 * 9)?;
+    let by_itself = BEFORE + usize::try_from(REKEY / 10 * 9)?;
     assert!(carried >= least && carried < by_itself, "{carried}");
     Ok(())
 }

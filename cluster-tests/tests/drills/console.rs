@@ -72,7 +72,8 @@ fn add_site(tour: &mut Tour<'_>) -> Result<String> {
             "return [...document.querySelectorAll('{css}')].map(field => field.value).join(' ')"
         ))
     };
-    let (marked, all) = (values("[aria-invalid=true]")?, values("main input")?);
+    let marked = values("[aria-invalid=true]")?;
+    let all = values("main input")?;
     ensure!(marked == "10.10.300.0/24", "marked: {marked}");
     let is_kept = |text: &str| all.to_string().contains(text);
     ensure!(is_kept("branch") && is_kept("192.0.2.3"), "kept: {all}");
@@ -127,7 +128,8 @@ fn in_a_browser_a_site_is_added_and_a_takeover_appears() -> Result<()> {
     let on = trio.lab.add_peer(3)?;
     let branch = StrongSwan::shipped(&trio.lab, &on, Esp::InUdp, "connections {\n}\n")?;
     let owner = trio.active(G)?;
-    let (here, third) = ((owner + 1) % MEMBERS, (owner + 2) % MEMBERS);
+    let here = (owner + 1) % MEMBERS;
+    let third = (owner + 2) % MEMBERS;
     let console = Console::of_cluster(&trio.lab, &trio.members, here)?;
     let browser = Browser::start(Some(&trio.lab.namespace("host")), trio.lab.dir())?;
     let mut tour = Tour::new(&browser, &console.url)?;
@@ -209,7 +211,8 @@ fn is_signed_in(client: &Client, wanted: bool) -> Result<()> {
 
 /// Checks that only the console's own form gets a capture, and that the audit log says who did.
 fn captures(alice: &Client, member: &Member, tunnel: &str) -> Result<()> {
-    let (path, csrf) = (format!("{tunnel}/capture"), alice.csrf()?);
+    let path = format!("{tunnel}/capture");
+    let csrf = alice.csrf()?;
     let form = format!("csrf={csrf}&seconds=1");
     alice.post(&path, "seconds=1")?.has_status(403)?;
     let foreign = alice.with("Origin: https://other.example");
@@ -272,7 +275,8 @@ fn serves_json(console: &Console, token: &str, alice: &Client) -> Result<()> {
 /// Checks that a revocation at another member ends the sessions and streams that it is about, and
 /// no others. The console is that of member `here`.
 fn revocations_end_sessions(trio: &Trio, console: &Console, here: usize) -> Result<()> {
-    let (member, other) = (&trio.members[here], &trio.members[(here + 1) % MEMBERS]);
+    let member = &trio.members[here];
+    let other = &trio.members[(here + 1) % MEMBERS];
     let clients = [
         console.person(member, "bob", "operator")?,
         console.sign_in(&token(member, "kiosk", "reader")?)?,
@@ -307,9 +311,11 @@ fn reviews_hold(alice: &Client, member: &Member) -> Result<()> {
         let tag = field.and_then(|tag| attribute(tag, "value"));
         anyhow::Ok(format!("apply=1&reviewed={}", tag.context(page.clone())?))
     };
-    let (path, first) = ("/configuration/pools/new", "name=a&key:addrs=10.98.0.0/24");
+    let path = "/configuration/pools/new";
+    let first = "name=a&key:addrs=10.98.0.0/24";
     let second = "name=b&key:addrs=10.99.0.0/24";
-    let (for_first, for_second) = (consent(send(path, first)?)?, consent(send(path, second)?)?);
+    let for_first = consent(send(path, first)?)?;
+    let for_second = consent(send(path, second)?)?;
     send(path, &format!("{first}&{for_second}"))?.has_status(200)?;
     send(path, &format!("{first}&{for_first}&trial=on"))?.has_status(303)?;
     // Now the second change would confirm the first, which its review has not said.
@@ -346,7 +352,8 @@ fn sessions_hold_on_all_members_and_no_tunnel_depends_on_the_console() -> Result
     let tunnel = connect(&mut trio)?;
     let before = trio.agree(G, 1)?;
     let owner = trio.active(G)?;
-    let (here, third) = ((owner + 1) % MEMBERS, (owner + 2) % MEMBERS);
+    let here = (owner + 1) % MEMBERS;
+    let third = (owner + 2) % MEMBERS;
     let mut at_owner = Console::of_cluster(&trio.lab, &trio.members, owner)?;
     let console = Console::of_cluster(&trio.lab, &trio.members, here)?;
     let status = std::fs::read_to_string(format!("/proc/{}/status", console.process.pid()))?;

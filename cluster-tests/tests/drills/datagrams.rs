@@ -96,7 +96,8 @@ fn garbage(to: &Sender<'_>, random: &mut Random) -> Result<()> {
 
 /// Returns samples of the peer's traffic: a message of each exchange, and an ESP packet.
 fn recorded(duo: &Duo) -> Result<(Vec<Vec<u8>>, Vec<u8>)> {
-    let (mut messages, mut last) = (Vec::new(), None);
+    let mut messages = Vec::new();
+    let mut last = None;
     until(secs(20), "something to begin with", || {
         let mut real = packets(&duo.capture.so_far()?);
         real.retain(|packet| packet.src.to_string() == V4.outer(1));

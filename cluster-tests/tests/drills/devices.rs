@@ -147,10 +147,8 @@ impl LeaderView {
 
     /// Starts these devices on a host. Each is named with a part of what it must report.
     fn devices<'a>(&self, host: &str, all: &'a [(&'a str, &'a str)]) -> Result<Devices<'a>> {
-        let (namespace, script) = (
-            self.crowd.lab.namespace(host),
-            format!("{TESTS}/devices/connect.py"),
-        );
+        let namespace = self.crowd.lab.namespace(host);
+        let script = format!("{TESTS}/devices/connect.py");
         let directory = self.directory.to_string_lossy();
         let mut command = vec!["ip", "netns", "exec", &namespace, "/usr/bin/python3", "-B"];
         command.extend([&script, &*directory]);

@@ -64,7 +64,8 @@ fn one_line_tells_both_ends_proposals_and_selectors() -> Result<()> {
     });
     setup.gateway.limits = "block_threshold = 0".into();
     let duo = Duo::start(&setup)?;
-    let (us, peer) = ("refused_by=\"us\"", "refused_by=\"peer\"");
+    let us = "refused_by=\"us\"";
+    let peer = "refused_by=\"peer\"";
     let ours = "ours=\"aes256gcm16-prfsha384-x25519\"";
     let theirs = "theirs=\"aes128-sha1-prfsha1-modp1024(unsupported)\"";
     let old = |c: &mut Connection| c.proposals = vec!["aes128-sha1-modp1024".into()];
@@ -75,7 +76,8 @@ fn one_line_tells_both_ends_proposals_and_selectors() -> Result<()> {
         group,
         [&[us, "differs=\"only the key exchange\""], &[]],
     )?;
-    let (theirs, ours) = ("theirs=\"aes128gcm16-noesn\"", "ours=\"aes256gcm16-noesn\"");
+    let theirs = "theirs=\"aes128gcm16-noesn\"";
+    let ours = "ours=\"aes256gcm16-noesn\"";
     let esp = |c: &mut Connection| c.esp = vec!["aes128gcm16".into()];
     explains(&duo, esp, [&[us, theirs, ours], &[peer, ours]])?;
     let theirs = "theirs=\"local_ts 10.66.0.0/16 remote_ts 10.10.1.1/32\"";

@@ -76,7 +76,8 @@ impl Shell {
 
     /// Runs a command and returns its output. `evergate run` stays in the background.
     fn run(&mut self, command: &str) -> Result<String> {
-        let (root, namespace) = (self.root.display(), self.lab.namespace("gw"));
+        let root = self.root.display();
+        let namespace = self.lab.namespace("gw");
         let script = format!(
             "cd {root}; PATH={root}/bin:$PATH; export EVERGATE_SOCKET={root}/run/evergate/admin.sock\n\
              exec {}",
@@ -183,9 +184,11 @@ fn a_gateway_is_run_changed_backed_up_and_restored() -> Result<()> {
 
 #[drill]
 fn a_certificate_is_renewed_under_a_tunnel() -> Result<()> {
-    let (mut shell, pki) = (Shell::new()?, Pki::new("Company", Key::P256)?);
+    let mut shell = Shell::new()?;
+    let pki = Pki::new("Company", Key::P256)?;
     let [old, new] = [(); 2].map(|()| pki.issue("gw.test", Key::P256));
-    let (old, new) = (old?, new?);
+    let old = old?;
+    let new = new?;
     let mut connection = Connection::peer(1, V4);
     connection.local_auth = Auth::pubkey(pki.issue("peer1.test", Key::P256)?);
     connection.remote_auth = Auth::pubkey(old.clone());

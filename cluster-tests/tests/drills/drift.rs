@@ -82,7 +82,8 @@ fn nothing_leaks_without_the_routing_rule_whatever_the_local_selectors() -> Resu
             lab.ip("gw", command)?;
         }
         let socket = |host| lab.on(host, || Ok(UdpSocket::bind("[::]:9")?));
-        let (peer, senders) = (socket("peer1")?, [socket("gw")?, socket("host")?]);
+        let peer = socket("peer1")?;
+        let senders = [socket("gw")?, socket("host")?];
         let send = |payload: &[u8]| {
             for sender in &senders {
                 for to in inside(1) {

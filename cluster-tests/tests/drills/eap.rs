@@ -221,7 +221,8 @@ fn guesses_at_once_get_no_more_answers_than_one_after_another() -> Result<()> {
         .local_auth
         .certificate()
         .context("no certificate")?;
-    let (namespace, program) = (duo.lab.namespace("peer1"), bench_binary()?);
+    let namespace = duo.lab.namespace("peer1");
+    let program = bench_binary()?;
     let line = format!(
         "ip netns exec {namespace} {program} handshake --against {} --proposal {} --vip --json \
          --id-template {USER} --password guess --cacert {} --count 30 --concurrency 30 --timeout {}",
@@ -241,7 +242,8 @@ fn guesses_at_once_get_no_more_answers_than_one_after_another() -> Result<()> {
 
 #[drill]
 fn a_login_that_never_authenticates_has_little_written() -> Result<()> {
-    let (pki, mut setup) = (Pki::new("root", Key::Rsa)?, Setup::new(V4));
+    let pki = Pki::new("root", Key::Rsa)?;
+    let mut setup = Setup::new(V4);
     open_to_script(&mut setup.peer, &pki)?;
     let mut lab = Lab::new(1500)?;
     lab.add_peer(1)?;

@@ -54,7 +54,8 @@ fn a_client_uses_the_encrypted_resolvers_of_its_pool_also_after_a_kill() -> Resu
     lab.add_peer(1)?;
     // The lab's directory may be mounted without the right to execute.
     let directory = tempfile::tempdir()?;
-    let (tools, program) = (directory.path(), directory.path().join("resolvectl"));
+    let tools = directory.path();
+    let program = directory.path().join("resolvectl");
     fs::write(&program, PROGRAM)?;
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
     let holds = |file: &str, text: Option<&str>| {

@@ -66,7 +66,8 @@ fn without_a_virtual_address_a_peer_that_has_moved_rekeys_as_before() -> Result<
     let duo = Duo::start(&setup)?;
     duo.lab.ip("peer1", "addr del 2001:db8::1/64 dev up0")?;
     duo.peer.initiate(C1, C1)?;
-    let (before, established) = (duo.agree(1)?, now());
+    let before = duo.agree(1)?;
+    let established = now();
     relocate(&duo.lab, "peer1", 1, 101)?;
     at(&duo.member, "192.0.2.101:4500")?;
     // The peer's ESP cannot change addresses, so it rekeys the Child SA with the existing

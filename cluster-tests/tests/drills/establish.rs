@@ -70,7 +70,8 @@ pub(crate) fn both_families(duo: &Duo) -> Result<()> {
 /// Neither side has an SA any more.
 fn gone(duo: &Duo) -> Result<()> {
     until(secs(30), "both sides forget", || {
-        let (member, peer) = (Spis::of(&duo.member.sas()?), Spis::of(&duo.peer.sas()?));
+        let member = Spis::of(&duo.member.sas()?);
+        let peer = Spis::of(&duo.peer.sas()?);
         Ok(member == Spis::default() && peer == Spis::default())
     })
 }

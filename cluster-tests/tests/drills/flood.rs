@@ -60,7 +60,8 @@ fn a_flood_from_one_address_costs_nobody_else_a_round_trip() -> Result<()> {
         .ip(&unknown_peer, &format!("addr add {address}/24 dev up0"))?;
     let socket = socket(&duo.lab, &unknown_peer, &format!("{address}:0"))?;
     socket.set_read_timeout(Some(secs(20)))?;
-    let (mut random, mut buffer) = (Random(9), [0; 2048]);
+    let mut random = Random(9);
+    let mut buffer = [0; 2048];
     let mut cookies = Vec::new();
     for _ in 0..12 {
         message[..8].copy_from_slice(&random.bytes(8));

@@ -53,13 +53,15 @@ fn a_masqueraded_user_reaches_no_port_of_any_member_and_no_metadata() -> Result<
         trio.configure_member(n, &format!("health_listen = \"[::]:{port}\""))?;
         let allowed = "[dataplane]\nallow_link_local = ['169.254.169.123/32']\n";
         trio.members[n].reconfigure("[dataplane]\n", allowed)?;
-        (trio.lab).ip(&host(n), "route add 169.254.169.0/24 via 10.10.2.10")?;
+        trio.lab
+            .ip(&host(n), "route add 169.254.169.0/24 via 10.10.2.10")?;
         trio.members[n].spawn(&[])?;
     }
     trio.all_serve()?;
     trio.up("g1")?;
     let active = trio.active("g1")?;
-    let (lab, member) = (&trio.lab, &trio.members[active]);
+    let lab = &trio.lab;
+    let member = &trio.members[active];
     let other = (active + 1) % MEMBERS;
     let at = |network: &str, n: usize| format!("{network}{}", 11 + n);
 

@@ -32,7 +32,8 @@ fn carries_traffic(file: &Path, setup: &Setup) -> Result<()> {
     lab.add_peer(1)?;
     let capture = Capture::start(&lab)?;
     let mut member = Member::with_config(&lab, "gw", MEMBER)?;
-    let (program, out) = (binary()?, member.dir().join("imported"));
+    let program = binary()?;
+    let out = member.dir().join("imported");
     run(&[
         &program,
         "keygen",
@@ -58,7 +59,8 @@ fn carries_traffic(file: &Path, setup: &Setup) -> Result<()> {
 
 #[drill(quick)]
 fn an_imported_swanctl_conf_with_certificates_carries_traffic() -> Result<()> {
-    let (directory, pki) = (tempfile::tempdir()?, Pki::new("Company", Key::P256)?);
+    let directory = tempfile::tempdir()?;
+    let pki = Pki::new("Company", Key::P256)?;
     let mut setup = Setup::new(V4);
     setup.certify(&pki, Key::P256, "pubkey")?;
     let swanctl = directory.path();
@@ -106,7 +108,8 @@ fn an_imported_ipsec_conf_of_libreswan_carries_traffic() -> Result<()> {
 
 /// Imports a file and has the result checked. Returns the notes, or the error.
 fn import_and_check(file: &Path, arguments: &[&str]) -> Result<String> {
-    let (program, directory) = (binary()?, tempfile::tempdir()?);
+    let program = binary()?;
+    let directory = tempfile::tempdir()?;
     let out = directory.path().join("out");
     let import = [
         program.as_str(),

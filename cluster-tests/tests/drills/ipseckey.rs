@@ -24,7 +24,8 @@ admin_socket = "{dir}/admin.sock"
 
 /// The gateway's side of a connection with peer 1.
 fn connection(name: &str, (id, own): (&str, &Certificate), remote: &str) -> String {
-    let (public, key) = (&own.public, &own.key);
+    let public = &own.public;
+    let key = &own.key;
     format!(
         "[connections.{name}]\nlocal_addrs = ['192.0.2.2']\nremote_addrs = ['192.0.2.1']\n\
          local = {{ id = '{id}', pubkeys = [{public:?}] }}\nremote = {{ {remote} }}\n\
@@ -146,7 +147,8 @@ fn only_keys_that_dnssec_proves_let_a_peer_in() -> Result<()> {
     publish(&lab, &mut knot, &keys)?;
 
     let by_dns = |name: &str, id: &str, zone: &str| -> Result<String> {
-        let (anchor, server) = (knot.trust_anchor(zone)?, &knot.address);
+        let anchor = knot.trust_anchor(zone)?;
+        let server = &knot.address;
         let remote = format!(
             "id = '{id}', ipseckey = true, trust_anchors = [{anchor:?}], name_servers = ['{server}']"
         );
@@ -175,7 +177,8 @@ fn only_keys_that_dnssec_proves_let_a_peer_in() -> Result<()> {
             // On a loaded machine a lookup may time out.
             until(secs(60), id, || peer.initiate(C1, C1).map(|()| true))?;
             let [there, _] = inside(1);
-            let (a, b) = (("peer1", &there[..]), ("host", PROTECTED[0]));
+            let a = ("peer1", &there[..]);
+            let b = ("host", PROTECTED[0]);
             Flow::start(&lab, a, b, millis(10), 200)?.runs(3, secs(20))?;
             peer.terminate(C1)?;
             continue;
@@ -200,7 +203,8 @@ fn only_keys_that_dnssec_proves_let_a_peer_in() -> Result<()> {
 fn libreswan_and_a_member_know_each_other_only_from_dns() -> Result<()> {
     let pki = Pki::new("unused", Key::P256)?;
     // Libreswan's resolver answers for `test.` itself (RFC 6761 §6.2).
-    let (id, own) = ("gw.example", pki.issue("gw.example", Key::Rsa)?);
+    let id = "gw.example";
+    let own = pki.issue("gw.example", Key::Rsa)?;
     for (release, key, auth) in [
         (Release::V4, Key::Rsa, "leftauth=rsasig"),
         (Release::V5, Key::P256, "leftauth=ecdsa"),
@@ -209,7 +213,8 @@ fn libreswan_and_a_member_know_each_other_only_from_dns() -> Result<()> {
         lab.add_peer(1)?;
         let mut knot = Knot::new(&mut lab, 5)?;
         let dir = lab.dir_of("peer1")?;
-        let (anchor, resolv_conf) = (dir.join("root.key"), dir.join("resolv.conf"));
+        let anchor = dir.join("root.key");
+        let resolv_conf = dir.join("resolv.conf");
         fs::copy(knot.trust_anchor(".")?, &anchor)?;
         fs::write(&resolv_conf, format!("nameserver {}\n", knot.address))?;
         let lines = [

@@ -33,7 +33,8 @@ fn paced(connection: &mut Connection) {
 fn a_paced_tunnel_outlives_a_kill_a_drain_and_a_rekey() -> Result<()> {
     let mut trio: Trio<Member> =
         Trio::start_against_member(Pace::Patient, &[Gateway::usual()], paced)?;
-    let (spis, established) = (trio.up(G)?, now());
+    let spis = trio.up(G)?;
+    let established = now();
     has_mode(&trio.peer, "iptfs")?;
     let flow = trio.traffic(V4, 20)?;
     flow.runs(20, secs(10))?;

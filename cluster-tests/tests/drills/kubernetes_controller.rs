@@ -491,7 +491,8 @@ fn the_one_endpoint_follows_the_owner_and_never_goes_back() -> Result<()> {
         secs(60),
         "every version has one ready endpoint of a later epoch",
         || {
-            let (text, mut epochs) = (fs::read_to_string(&history)?, Vec::new());
+            let text = fs::read_to_string(&history)?;
+            let mut epochs = Vec::new();
             for slice in serde_json::Deserializer::from_str(&text).into_iter::<Value>() {
                 let slice = slice?;
                 let endpoints = slice["endpoints"].as_array().context("no endpoints")?;

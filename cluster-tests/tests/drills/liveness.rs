@@ -64,7 +64,8 @@ fn with_strongswan(esp: Esp, asker: u8) -> Result<()> {
     }
     let mut duo = Duo::start(&setup)?;
     duo.peer.initiate(C1, C1)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     let Duo {
         peer,
         member,
@@ -145,7 +146,8 @@ fn with_a_peer_that_has_no_message_id_synchronisation() -> Result<()> {
 fn without_synchronisation(asker: u8) -> Result<()> {
     let mut twins = Twins::start(asker)?;
     twins.peer.initiate(C1, C1)?;
-    let (spis, established) = (twins.agree()?, now());
+    let spis = twins.agree()?;
+    let established = now();
     let Twins {
         peer,
         member,

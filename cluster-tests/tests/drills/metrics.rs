@@ -188,7 +188,8 @@ fn prometheus_fires_for_a_tunnel_a_certificate_a_pool_and_refused_peers() -> Res
         expired.own
     );
     let duo = Duo::start(&setup)?;
-    let (lab, target) = (&duo.lab, "10.10.2.1:9451".to_owned());
+    let lab = &duo.lab;
+    let target = "10.10.2.1:9451".to_owned();
     let prometheus = Prometheus::start(lab, "host", &[target])?;
     prometheus.fires(lab, &["AlertRaised", "TunnelDown", "CertificateExpiring"])?;
     let exhausted = "EvergatePoolNearlyExhausted".to_owned();

@@ -73,7 +73,8 @@ fn roams(esp: Esp) -> Result<()> {
     // Otherwise it may prefer IPv6.
     duo.lab.ip("peer1", "addr del 2001:db8::1/64 dev up0")?;
     duo.peer.initiate(C1, C1)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     let flow = duo.traffic(V4, 5)?;
     flow.runs(50, secs(20))?;
     // The next address is there before the first goes, as with a new network.
@@ -109,7 +110,8 @@ fn strongswan_6_1_roams() -> Result<()> {
 fn strongswan_moves_from_ipv4_to_ipv6() -> Result<()> {
     let duo = Duo::start(&setup(Esp::Plain))?;
     duo.peer.initiate(C1, C1)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     let flow = duo.traffic(V4, 5)?;
     flow.runs(50, secs(20))?;
     // Deleting an interface's last IPv4 address removes its IPv4 routes, including the policy's
@@ -129,7 +131,8 @@ fn the_peer_roams_while_the_member_is_killed() -> Result<()> {
     // Otherwise the peer may find out first that the member is back at IPv6.
     duo.lab.ip("peer1", "addr del 2001:db8::1/64 dev up0")?;
     duo.peer.initiate(C1, C1)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     let flow = duo.traffic(V4, 5)?;
     flow.runs(50, secs(20))?;
     duo.member.kill9()?;
@@ -179,7 +182,8 @@ fn nat_reboots(mobike: bool) -> Result<()> {
     let member = Member::start(&lab, "gw", std::slice::from_ref(&setup.gateway), &[])?;
     let duo = Duo::with(lab, capture, member, &setup)?;
     duo.peer.initiate(C1, C1)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     let flow = duo.traffic(V4, 5)?;
     flow.runs(50, secs(20))?;
     let nft = |rule: &str| duo.lab.exec("nat1", &["nft", rule]);
@@ -223,7 +227,8 @@ fn our_initiator_roams_with_strongswan_as_responder() -> Result<()> {
     setup.gateway.local = "%any".into();
     let duo = Duo::start(&setup)?;
     duo.member.initiate(C1, C1)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     let flow = duo.traffic(V4, 5)?;
     flow.runs(50, secs(20))?;
     for (old, new) in [(2, 102), (102, 103)] {
@@ -263,7 +268,8 @@ fn two_members_one_roams_and_both_are_killed() -> Result<()> {
     let mut member = Member::start(&lab, "gw", &[mirrored], &[])?;
     let mut peer = Member::start(&lab, "peer1", &[connection], &[])?;
     peer.initiate(C1, C1)?;
-    let (spis, established) = (Spis::of(&member.sas()?), now());
+    let spis = Spis::of(&member.sas()?);
+    let established = now();
     let addresses = inside(1);
     let flow = Flow::start(
         &lab,

@@ -24,7 +24,8 @@ fn a_peer_behind_a_nat_keeps_its_tunnel_through_a_kill() -> Result<()> {
     let member = Member::start(&lab, "gw", std::slice::from_ref(&setup.gateway), &[])?;
     let mut duo = Duo::with(lab, capture, member, &setup)?;
     duo.peer.initiate(C1, C1)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     both_families(&duo)?;
     let flow = duo.traffic(V4, 5)?;
     flow.runs(20, secs(20))?;

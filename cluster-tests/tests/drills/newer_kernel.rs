@@ -42,7 +42,8 @@ fn received(duo: &Duo) -> Result<(u64, u64)> {
 
 /// Whether the kernel needs fewer, or more, outer packets than it sends pings of this size.
 fn kernel_packs(duo: &Duo, size: &str, expected: std::cmp::Ordering) -> Result<()> {
-    let (from, to) = (&inside(1)[0], PROTECTED[0]);
+    let from = &inside(1)[0];
+    let to = PROTECTED[0];
     until(secs(10), "the kernel packs pings", || {
         let before = received(duo)?;
         let ping = [
@@ -79,7 +80,8 @@ fn iptfs_with_linux() -> Result<()> {
     // The kernel cannot pace, but has to take our padding.
     duo.member.terminate(C1)?;
     let size = "iptfs_packet_size = 600";
-    (duo.member).reconfigure(size, &format!("{size}\niptfs_bandwidth = '480kbit'"))?;
+    duo.member
+        .reconfigure(size, &format!("{size}\niptfs_bandwidth = '480kbit'"))?;
     duo.member.ctl(&["reload"])?;
     duo.member.initiate(C1, C1)?;
     let third = duo.agree(1)?;

@@ -70,7 +70,8 @@ fn at_and_after_a_start(esp: Esp) -> Result<()> {
     is_impatient(&mut setup.gateway);
     let mut duo = Duo::start(&setup)?;
     duo.peer.initiate(C1, C1)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     answers(&duo.capture)?;
     duo.member.kill9()?;
     Broken::Path.set(&duo.lab, true)?;

@@ -144,7 +144,8 @@ fn windows_gets_its_routes(lab: &Lab) -> Result<()> {
     ];
     inform.resize(236, 0);
     inform.extend([99, 130, 83, 99, 53, 1, 8, 55, 6, 6, 44, 43, 1, 249, 15, 255]);
-    let (mut answer, mut len) = ([0; 1500], 0);
+    let mut answer = [0; 1500];
+    let mut len = 0;
     until(secs(30), "DHCPINFORM is answered", || {
         client.send_to(b"hello", "255.255.255.255:5353")?;
         client.send_to(&inform, "255.255.255.255:67")?;
@@ -385,7 +386,8 @@ fn no_member_gives_away_the_address_of_another() -> Result<()> {
     let standby = (active + 1) % trio.members.len();
     trio.up("g1")?;
     // The peer would get its address again, had a standby not been given it meanwhile.
-    (trio.lab).ip(&host(standby), "addr add 10.10.2.100/32 dev in0")?;
+    trio.lab
+        .ip(&host(standby), "addr add 10.10.2.100/32 dev in0")?;
     until(secs(60), "the doctor finds the address twice", || {
         let said = trio.members[active].ctl(&["doctor"])?;
         ensure!(

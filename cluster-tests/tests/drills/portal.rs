@@ -40,7 +40,8 @@ fn enable_remote_access(lab: &mut Lab, member: &Member, options: &str) -> Result
 /// Checks that a response is a page that names a problem, which is neither a fault of the server
 /// nor too many attempts.
 fn is_refusal(answer: &Answer, what: &str) -> Result<()> {
-    let (status, page) = (answer.status, answer.text());
+    let status = answer.status;
+    let page = answer.text();
     ensure!(
         (400..429).contains(&status) && page.contains("problem\""),
         "{what}: {status}: {page}"

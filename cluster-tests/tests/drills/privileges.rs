@@ -133,7 +133,8 @@ fn a_member_that_starts_without_a_hook_has_no_thread_that_can_run_a_program() ->
 #[drill]
 fn a_hook_reaches_no_secret_unless_it_is_trusted_and_can_be_switched_off() -> Result<()> {
     let own = tempfile::tempdir()?;
-    let (program, report) = (own.path().join("probe"), own.path().join("report"));
+    let program = own.path().join("probe");
+    let report = own.path().join("report");
     fs::write(&program, PROBE)?;
     fs::set_permissions(&program, Permissions::from_mode(0o755))?;
     let mut setup = Setup::new(V4).both(|connection| {

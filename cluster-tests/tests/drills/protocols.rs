@@ -188,8 +188,10 @@ impl Sites {
                 Ok(UdpSocket::from(socket))
             })
         };
-        let (sender, receiver) = (open(from.0, ends[0])?, open(to.0, ends[1])?);
-        let (before, mut seen) = (self.counted(child)?, Vec::new());
+        let sender = open(from.0, ends[0])?;
+        let receiver = open(to.0, ends[1])?;
+        let before = self.counted(child)?;
+        let mut seen = Vec::new();
         let has = |seen: &[Vec<u8>], message: Message| {
             seen.iter()
                 .any(|bytes| bytes.ends_with(&message.bytes(ends)[8..]))
@@ -216,9 +218,11 @@ impl Sites {
 
     /// An association goes on over the server's second address when its first one fails.
     fn carries_multihomed_sctp(&self) -> Result<()> {
-        let (lab, dir) = (&self.lab, self.lab.dir_of("sctp")?);
+        let lab = &self.lab;
+        let dir = self.lab.dir_of("sctp")?;
         let on = |host, script: &str, log: &str| {
-            let (namespace, script) = (lab.namespace(host), format!("exec stdbuf -oL {script}"));
+            let namespace = lab.namespace(host);
+            let script = format!("exec stdbuf -oL {script}");
             let command = ["ip", "netns", "exec", &namespace, "sh", "-c", &script];
             Process::start(&command, &[], &dir.join(log))
         };

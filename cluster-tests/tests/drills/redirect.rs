@@ -195,7 +195,8 @@ fn the_new_gateway_dies_before_it_answers() -> Result<()> {
 #[drill]
 fn a_site_is_emptied_and_its_always_on_client_does_not_come_back() -> Result<()> {
     let mut lab = Lab::new(1500)?;
-    let (client_host, other_host) = (lab.add_peer(1)?, lab.add_peer(3)?);
+    let client_host = lab.add_peer(1)?;
+    let other_host = lab.add_peer(3)?;
     let mut connection = Connection::peer(1, V6);
     let mut served = [connection.mirrored()];
     let old = Member::start(&lab, "gw", &served, &[])?;
@@ -208,7 +209,8 @@ fn a_site_is_emptied_and_its_always_on_client_does_not_come_back() -> Result<()>
     let mut client = Member::start_with(&lab, &client_host, &[connection], &[], &env)?;
     let has_only = |client: &Member, site: &Member| {
         until(secs(30), "the client has one tunnel, to this site", || {
-            let (all, there) = (client.sas()?, Spis::of(&site.sas()?));
+            let all = client.sas()?;
+            let there = Spis::of(&site.sas()?);
             Ok(all.len() == 1 && there.child.len() == 1 && Spis::of(&all) == there.mirrored())
         })
     };

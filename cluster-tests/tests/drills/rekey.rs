@@ -21,10 +21,12 @@ fn minute(esp: Esp, rekey: impl Fn(&Duo) -> Result<()>) -> Result<()> {
     setup.esp = esp;
     let duo = Duo::start(&setup)?;
     duo.peer.initiate(C1, C1)?;
-    let (mut spis, mut rekeys) = (duo.agree(1)?, 0);
+    let mut spis = duo.agree(1)?;
+    let mut rekeys = 0;
     let flows = [duo.traffic(V4, 4)?, duo.traffic(V6, 4)?];
     flows[0].runs(10, secs(20))?;
-    let (start, mut next) = (Instant::now(), Instant::now());
+    let start = Instant::now();
+    let mut next = Instant::now();
     while start.elapsed() < MINUTE || rekeys < REKEYS / patience() {
         ensure!(
             start.elapsed() < 5 * MINUTE,

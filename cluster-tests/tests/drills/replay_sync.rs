@@ -79,7 +79,8 @@ fn windows_close(plane: Plane) -> Result<()> {
 
     // The peer's last packets are in no report, and then it is silent.
     member.kill9()?;
-    let (before, flow) = (recorded(&capture)?.len(), traffic(&lab)?);
+    let before = recorded(&capture)?.len();
+    let flow = traffic(&lab)?;
     until(secs(20), "the peer has sent more", || {
         Ok(recorded(&capture)?.len() > before + 20)
     })?;

@@ -47,7 +47,8 @@ fn resolver_is_given(given: &str, behind: Option<&str>) -> Result<()> {
     lab.add_peer(1)?;
     // The lab's directory may be mounted without the right to execute.
     let directory = tempfile::tempdir()?;
-    let (tools, program) = (directory.path(), directory.path().join("resolvconf"));
+    let tools = directory.path();
+    let program = directory.path().join("resolvconf");
     fs::write(&program, PROGRAM)?;
     fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
     let holds = |file: &str, text: Option<&str>| {

@@ -110,7 +110,8 @@ fn five_kills_under_traffic_as_initiator_plain() -> Result<()> {
 fn a_clean_stop_leaves_the_tunnels_to_the_next_start() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V6))?;
     initiate(&duo, By::Peer)?;
-    let (spis, established) = (duo.agree(1)?, now());
+    let spis = duo.agree(1)?;
+    let established = now();
     let flow = duo.traffic(V4, 4)?;
     flow.runs(20, secs(20))?;
     duo.member.stop()?;
@@ -147,7 +148,8 @@ fn killed_at_any_moment_of_rekeys() -> Result<()> {
     let mut duo = Duo::start(&Setup::new(V4))?;
     initiate(&duo, By::Peer)?;
     duo.agree(1)?;
-    let (established, flow) = (now(), duo.traffic(V4, 5)?);
+    let established = now();
+    let flow = duo.traffic(V4, 5)?;
     let mut random = Random(6);
     for round in 0..12 {
         flow.runs(20, secs(10))?;

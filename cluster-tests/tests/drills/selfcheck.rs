@@ -36,13 +36,15 @@ fn traffic_passes_only_through_the_tunnel(esp: Esp, outer: Family) -> Result<()>
         flow.runs(100, secs(10))?;
         flow.stop().is_lossless()?;
     }
-    let (gateway, peer) = (outer.outer(2), outer.outer(1));
+    let gateway = outer.outer(2);
+    let peer = outer.outer(1);
     let found = duo.finish()?;
     assert!(
         found.esp_from(&gateway) >= 200 && found.esp_from(&peer) >= 200,
         "{found:?}"
     );
-    let (plain, in_udp) = (found.esp_plain > 0, found.esp_in_udp > 0);
+    let plain = found.esp_plain > 0;
+    let in_udp = found.esp_in_udp > 0;
     assert_eq!((plain, in_udp), (esp == Esp::Plain, esp == Esp::InUdp));
     Ok(())
 }
@@ -60,7 +62,8 @@ fn strongswan_with_itself_in_plain_esp() -> Result<()> {
 #[drill]
 fn lost_messages_are_sent_again_byte_for_byte() -> Result<()> {
     let duo = start(&Setup::new(Family::V4))?;
-    let (peer, gateway) = (Family::V4.outer(1), Family::V4.outer(2));
+    let peer = Family::V4.outer(1);
+    let gateway = Family::V4.outer(2);
     let lost = |from, exchange, kind| Loss {
         from,
         exchange,

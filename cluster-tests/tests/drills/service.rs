@@ -22,7 +22,8 @@ fn receive(manager: &UnixDatagram) -> Result<String> {
 
 /// Runs `evergate` with a file of the member's directory as the value of the last argument.
 fn evergate(arguments: &[&str], member: &Member, file: &str) -> Result<Output> {
-    let (program, path) = (binary()?, member.dir().join(file).display().to_string());
+    let program = binary()?;
+    let path = member.dir().join(file).display().to_string();
     output(
         &[&[program.as_str()], arguments, &[path.as_str()]].concat(),
         &[],
@@ -95,7 +96,8 @@ fn the_package_and_the_workflow_pass_their_linters() -> Result<()> {
 }
 
 fn root_restores_for_the_service(member: &Member, backup: &[u8]) -> Result<()> {
-    let (state, file) = (tempfile::tempdir()?, member.dir().join("backup"));
+    let state = tempfile::tempdir()?;
+    let file = member.dir().join("backup");
     chown(state.path(), Some(SERVICE), Some(SERVICE))?;
     fs::write(&file, backup)?;
     let former = member.dir().join("state").display().to_string();

@@ -36,7 +36,8 @@ fn groups_that_are_added_to_a_connection_reach_its_sessions() -> Result<()> {
     let (any, staff) = ("eap_id = '%any'", "eap_id = '%any'\ngroups = ['staff']");
     duo.member.reconfigure(any, staff)?;
     // The pool names the user's group when the connection no longer does.
-    let (user, group) = (format!("[users.{USER:?}]"), "groups = [\"staff\"]");
+    let user = format!("[users.{USER:?}]");
+    let group = "groups = [\"staff\"]";
     let pool = format!("[pools.staff]\naddrs = '10.77.0.0/24'\n{group}");
     let in_group = format!("{pool}\n{user}\n{group}");
     duo.member.reconfigure(&user, &in_group)?;

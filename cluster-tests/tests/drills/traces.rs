@@ -115,7 +115,8 @@ fn a_handover_and_a_takeover_are_one_trace_each_across_members() -> Result<()> {
     let first = trio.active("g1")?;
     let second = (first + 1) % MEMBERS;
     trio.move_to(first, "g1", second)?;
-    let (from, to) = (name(first), name(second));
+    let from = name(first);
+    let to = name(second);
     let phases = [
         (&to, "announce"),
         (&from, "drain"),
@@ -132,7 +133,8 @@ fn a_handover_and_a_takeover_are_one_trace_each_across_members() -> Result<()> {
 
     let dead = place(&mut trio.members, "g1", true)?;
     trio.members[dead].kill9()?;
-    let (to, leader) = (name(trio.active("g1")?), name(trio.leader()?));
+    let to = name(trio.active("g1")?);
+    let leader = name(trio.leader()?);
     let phases = [
         (&to, "announce"),
         (&leader, "assign"),

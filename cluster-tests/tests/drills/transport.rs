@@ -86,7 +86,8 @@ impl<P: Endpoint> Ends<P> {
     fn agree(&self) -> Result<Spis> {
         let mut agreed = Spis::default();
         until(secs(30), "both ends agree on their SAs", || {
-            let (member, peer) = (self.member.sas()?, self.peer.sas()?);
+            let member = self.member.sas()?;
+            let peer = self.peer.sas()?;
             agreed = Spis::of(&member);
             if agreed == Spis::of(&peer).mirrored() && agreed.child.len() == 1 {
                 return Ok(true);
@@ -118,7 +119,8 @@ impl<P: Endpoint> Ends<P> {
 
     /// Numbered datagrams both ways, as many as the machine can do beside all else.
     fn flow(&self) -> Result<Flow> {
-        let (a, b) = (self.outer.outer(1), self.outer.outer(2));
+        let a = self.outer.outer(1);
+        let b = self.outer.outer(2);
         Flow::start(&self.lab, ("peer1", &a), ("gw", &b), millis(5), 200)
     }
 
@@ -162,7 +164,8 @@ fn datagrams(lab: &Lab, to: &str) -> Result<()> {
         socket.set_read_timeout(Some(secs(20) * patience()))?;
     }
     for size in [0, 1, 2, 3, 100, 1199, 1200, 1500, 5000, 20_000] {
-        let (sent, mut buffer) = (vec![0xa5; size], [0; 20_000]);
+        let sent = vec![0xa5; size];
+        let mut buffer = [0; 20_000];
         client.send(&sent)?;
         let (len, from) = uninterrupted(|| server.recv_from(&mut buffer))?;
         server.send_to(&buffer[..len], from)?;
@@ -210,7 +213,8 @@ fn all_of_it<P: Endpoint>(mut ends: Ends<P>, by_member: bool, encap: bool) -> Re
         true => ends.member.initiate(C1, C1)?,
         false => ends.peer.initiate(C1, C1)?,
     }
-    let (mut spis, established) = (ends.agree()?, now());
+    let mut spis = ends.agree()?;
+    let established = now();
     assert_eq!(ends.mode()?, "transport");
     ends.talk()?;
     let flow = ends.flow()?;

@@ -86,7 +86,8 @@ const FORMS: [Form; 7] = [
 #[drill]
 fn wireshark_reads_every_form_without_keys() -> Result<()> {
     let mut lab = Lab::new(1500)?;
-    let (mut peers, mut gateway) = (Vec::new(), Vec::new());
+    let mut peers = Vec::new();
+    let mut gateway = Vec::new();
     for (n, (outer, cipher, change, _)) in (11..).zip(FORMS) {
         let mut connection = Connection::peer(n, outer);
         change(&mut connection);
@@ -131,7 +132,8 @@ fn it_outlasts_a_kill_a_handover_and_rekeys() -> Result<()> {
     let mut trio: Trio<Member> =
         Trio::start_against_member(Pace::Patient, &[Gateway::usual()], change)?;
     trio.capture.integrity_only = true;
-    let (mut spis, established) = (trio.up(G)?, now());
+    let mut spis = trio.up(G)?;
+    let established = now();
     let flow = trio.traffic(V6, 10)?;
     flow.runs(30, secs(20))?;
     let killed = trio.active(G)?;

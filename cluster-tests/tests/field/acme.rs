@@ -70,7 +70,8 @@ fn failed_by_the_hold(members: &[Member]) -> Result<usize> {
 
 /// Connects the client on a host with a profile, which has only the root of the gateway's chain.
 fn connect(client: &StrongSwan, on: &str, lab: &Lab, member: &Member, ca: &Pebble) -> Result<()> {
-    let (out, password) = (lab.dir_of(on)?, lab.dir().join("password"));
+    let out = lab.dir_of(on)?;
+    let password = lab.dir().join("password");
     std::fs::write(&password, "password of carol")?;
     let line = format!(
         "profile --user carol --format strongswan --title office --address 192.0.2.2 --force \
@@ -92,7 +93,8 @@ fn a_successor_completes_the_renewal_under_a_tunnel() -> Result<()> {
         let on = trio.lab.add_peer(n)?;
         StrongSwan::shipped(&trio.lab, &on, Esp::InUdp, "connections {\n}\n")
     };
-    let (early, late) = (client(3)?, client(4)?);
+    let early = client(3)?;
+    let late = client(4)?;
     trio.start_members(&[])?;
     apply(&trio.members, &format!("{PEOPLE}{USERS}"))?;
     let owner = trio.active(G)?;

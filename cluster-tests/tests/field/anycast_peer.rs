@@ -20,10 +20,8 @@ fn without_a_window_a_number_is_taken_again_but_moves_nothing() -> Result<()> {
     let host = socket(&duo.lab, "host", "10.10.2.10:9")?;
     let peer = socket(&duo.lab, "peer1", "10.10.1.1:9")?;
     arrives(&peer, &host, b"once more")?;
-    let (again, from) = (
-        socket(&duo.lab, "peer1", "192.0.2.1:0")?,
-        V4.outer(1).parse::<IpAddr>()?,
-    );
+    let again = socket(&duo.lab, "peer1", "192.0.2.1:0")?;
+    let from = V4.outer(1).parse::<IpAddr>()?;
     host.set_read_timeout(Some(millis(200)))?;
     // This reads all that the peer has sent before.
     arrives(&peer, &host, b"the newest")?;

@@ -42,7 +42,8 @@ fn a_branch_comes_and_goes_with_its_file() -> Result<()> {
     let host = lab.add_peer(1)?;
     let hub = files.member(&lab, "gw", HUB)?;
     let peer = StrongSwan::start(&lab, &host, Esp::InUdp, &[Connection::peer(1, V4)])?;
-    let (main, branch) = (files.path("gw.toml"), files.path("conf.d/one.toml"));
+    let main = files.path("gw.toml");
+    let branch = files.path("conf.d/one.toml");
     let apply = || hub.ctl(&["config", "apply", &main.display().to_string()]);
     for (wrong, place) in [("children.net.remotets", "4:14"), ("[", "4:")] {
         fs::write(&branch, BRANCH.replace("children.net.remote_ts", wrong))?;

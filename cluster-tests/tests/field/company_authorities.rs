@@ -12,7 +12,8 @@ type Case<'a> = (&'a str, &'a str, Option<&'a str>);
 /// Has each peer call a gateway with these further tables. Returns the gateway's log and SAs.
 fn judge(files: &Files, cases: &[Case<'_>], tables: &str) -> Result<(String, String)> {
     let common = "[limits]\nblock_threshold = 0\nhalf_open_timeout = '10m'\n[secrets.all]\nsecret = 'of the gateway'\n";
-    let (mut gateway, mut peers) = (format!("{common}{tables}\n"), common.to_owned());
+    let mut gateway = format!("{common}{tables}\n");
+    let mut peers = common.to_owned();
     for (n, (name, remote, _)) in cases.iter().enumerate() {
         // Without an identity, a peer goes by the subject of its certificate.
         let (id, expected) = match remote.contains("remote.id") {
@@ -187,10 +188,8 @@ list large
 
 #[drill]
 fn no_kind_of_list_lets_a_revoked_peer_in() -> Result<()> {
-    let (revoked, unknown) = (
-        Some("the certificate or an issuer was revoked"),
-        Some("the revocation status is unknown"),
-    );
+    let revoked = Some("the certificate or an issuer was revoked");
+    let unknown = Some("the revocation status is unknown");
     let if_named = "remote.revocation = 'ifuri'";
     let cases: [Case<'_>; 9] = [
         ("student", "remote.cacerts = ['research.pem']", revoked),
@@ -232,7 +231,8 @@ done
 
 #[drill]
 fn the_api_heeds_a_revoked_intermediate_and_the_path_length_of_a_root() -> Result<()> {
-    let (files, mut lab) = (Files::made_by(CALLERS)?, Lab::new(1500)?);
+    let files = Files::made_by(CALLERS)?;
+    let mut lab = Lab::new(1500)?;
     let admin = format!(
         "[admin]\nlisten = '127.0.0.1:{PORT}'\nca = 'cas.pem'\ncert = 'gw.pem'\nkey = 'gw.key'\n\
          crl = 'all.crl'\nreaders = ['*.test']"

@@ -14,7 +14,8 @@ const FIXED: &str = "10.98.0.7";
 
 #[drill]
 fn its_user_has_the_fixed_address_again_and_may_still_use_a_second_device() -> Result<()> {
-    let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
+    let files = Files::made_by("")?;
+    let mut lab = Lab::new(1500)?;
     let people = policy(&format!("{LOCAL}\npools = ['p']"));
     let tables = format!("[pools.p]\naddrs = '10.99.0.0/24'\n{USERS}addresses = ['{FIXED}']");
     let member = files.member(&lab, "gw", &(people + &tables))?;
@@ -41,7 +42,8 @@ fn its_user_has_the_fixed_address_again_and_may_still_use_a_second_device() -> R
 
 #[drill]
 fn a_site_that_is_back_without_initial_contact_gets_our_packets() -> Result<()> {
-    let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
+    let files = Files::made_by("")?;
+    let mut lab = Lab::new(1500)?;
     let host = lab.add_peer(1)?;
     let policy = format!(
         "[secrets.s]\nsecret = '{SECRET}'\n[connections.branch.children.net]\n\

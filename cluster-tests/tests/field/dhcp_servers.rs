@@ -21,7 +21,8 @@ const KEA: &str = r#"{ "Dhcp4": {
 
 /// Starts a server on a host, and waits for this line.
 fn server(lab: &Lab, host: &str, command: &str, ready: &str) -> Result<Process> {
-    let (dir, namespace) = (lab.dir_of(host)?, lab.namespace(host));
+    let dir = lab.dir_of(host)?;
+    let namespace = lab.namespace(host);
     let text = dir.to_str().context("path")?;
     let line = format!(
         "ip netns exec {namespace} {}",
@@ -89,7 +90,8 @@ fn a_lease_from_kea_is_renewed_after_a_takeover_and_not_used_beyond_its_end() ->
 
 #[drill]
 fn dnsmasq_gives_each_device_an_address_and_a_name_server() -> Result<()> {
-    let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
+    let files = Files::made_by("")?;
+    let mut lab = Lab::new(1500)?;
     let command = "/usr/sbin/dnsmasq --no-daemon --conf-file=/dev/null --port=0 \
                    --dhcp-leasefile={dir}/leases --dhcp-range=10.10.2.200,10.10.2.209 \
                    --dhcp-option=option:dns-server,10.10.2.53";
@@ -119,7 +121,8 @@ fn dnsmasq_gives_each_device_an_address_and_a_name_server() -> Result<()> {
 
 #[drill]
 fn dnsmasq_may_run_on_the_gateway_itself() -> Result<()> {
-    let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
+    let files = Files::made_by("")?;
+    let mut lab = Lab::new(1500)?;
     let member = files.member(&lab, "gw", &from_dhcp("{ servers = ['10.10.2.1'] }"))?;
     let laptop = Laptop::of(&mut lab, 1, Esp::InUdp, "carol")?;
     for (binding, address) in [

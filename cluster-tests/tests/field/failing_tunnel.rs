@@ -37,7 +37,8 @@ fn child(member: &Member) -> Result<Value> {
 fn any_member_tells_that_it_is_wanted_why_it_fails_and_when_it_is_tried_again() -> Result<()> {
     let mut trio = Trio::start(Pace::Patient, Esp::InUdp, &[Gateway::usual()], |_| {})?;
     let right = Connection::peer(1, V4);
-    let (mut wrong, mut starting) = (right.clone(), right.mirrored());
+    let mut wrong = right.clone();
+    let mut starting = right.mirrored();
     wrong.secret = "not the key that the gateway has".into();
     trio.peer.load(&[wrong])?;
     starting.actions = "start_action = 'start'".into();
@@ -154,7 +155,8 @@ fn the_mistakes_of_a_peer_that_initiates_are_named() -> Result<()> {
 #[drill]
 fn the_error_that_ends_a_member_is_json_like_the_rest_of_its_log() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (program, file) = (binary()?, directory.path().join("evergate.toml"));
+    let program = binary()?;
+    let file = directory.path().join("evergate.toml");
     let path = file.to_str().context("path")?;
     // One error comes before the log has started, and the other after.
     for (text, cause) in [("[pools.a]\n[pools.b]\n", "addrs"), ("", "[member]")] {

@@ -53,11 +53,13 @@ fn carries(lab: &Lab, both_ways: bool) -> Result<()> {
 /// Uses raw sockets, since not every kernel has SCTP.
 fn carries_sctp(lab: &Lab) -> Result<()> {
     let open = || {
-        let (family, flags) = (AddressFamily::Inet, SockFlag::SOCK_CLOEXEC);
+        let family = AddressFamily::Inet;
+        let flags = SockFlag::SOCK_CLOEXEC;
         let raw = nix::sys::socket::socket(family, SockType::Raw, flags, SockProtocol::Sctp)?;
         Ok(UdpSocket::from(raw))
     };
-    let (host, peer) = (lab.on("host", open)?, lab.on("peer1", open)?);
+    let host = lab.on("host", open)?;
+    let peer = lab.on("peer1", open)?;
     peer.set_read_timeout(Some(secs(1)))?;
     let packet = 5060_u16.to_be_bytes().repeat(730);
     until(secs(20), "a large SCTP packet arrives", || {

@@ -22,7 +22,8 @@ secret = 'of all hosts'
 fn traffic_to_any_host_sets_up_a_tunnel_with_it() -> Result<()> {
     let files = Files::made_by("")?;
     let mut lab = Lab::new(1500)?;
-    let (first, second) = (lab.add_peer(1)?, lab.add_peer(3)?);
+    let first = lab.add_peer(1)?;
+    let second = lab.add_peer(3)?;
     let host = files.member(&lab, "gw", MESH)?;
     // A host that offers the whole network gets its own address only.
     let greedy = MESH.replace("mode =", "local_ts = ['192.0.2.0/28']\nmode =");

@@ -73,11 +73,10 @@ fn shows(member: &Member, serial: &str) -> Result<()> {
 
 #[drill]
 fn those_of_ad_cs_lets_encrypt_opnsense_and_easy_rsa_work() -> Result<()> {
-    let (files, mut lab) = (
-        Files::made_by(&format!("{ACME}{CLIENTS}"))?,
-        Lab::new(1500)?,
-    );
-    let (mut policy, mut swanctl) = ("[secrets.gw]\nfile = 'gw.key'\n".to_owned(), String::new());
+    let files = Files::made_by(&format!("{ACME}{CLIENTS}"))?;
+    let mut lab = Lab::new(1500)?;
+    let mut policy = "[secrets.gw]\nfile = 'gw.key'\n".to_owned();
+    let mut swanctl = String::new();
     let file = |name: &str| files.path(name).display().to_string();
     for (name, id, expected) in PEERS {
         policy += &connection(&files, name, expected);

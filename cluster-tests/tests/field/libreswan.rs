@@ -125,7 +125,8 @@ fn defaults_carry_traffic_after_each_rekey() -> Result<()> {
         }
         ends.rekey_all(|| {
             let [there, _] = inside(1);
-            let (a, b) = (("peer1", &there[..]), ("host", PROTECTED[0]));
+            let a = ("peer1", &there[..]);
+            let b = ("host", PROTECTED[0]);
             Flow::start(&ends.lab, a, b, millis(20), 200)?.runs(10, secs(20))
         })?;
         ends.finish()?;

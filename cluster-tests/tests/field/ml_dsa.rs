@@ -123,7 +123,8 @@ fn members_connect_with_what_our_authority_issues_and_openssl_accepts_it() -> Re
         );
         files.member(&lab, host, &policy)
     };
-    let (peer, gateway) = (member("peer1", 1)?, member("gw", 2)?);
+    let peer = member("peer1", 1)?;
+    let gateway = member("gw", 2)?;
     peer.ctl(&["--timeout", "90", "initiate", "site", "net"])?;
     assert!(peer.ctl(&["sas"])?.contains("CN=gw.test"));
     drop((peer, gateway));

@@ -189,7 +189,8 @@ fn nested(setting: &str) -> String {
 
 /// Imports a file with nothing left out, on the host that it is from.
 fn import(lab: &Lab, host: &str, file: &str, out: &Path) -> Result<()> {
-    let (namespace, program) = (lab.namespace(host), binary()?);
+    let namespace = lab.namespace(host);
+    let program = binary()?;
     let file = lab.dir_of(host)?.join(file);
     let on_host = ["ip", "netns", "exec", &namespace, &program];
     let import = ["import", text(&file)?, "--out", text(out)?];
@@ -256,7 +257,8 @@ fn from_libreswan(out: Option<&Path>) -> Result<Outcome> {
 #[drill]
 fn a_person_gets_from_us_what_strongswan_gave_with_and_without_ignored_keys() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let (out, source) = (directory.path().join("out"), (PEOPLE, PEOPLE_SETTINGS));
+    let out = directory.path().join("out");
+    let source = (PEOPLE, PEOPLE_SETTINGS);
     let original = from_strongswan(source, &PERSON, None)?;
     assert_eq!(original.dns, ["1=10.10.2.53", "2=10.10.2.54"]);
     assert_eq!(from_strongswan(source, &PERSON, Some(&out))?, original);

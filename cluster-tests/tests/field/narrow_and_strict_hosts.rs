@@ -13,7 +13,8 @@ use std::net::{TcpListener, TcpStream};
 
 #[drill]
 fn a_full_tunnel_comes_up_under_a_strict_filter() -> Result<()> {
-    let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
+    let files = Files::made_by("")?;
+    let mut lab = Lab::new(1500)?;
     let host = lab.add_peer(1)?;
     lab.sysctl(&host, &["net.ipv4.conf.all.rp_filter=1"])?;
     let secret = format!("[secrets.s]\nsecret = '{SECRET}'\n[connections.c]\n");

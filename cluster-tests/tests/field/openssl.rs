@@ -21,7 +21,8 @@ impl Files {
 
     /// Runs a further script, and returns its output.
     pub(super) fn run(&self, script: &str) -> Result<String> {
-        let (functions, dir) = (include_str!("openssl.sh"), self.0.path().display());
+        let functions = include_str!("openssl.sh");
+        let dir = self.0.path().display();
         run(&["bash", "-c", &format!("{functions}\ncd '{dir}'\n{script}")])
     }
 

@@ -22,7 +22,8 @@ const POOL: &str = "[pools.p]\naddrs = '10.99.0.0/24'\n";
 
 #[drill]
 fn at_headquarters_behind_a_tunnel_with_groups_in_class() -> Result<()> {
-    let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
+    let files = Files::made_by("")?;
+    let mut lab = Lab::new(1500)?;
     let mut server = FreeRadius::shipped(&mut lab, 5, USERS)?;
     let branch = "client branch {\nipaddr = 10.10.2.1\nsecret = \"of the branch\"\n}";
     server.insert("clients.conf", "", branch)?;
@@ -63,7 +64,8 @@ fn at_headquarters_behind_a_tunnel_with_groups_in_class() -> Result<()> {
 
 #[drill]
 fn waiting_for_a_confirmation_on_a_phone_over_udp_and_tls() -> Result<()> {
-    let (files, mut lab) = (Files::made_by("")?, Lab::new(1500)?);
+    let files = Files::made_by("")?;
+    let mut lab = Lab::new(1500)?;
     let pki = Pki::new("Company", Key::P256)?;
     let own = pki.issue("gw.test", Key::P256)?;
     let mut server = FreeRadius::shipped(&mut lab, 5, USERS)?;

@@ -23,12 +23,11 @@ fn bird(lab: &Lab, host: &str, id: u8, protocols: &str) -> Result<Process> {
          template bgp quick {{ hold time 6; connect delay time 1; connect retry time 2; error wait time 1, 2; }}\n\
          {protocols}"
     );
-    let (file, control) = (dir.join("bird.conf"), dir.join("bird.ctl"));
+    let file = dir.join("bird.conf");
+    let control = dir.join("bird.ctl");
     std::fs::write(&file, config)?;
-    let (file, control) = (
-        file.to_str().context("path")?,
-        control.to_str().context("path")?,
-    );
+    let file = file.to_str().context("path")?;
+    let control = control.to_str().context("path")?;
     let namespace = lab.namespace(host);
     let command = [
         "ip",
@@ -50,7 +49,8 @@ fn speak_bgp(lab: &Lab) -> Result<Vec<Process>> {
     let mut ours = "protocol direct { ipv4; interface \"in0\"; }\n".to_owned();
     let mut all = Vec::new();
     for n in PEERS {
-        let (host, net) = (format!("peer{n}"), format!("169.254.{n}"));
+        let host = format!("peer{n}");
+        let net = format!("169.254.{n}");
         lab.ip(&host, &format!("addr add {net}.1/30 dev ipsec0"))?;
         let theirs = format!(
             "protocol static {{ ipv4; route 10.7.0.0/16 blackhole; }}\n\
@@ -142,7 +142,8 @@ fn standby(plane: Plane) -> Result<()> {
     })?;
     let from = socket(&sites.lab, "host", "10.10.2.10:9")?;
     let at = |host| socket(&sites.lab, host, &format!("{FAR}:9"));
-    let (first, second) = (at("peer1")?, at("peer3")?);
+    let first = at("peer1")?;
+    let second = at("peer3")?;
     arrives(&from, &first, b"traffic starts the tunnel")?;
     sites.member.initiate("c3", "c3")?;
     arrives(&from, &first, b"the newer one is only a standby")?;

@@ -37,7 +37,8 @@ fn marks_tell_two_customers_with_one_network_apart() -> Result<()> {
     sites.member.initiate("c3", "c3")?;
     let host = socket(&sites.lab, "host", "10.10.2.10:9")?;
     let at = |peer, port: u16| socket(&sites.lab, peer, &format!("{FAR}:{port}"));
-    let (first, second) = (at("peer1", 1)?, at("peer3", 3)?);
+    let first = at("peer1", 1)?;
+    let second = at("peer3", 3)?;
     let unmarked = [at("peer1", 7)?, at("peer3", 7)?];
     host.send_to(b"no mark", unmarked[0].local_addr()?)?;
     arrives(&host, &first, b"for the first")?;

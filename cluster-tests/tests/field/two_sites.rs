@@ -25,7 +25,8 @@ impl TwoSites {
     /// Starts all three. `change` gets each connection as the gateway sees it, and its number.
     pub(super) fn start(change: impl Fn(&mut Connection, u8)) -> Result<Self> {
         let mut lab = Lab::new(1500)?;
-        let (mut peers, mut connections) = (Vec::new(), Vec::new());
+        let mut peers = Vec::new();
+        let mut connections = Vec::new();
         for n in PEERS {
             let host = lab.add_peer(n)?;
             lab.ip(&host, &format!("addr add {FAR} dev lo"))?;

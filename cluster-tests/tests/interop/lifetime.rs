@@ -98,7 +98,8 @@ fn several_authentications(duo: &Duo, _: By) -> Result<()> {
 
 /// Checks that an idle side sends liveness checks and both sides stay up.
 fn asks(duo: &Duo, address: &str) -> Result<()> {
-    let (before, address) = (duo.spis()?, address.parse::<IpAddr>()?);
+    let before = duo.spis()?;
+    let address = address.parse::<IpAddr>()?;
     let asked = |packet: &Packet| {
         packet.src == address
             && matches!(&packet.body, Body::Ike(message)

@@ -89,8 +89,10 @@ pub(crate) fn scenarios() -> Vec<Scenario> {
 
 /// Datagrams both ways between the outer addresses: none is lost.
 fn between_the_ends(duo: &Duo) -> Result<()> {
-    let (peer, gateway) = (V4.outer(1), V4.outer(2));
-    let (from, to) = (("peer1", peer.as_str()), ("gw", gateway.as_str()));
+    let peer = V4.outer(1);
+    let gateway = V4.outer(2);
+    let from = ("peer1", peer.as_str());
+    let to = ("gw", gateway.as_str());
     let flow = Flow::start(&duo.lab, from, to, millis(5), 200)?;
     flow.runs(50, secs(10))?;
     flow.stop().is_lossless()
@@ -145,7 +147,9 @@ fn fragments(duo: &Duo, _: By) -> Result<()> {
             packet.src == address
                 && matches!(&packet.body, Body::Ike(message) if message.get(16) == Some(&SKF))
         };
-        let bytes: usize = (all.iter().filter(of))
+        let bytes: usize = all
+            .iter()
+            .filter(of)
             .map(|packet| match &packet.body {
                 Body::Ike(message) => message.len(),
                 _ => 0,

@@ -36,7 +36,8 @@ pub(crate) fn end(duo: &Duo, by: By) -> Result<()> {
         By::Member => duo.peer.terminate(C1)?,
     }
     until(secs(30), "both sides forget", || {
-        let (member, peer) = (Spis::of(&duo.member.sas()?), Spis::of(&duo.peer.sas()?));
+        let member = Spis::of(&duo.member.sas()?);
+        let peer = Spis::of(&duo.peer.sas()?);
         Ok(member == Spis::default() && peer == Spis::default())
     })
 }
@@ -100,7 +101,8 @@ pub(crate) fn dissected(duo: &Duo, keys: bool) -> Result<()> {
 
 /// Checks that Wireshark decrypts everything whose keys and algorithm it knows.
 fn decoded(duo: &Duo, scenario: &Scenario) -> Result<()> {
-    let (capture, keys) = (duo.capture.copy()?, duo.member.key_log()?);
+    let capture = duo.capture.copy()?;
+    let keys = duo.member.key_log()?;
     if scenario.decrypted {
         let decoded = decode(&capture, &keys)?;
         ensure!(

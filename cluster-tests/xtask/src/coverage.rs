@@ -29,7 +29,8 @@ impl Args {
     pub(crate) fn run(self) -> Result<()> {
         let tools = PathBuf::from(stdout_of(&mut script("llvm-tools"))?);
         let directory = kept("coverage");
-        let (raw, merged) = (directory.join("raw"), directory.join("merged.profdata"));
+        let raw = directory.join("raw");
+        let merged = directory.join("merged.profdata");
         if directory.exists() {
             fs::remove_dir_all(&directory)?;
         }

@@ -24,7 +24,8 @@ pub(crate) struct Args {
 
 impl Args {
     pub(crate) fn run(self) -> Result<()> {
-        let (version, own) = (self.version.as_str(), env!("CARGO_PKG_VERSION"));
+        let version = self.version.as_str();
+        let own = env!("CARGO_PKG_VERSION");
         ensure!(version == own, "this tree is at {own}, not at {version}");
         let (root, release) = (root(), root().join(version));
         ensure!(

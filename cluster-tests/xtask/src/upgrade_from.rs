@@ -51,7 +51,8 @@ impl Args {
         };
         let losses = play(old, new)?;
         print!("{losses}");
-        let (forth, back) = (&losses.report.forth, &losses.report.back);
+        let forth = &losses.report.forth;
+        let back = &losses.report.back;
         let gap = forth.longest_outage.max(back.longest_outage);
         let limit = Pace::Patient.longest_gap();
         ensure!(gap <= limit, "no traffic passed for {gap:?}");
@@ -118,7 +119,8 @@ fn build_commit(commit: &str) -> Result<PathBuf> {
         return Ok(binary);
     }
     let work = tempfile::tempdir()?;
-    let (tree, output) = (work.path().join("tree"), work.path().join("target"));
+    let tree = work.path().join("tree");
+    let output = work.path().join("target");
     unpack(&hash, &tree)?;
     // The selection gives libraries the features that they have in this tree's build, so they are
     // shared. The tests `demo` and `layers` make cargo build the programs, and little else. Without

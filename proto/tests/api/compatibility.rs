@@ -25,7 +25,8 @@ fn facts(file: &FileDescriptorProto) -> BTreeSet<String> {
     for message in &file.message_type {
         for field in &message.field {
             let kind = type_of(message, field, |name| short(name).to_owned());
-            let (name, number) = (field.name(), field.number());
+            let name = field.name();
+            let number = field.number();
             facts.insert(format!(
                 "field {}.{name} = {number}: {kind}",
                 message.name()
@@ -34,7 +35,8 @@ fn facts(file: &FileDescriptorProto) -> BTreeSet<String> {
     }
     for enumeration in &file.enum_type {
         for value in &enumeration.value {
-            let (name, number) = (value.name(), value.number());
+            let name = value.name();
+            let number = value.number();
             facts.insert(format!("value {}.{name} = {number}", enumeration.name()));
         }
     }

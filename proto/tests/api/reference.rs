@@ -83,7 +83,8 @@ impl<'a> Page<'a> {
             self.blocks.push(format!("### {}", message.name()));
             self.blocks.push(self.comment(&[MESSAGES, m]));
             let rows = (0..).zip(&message.field).map(|(f, field)| {
-                let (name, number) = (field.name(), field.number());
+                let name = field.name();
+                let number = field.number();
                 let kind = type_of(message, field, type_link);
                 let meaning = self.cell(&[MESSAGES, m, MEMBERS, f]);
                 format!("`{name}` | {number} | {kind} | {meaning}")

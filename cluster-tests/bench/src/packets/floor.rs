@@ -25,7 +25,9 @@ const TUN: &str = "floor0";
 
 /// Encrypts the IPv4 packets of the TUN device, and sends each to its peer.
 pub(super) fn seal_from_tun() -> io::Result<()> {
-    let (mut sa, mut tun, socket) = (Sa::new()?, sys::tun(TUN)?, UdpSocket::bind(GATEWAY)?);
+    let mut sa = Sa::new()?;
+    let mut tun = sys::tun(TUN)?;
+    let socket = UdpSocket::bind(GATEWAY)?;
     let mut buffers = vec![[0; BUFFER]; BATCH];
     loop {
         sys::is_readable(&tun, Duration::MAX)?;
@@ -46,7 +48,8 @@ pub(super) fn seal_from_tun() -> io::Result<()> {
 
 /// Decrypts the datagrams for all addresses of this host, and writes them to the TUN device.
 pub(super) fn open_to_tun() -> io::Result<()> {
-    let (sa, mut tun) = (Sa::new()?, sys::tun(TUN)?);
+    let sa = Sa::new()?;
+    let mut tun = sys::tun(TUN)?;
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, GATEWAY.port()))?;
     sys::enlarge_receive_buffer(&socket)?;
     let mut buffers = vec![[0; BUFFER]; BATCH];
@@ -93,7 +96,8 @@ impl Sa {
         header[8..].copy_from_slice(&u64::from(self.sequence).to_be_bytes());
         text[padded - 2] = u8::try_from(padded - 2 - length).ok()?;
         text[padded - 1] = 4;
-        let (nonce, aad) = (nonce(header), Aad::from(&header[..8]));
+        let nonce = nonce(header);
+        let aad = Aad::from(&header[..8]);
         let tag = self.key.seal_in_place_separate_tag(nonce, aad, text).ok()?;
         icv.copy_from_slice(tag.as_ref());
         Some(ESP_HEADER + padded + ICV)
@@ -102,7 +106,8 @@ impl Sa {
     /// Verifies and decrypts ESP. Returns the length of the packet at [`ESP_HEADER`].
     fn open(&self, esp: &mut [u8]) -> Option<usize> {
         let (header, text) = esp.split_first_chunk_mut::<ESP_HEADER>()?;
-        let (nonce, aad) = (nonce(header), Aad::from(&header[..8]));
+        let nonce = nonce(header);
+        let aad = Aad::from(&header[..8]);
         let text = self.key.open_in_place(nonce, aad, text).ok()?;
         let trailer = text.len().checked_sub(2)?;
         trailer.checked_sub(usize::from(text[trailer]))
@@ -139,7 +144,8 @@ mod tests {
 
     #[test]
     fn a_sealed_frame_is_opened_unless_it_is_damaged() {
-        let (mut sa, mut chunk) = (Sa::new().unwrap(), [0x5a; BUFFER]);
+        let mut sa = Sa::new().unwrap();
+        let mut chunk = [0x5a; BUFFER];
         frame::write_headers(&mut chunk[256..335], GATEWAY, GATEWAY);
         let original = chunk[256..335].to_vec();
 

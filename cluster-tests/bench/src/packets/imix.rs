@@ -90,7 +90,8 @@ impl Load {
 
     /// Sends up to `count` packets, and returns their number.
     fn send(&mut self, count: usize) -> io::Result<usize> {
-        let (now, end) = (self.now(), self.frames.len().min(self.next + count));
+        let now = self.now();
+        let end = self.frames.len().min(self.next + count);
         let burst = &mut self.frames[self.next..end];
         burst.iter_mut().for_each(|frame| stamp(frame, now));
         let count = sys::send(&self.source, burst.iter().map(|f| (f.as_slice(), None)))?;

@@ -48,7 +48,8 @@ pub(super) fn socket(family: c_int) -> io::Result<OwnedFd> {
 
 /// Sets a socket option.
 pub(super) fn set<T>(fd: &impl AsRawFd, level: c_int, name: c_int, value: &T) -> io::Result<()> {
-    let (value, size) = (ptr::from_ref(value).cast(), size_of::<T>() as u32);
+    let value = ptr::from_ref(value).cast();
+    let size = size_of::<T>() as u32;
     // SAFETY: the size is that of the value.
     let result = unsafe { libc::setsockopt(fd.as_raw_fd(), level, name, value, size) };
     checked("setsockopt", result).map(drop)
@@ -56,7 +57,8 @@ pub(super) fn set<T>(fd: &impl AsRawFd, level: c_int, name: c_int, value: &T) ->
 
 /// Binds a socket to an address of its family.
 pub(super) fn bind<T>(fd: &OwnedFd, address: &T) -> io::Result<()> {
-    let (address, size) = (ptr::from_ref(address).cast(), size_of::<T>() as u32);
+    let address = ptr::from_ref(address).cast();
+    let size = size_of::<T>() as u32;
     // SAFETY: the size is that of the address.
     checked("bind", unsafe { libc::bind(fd.as_raw_fd(), address, size) }).map(drop)
 }
@@ -150,7 +152,8 @@ pub(super) fn receive<const N: usize>(
         .map(|b| vector(b.as_mut_ptr(), N))
         .collect();
     let mut headers: Vec<_> = parts.iter_mut().map(header).collect();
-    let (first, count) = (headers.as_mut_ptr(), headers.len() as u32);
+    let first = headers.as_mut_ptr();
+    let count = headers.len() as u32;
     // SAFETY: the headers point into `parts` and the buffers, which outlive the call.
     let result = unsafe {
         libc::recvmmsg(

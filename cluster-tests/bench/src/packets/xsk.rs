@@ -28,10 +28,12 @@ pub(super) fn forward(
     to: &str,
     mut rewrite: impl FnMut(&mut [u8], Range<usize>) -> Option<Range<usize>>,
 ) -> io::Result<()> {
-    let (input, output) = (sys::socket(libc::AF_XDP)?, sys::socket(libc::AF_XDP)?);
+    let input = sys::socket(libc::AF_XDP)?;
+    let output = sys::socket(libc::AF_XDP)?;
     let memory = register_memory(&input)?;
     let at = ring_offsets(&input)?;
-    let (fill, completion) = (libc::XDP_UMEM_FILL_RING, libc::XDP_UMEM_COMPLETION_RING);
+    let fill = libc::XDP_UMEM_FILL_RING;
+    let completion = libc::XDP_UMEM_COMPLETION_RING;
     let mut free = Ring::<u64>::new(&input, fill, libc::XDP_UMEM_PGOFF_FILL_RING as _, &at.fr)?;
     let mut rx = Ring::<xdp_desc>::new(&input, libc::XDP_RX_RING, libc::XDP_PGOFF_RX_RING, &at.rx)?;
     let mut tx = Ring::new(&output, libc::XDP_TX_RING, libc::XDP_PGOFF_TX_RING, &at.tx)?;
@@ -158,7 +160,8 @@ fn ring_offsets(socket: &OwnedFd) -> io::Result<libc::xdp_mmap_offsets> {
     // SAFETY: zero is valid for all fields.
     let mut offsets: libc::xdp_mmap_offsets = unsafe { mem::zeroed() };
     let mut size = size_of_val(&offsets) as u32;
-    let (name, value) = (libc::XDP_MMAP_OFFSETS, (&raw mut offsets).cast());
+    let name = libc::XDP_MMAP_OFFSETS;
+    let value = (&raw mut offsets).cast();
     // SAFETY: the size is that of the value.
     let result = unsafe {
         libc::getsockopt(
@@ -195,8 +198,10 @@ fn redirect(interface: u32, socket: &OwnedFd) -> io::Result<()> {
     const SKB_MODE: u32 = 2;
 
     let sockets = bpf(MAP_CREATE, &[pair(MAP_TYPE_XSKMAP, 4), pair(4, 1)])?;
-    let (key, value) = (0_u32, socket.as_raw_fd());
-    let (key, value) = ((&raw const key) as u64, (&raw const value) as u64);
+    let key = 0_u32;
+    let value = socket.as_raw_fd();
+    let key = (&raw const key) as u64;
+    let value = (&raw const value) as u64;
     bpf(MAP_UPDATE_ELEM, &[pair(sockets, 0), key, value])?;
     let code = [
         pair(0x1118, sockets), // r1 = the map, in two instructions
@@ -206,7 +211,8 @@ fn redirect(interface: u32, socket: &OwnedFd) -> io::Result<()> {
         pair(0x0085, 51), // r0 = bpf_redirect_map(r1, r2, r3)
         pair(0x0095, 0),  // return r0
     ];
-    let (kind, licence) = (pair(PROG_TYPE_XDP, code.len() as u32), c"Apache-2.0");
+    let kind = pair(PROG_TYPE_XDP, code.len() as u32);
+    let licence = c"Apache-2.0";
     let program = bpf(
         PROG_LOAD,
         &[kind, code.as_ptr() as u64, licence.as_ptr() as u64],

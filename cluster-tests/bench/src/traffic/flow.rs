@@ -100,7 +100,9 @@ impl Flow {
         close: usize,
         intervals: [Duration; 2],
     ) -> anyhow::Result<Self> {
-        let (now, mut streams, mut by_spi) = (Instant::now(), Vec::new(), HashMap::new());
+        let now = Instant::now();
+        let mut streams = Vec::new();
+        let mut by_spi = HashMap::new();
         for (link, child) in load.children() {
             let tunnel = Tunnel::new(link, child)?;
             by_spi.insert(tunnel.spi(), streams.len());
@@ -115,7 +117,8 @@ impl Flow {
                 first: None,
             });
         }
-        let (close, all) = (close.min(streams.len()), streams.len());
+        let close = close.min(streams.len());
+        let all = streams.len();
         Ok(Self {
             streams,
             by_spi,

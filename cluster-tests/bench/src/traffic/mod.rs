@@ -196,7 +196,8 @@ impl Bench<'_> {
         self.load.begin_more(self.half_open / 2)?;
         self.turn()?;
         let decided = |load: &Load<'_>| (load.tally().latencies().len(), load.tally().failed());
-        let (at_kill, before) = (self.load.busy(), decided(&self.load));
+        let at_kill = self.load.busy();
+        let before = decided(&self.load);
         self.begin();
         kill(pid, signal).context("cannot kill the process")?;
         let deadline = self.began + self.patience;

@@ -60,9 +60,8 @@ pub(super) struct Endings {
 impl Endings {
     /// Notes a command that this record's SA has taken.
     pub(super) fn commanded(&mut self, record: &Record, command: &SaCommand, now: UnixMillis) {
-        let (soon, has) = (now + DELETE_TIMEOUT, |spi| {
-            record.children().iter().any(|c| c.spi_in == spi)
-        });
+        let soon = now + DELETE_TIMEOUT;
+        let has = |spi| record.children().iter().any(|c| c.spi_in == spi);
         let (at, noted) = match *command {
             _ if record.phase.established().is_none() => return,
             SaCommand::Delete => (soon, self.ike.entry(record.id).or_insert(soon)),
@@ -90,7 +89,8 @@ impl Endings {
         let connection = policy.connection(&record.connection);
         for child in record.children() {
             let config = connection.and_then(|c| c.child(&child.name));
-            let expiry = (config.filter(|c| c.is_life_time_strict))
+            let expiry = config
+                .filter(|c| c.is_life_time_strict)
                 .map(|c| child.created + c.life_time + DELETE_TIMEOUT);
             let commanded = [self.ike.get(&record.id), self.children.get(&child.spi_in)];
             let mut ends = commanded.into_iter().flatten().copied().chain(expiry);

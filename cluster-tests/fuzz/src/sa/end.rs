@@ -328,7 +328,10 @@ impl End {
         let mut records = records.into_iter();
         let mut own = records.next().expect("its own record");
         if Plant::Consent.is_there()
-            && let Some(e) = (own.phase.established_mut()).filter(|e| e.sync_answer.is_some())
+            && let Some(e) = own
+                .phase
+                .established_mut()
+                .filter(|e| e.sync_answer.is_some())
         {
             e.deadline = None;
         }

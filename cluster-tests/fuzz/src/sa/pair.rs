@@ -104,7 +104,9 @@ impl Pair {
         } else {
             (&self.a, &self.b)
         };
-        let mut pairs: Vec<_> = (ours.addresses.iter())
+        let mut pairs: Vec<_> = ours
+            .addresses
+            .iter()
             .flat_map(|x| theirs.addresses.iter().map(|y| (*x, *y)))
             .collect();
         let len = pairs.len();
@@ -342,7 +344,8 @@ impl Pair {
         let records = |end: &'_ End| -> Vec<Record> {
             end.sas.values().map(|sa| sa.record().clone()).collect()
         };
-        let (a, b) = (records(&self.a), records(&self.b));
+        let a = records(&self.a);
+        let b = records(&self.b);
         ends_agree(a.iter(), b.iter());
     }
 
@@ -447,7 +450,8 @@ fn seal(
     head[24..28].copy_from_slice(&u32::try_from(HEADER_LEN + length).ok()?.to_be_bytes());
     head.extend([first.0, 0]);
     head.extend(u16::try_from(length).ok()?.to_be_bytes());
-    let (mut explicit, mut icv) = (vec![0; cipher.iv_len()], vec![0; cipher.icv_len()]);
+    let mut explicit = vec![0; cipher.iv_len()];
+    let mut icv = vec![0; cipher.icv_len()];
     let associated = AssociatedData {
         aead: &head,
         before: &head,

@@ -65,9 +65,12 @@ fn parts(parts: &[(u8, u8, &[u8])]) -> Vec<u8> {
 /// If it cannot be written.
 pub(super) fn write(directory: &Path) -> io::Result<Vec<Vec<u8>>> {
     let key = || KeyPair::generate().expect("a key");
-    let (root, root_key) = (params("root", true), key());
-    let (between, between_key) = (params("between", true), key());
-    let (peer, peer_key) = (params(NAME, false), key());
+    let root = params("root", true);
+    let root_key = key();
+    let between = params("between", true);
+    let between_key = key();
+    let peer = params(NAME, false);
+    let peer_key = key();
     let root_der = root.self_signed(&root_key).expect("a root").der().to_vec();
     let by_root = Issuer::from_params(&root, &root_key);
     let between_der = between
@@ -91,14 +94,16 @@ pub(super) fn write(directory: &Path) -> io::Result<Vec<Vec<u8>>> {
         let data = choice.auth_data(KeyKind::P256, &signature).expect("a form");
         (choice.method.0, data)
     };
-    let (new, old) = (auth(Some(&[Hash::Sha256])), auth(None));
+    let new = auth(Some(&[Hash::Sha256]));
+    let old = auth(None);
     let serial = Certificate::parse(&peer_der).expect("our own").serial;
     let lists = [
         crl(&root, &root_key, &[]),
         crl(&between, &between_key, &[]),
         crl(&between, &between_key, &[&serial, &[1, 2, 3]]),
     ];
-    let (x509, none) = (4, 0);
+    let x509 = 4;
+    let none = 0;
     let chain = [
         (part::CERTIFICATE, x509, &peer_der[..]),
         (part::CERTIFICATE, x509, &between_der[..]),

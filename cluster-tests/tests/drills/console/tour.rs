@@ -113,7 +113,8 @@ impl<'a> Tour<'a> {
     }
 
     fn inspect_but(&mut self, name: &str, is_expected: fn(&str) -> bool) -> Result<()> {
-        let (browser, mut found) = (self.browser, Vec::new());
+        let browser = self.browser;
+        let mut found = Vec::new();
         self.in_each_view(name, |view| {
             if view != "phone" {
                 found.extend(browser.axe()?.iter().map(|text| format!("{view}: {text}")));

@@ -169,7 +169,8 @@ fn a_block_at_a_member_that_only_relays() -> Result<()> {
     ecmp.route_inner("10.0.0.0/8", &[1])?;
     let trio = ecmp.trio;
     trio.peer.initiate(C1, C1)?;
-    let (asked, works) = (&trio.members[2], || is_answered(&trio.lab));
+    let asked = &trio.members[2];
+    let works = || is_answered(&trio.lab);
     is_cleared(asked, works)?;
     trio.lab
         .exec(&host(1), &words("iptables -P FORWARD DROP"))?;
@@ -187,7 +188,8 @@ fn a_block_in_the_holdover_of_a_pair_with_an_arbiter() -> Result<()> {
     trio.start_members(&[])?;
     trio.up(G)?;
     let owner = trio.active(G)?;
-    let (asked, works) = (&trio.members[owner], || is_answered(&trio.lab));
+    let asked = &trio.members[owner];
+    let works = || is_answered(&trio.lab);
     is_cleared(asked, works)?;
     trio.lab.ip("gw", "link set raft down")?;
     trio.doctor_says(owner, &["is in holdover", "traffic is passing"])?;
@@ -212,7 +214,8 @@ fn rare_renewals_are_no_loss_of_the_majority() -> Result<()> {
     place(&mut trio.members, G, true)?;
     trio.up(G)?;
     let follower = (trio.leader()? + 1) % MEMBERS;
-    let (asked, works) = (&trio.members[follower], || is_answered(&trio.lab));
+    let asked = &trio.members[follower];
+    let works = || is_answered(&trio.lab);
     is_cleared(asked, works)?;
     is_not_reported(asked, works)?;
     trio.finish().map(drop)

@@ -10,7 +10,8 @@ use evergate_cluster_tests::{Result, lab::Lab, member::Member, secs, until};
 #[drill(idle)]
 fn a_site_comes_back_unless_it_is_disabled() -> Result<()> {
     let site = Site::start()?;
-    let (member, works) = (&site.member, || site.works());
+    let member = &site.member;
+    let works = || site.works();
     has(
         &member.ctl(&words("terminate --connection branch"))?,
         "disabled=true",

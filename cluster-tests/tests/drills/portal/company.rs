@@ -125,7 +125,8 @@ impl Company {
 
 /// Enables the portal, replaces its first rule by narrower ones, and adds a quota.
 fn configure(member: &Member, provider: &Provider) -> Result<()> {
-    let (issuer, root) = (&provider.issuer, provider.tls_root.display());
+    let issuer = &provider.issuer;
+    let root = provider.tls_root.display();
     let secret = provider.secret_file.display();
     for line in [
         format!(
@@ -162,7 +163,8 @@ fn downloaded(dir: &Path) -> Result<PathBuf> {
 fn alice_sets_her_laptop_up(company: &Company) -> Result<(Laptop, String)> {
     let lab = &company.trio.lab;
     let browser = Browser::start(Some(&lab.namespace("host")), lab.dir())?;
-    let (mut tour, downloads) = (Tour::new(&browser, URL)?, lab.dir_of("downloads")?);
+    let mut tour = Tour::new(&browser, URL)?;
+    let downloads = lab.dir_of("downloads")?;
     browser.download_to(&downloads)?;
     let mut actions = Vec::new();
     let mut press = |text: &'static str| {
@@ -214,7 +216,8 @@ fn the_rules_decide(company: &Company, laptop: &Laptop) -> Result<()> {
 }
 
 fn changes_apply_to_the_open_tunnel(company: &Company) -> Result<()> {
-    let (member, reach) = (company.member(), company.reach());
+    let member = company.member();
+    let reach = company.reach();
     ctl(member, "set access wiki to=10.10.2.10[tcp/8001-8002]")?;
     let granted = reach.opens(DATABASE, AT_ONCE)?;
     ctl(member, &format!("set access wiki {TO_WIKI}"))?;
@@ -274,7 +277,8 @@ fn she_cannot_opt_out_of_the_checks(company: &Company) -> Result<()> {
 }
 
 fn the_subject_is_the_identity(company: &Company, login: &str) -> Result<()> {
-    let (provider, married) = (&company.provider, "alice.new@example.org");
+    let provider = &company.provider;
+    let married = "alice.new@example.org";
     provider.set_account(SUBJECT, json!({ "email": married }))?;
     let page = company.sign_in()?.page("/")?;
     ensure!(page.contains(login), "her device is gone: {page}");

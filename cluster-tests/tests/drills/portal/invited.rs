@@ -91,8 +91,10 @@ fn code(key: &str, ahead: u32) -> Result<String> {
 /// Returns Bob's browser, and the key of his one-time codes.
 fn an_invitation_and_its_code_work_once(office: &Office) -> Result<(Client, String)> {
     let link = ctl(&office.member, "user invite bob --group staff")?;
-    let (link, bob) = (link.trim(), office.anybody.with_own_cookies(&office.lab)?);
-    let (key, token) = (text_of(&bob.page(link)?, "totp-key")?, token_of(link)?);
+    let link = link.trim();
+    let bob = office.anybody.with_own_cookies(&office.lab)?;
+    let key = text_of(&bob.page(link)?, "totp-key")?;
+    let token = token_of(link)?;
     let accept = |client: &Client, code: &str| {
         let form = format!("token={token}&password={PASSWORD}&code={code}");
         client.post("/invitation", &form)
@@ -130,7 +132,8 @@ fn a_link_adds_one_device(office: &Office, bob: &Client) -> Result<Laptop> {
     let form = format!("token={}&format=strongswan", token_of(&link)?);
     let page = phone.post("/device", &form)?.has_status(200)?.text();
     is_refusal(&phone.post("/device", &form)?, "a used link")?;
-    let (login, password) = (text_of(&page, "login")?, text_of(&page, "password")?);
+    let login = text_of(&page, "login")?;
+    let password = text_of(&page, "password")?;
     let download = |password: &str| {
         let form = format!("login={login}&password={password}");
         phone.post("/devices/profile", &form)

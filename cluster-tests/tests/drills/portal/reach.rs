@@ -32,7 +32,8 @@ pub(super) struct Reach<'a>(pub(super) &'a Lab, pub(super) &'a str);
 impl Reach<'_> {
     /// Whether a connection comes about within this time. A server listens meanwhile.
     fn connects(self, to: &str, within: Duration) -> Result<bool> {
-        let (Self(lab, client), to) = (self, to.parse::<SocketAddr>()?);
+        let Self(lab, client) = self;
+        let to = to.parse::<SocketAddr>()?;
         let _server = lab.on("host", || match TcpListener::bind(to) {
             Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(None),
             bound => Ok(Some(bound?)),

@@ -22,7 +22,8 @@ struct Direction {
 impl Direction {
     fn new(trio: &Trio, from: (&str, &str), to: (&str, &str), size: usize) -> Result<Self> {
         let bind = |(host, at): (&str, &str)| trio.lab.on(host, || Ok(UdpSocket::bind((at, 0))?));
-        let (from, to) = (bind(from)?, bind(to)?);
+        let from = bind(from)?;
+        let to = bind(to)?;
         to.set_read_timeout(Some(millis(200)))?;
         Ok(Self {
             from,
@@ -35,7 +36,8 @@ impl Direction {
     /// Sends until `count` more packets have arrived, and then none is under way.
     fn carry(&mut self, count: usize) -> Result<()> {
         for _ in 0..count {
-            let (mut sent, mut buffer) = (0_u8, [0; 1500]);
+            let mut sent = 0_u8;
+            let mut buffer = [0; 1500];
             until(secs(30), "a packet arrives", || {
                 sent = sent.wrapping_add(1);
                 let payload = vec![sent; self.size - 28];
@@ -55,7 +57,8 @@ struct Traffic([Direction; 2]);
 
 impl Traffic {
     fn new(trio: &Trio) -> Result<Self> {
-        let (peer, host) = (("peer1", "10.10.1.1"), ("host", "10.10.2.10"));
+        let peer = ("peer1", "10.10.1.1");
+        let host = ("host", "10.10.2.10");
         let input = Direction::new(trio, peer, host, 100)?;
         Ok(Self([input, Direction::new(trio, host, peer, 900)?]))
     }

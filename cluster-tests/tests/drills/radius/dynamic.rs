@@ -58,11 +58,10 @@ fn is_acknowledged(socket: &UdpSocket) -> Result<bool> {
 fn a_disconnect_request_ends_the_session_that_it_means_and_no_other() -> Result<()> {
     let (mut trio, server) = accounted(SETTINGS)?;
     let sas = trio.up(G)?;
-    let (id, active) = (
-        &server.record("Start", 0)?["Acct-Session-Id"],
-        trio.active(G)?,
-    );
-    let (other, third) = ((active + 1) % MEMBERS, (active + 2) % MEMBERS);
+    let id = &server.record("Start", 0)?["Acct-Session-Id"];
+    let active = trio.active(G)?;
+    let other = (active + 1) % MEMBERS;
+    let third = (active + 2) % MEMBERS;
     for (kind, more, cause) in [
         ("disconnect", "NAS-Port = 1", "Session-Context-Not-Found"),
         (
@@ -162,7 +161,8 @@ fn the_successor_keeps_the_timeouts_of_a_coa_request() -> Result<()> {
     trio.start_again(active)?;
     trio.has_caught_up(active)?;
     let sas = trio.up(G)?;
-    let (flow, active) = (trio.traffic(V4, 50)?, trio.active(G)?);
+    let flow = trio.traffic(V4, 50)?;
+    let active = trio.active(G)?;
     let change = format!("{USER}, Idle-Timeout = 4");
     says(
         &server.request(&address(active), "coa", &change)?,

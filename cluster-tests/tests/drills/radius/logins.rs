@@ -54,7 +54,8 @@ fn password(user: &str, password: &str) -> Eap {
 
 impl Site {
     fn start(settings: &str) -> Result<Self> {
-        let (pki, mut client) = (Pki::new("Company", Key::P256)?, Connection::peer(1, V4));
+        let pki = Pki::new("Company", Key::P256)?;
+        let mut client = Connection::peer(1, V4);
         password("carol", "right").log_in(&mut client, &pki)?;
         client.local_ts.clear();
         let mut trio = Trio::unstarted(Esp::InUdp, Gateway::usual(), |c| *c = client.clone())?;
@@ -175,7 +176,8 @@ fn silent_servers_cost_time_and_never_the_login() -> Result<()> {
     site.trio.peer.terminate(C1)?;
 
     site.servers[1].kill()?;
-    let (trio, second) = (&site.trio, &mut site.servers[1]);
+    let trio = &site.trio;
+    let second = &mut site.servers[1];
     let member = &trio.members[active];
     std::thread::scope(|scope| {
         let login = scope.spawn(|| trio.peer.initiate_within(C1, 120));

@@ -60,7 +60,8 @@ pub(super) struct Args {
 /// A member's file. Of the rules, only the last, `echo`, lets the echo requests pass. It is for
 /// each user's third group, whose rules a packet is compared with last.
 fn configuration(args: &Args, certificate: &Certificate, has_rules: bool) -> Result<String> {
-    let (chain, key) = (certificate.chain.display(), certificate.key.display());
+    let chain = certificate.chain.display();
+    let key = certificate.key.display();
     let mut text = format!(
         "[member]\nname = 'm1'\nstate_dir = '{{dir}}/state'\nkey_file = '{{dir}}/key'\n\
          admin_socket = '{{dir}}/admin.sock'\n\
@@ -79,13 +80,15 @@ fn configuration(args: &Args, certificate: &Certificate, has_rules: bool) -> Res
         writeln!(text, "[users.'client-{n}.test']\npassword = '{PASSWORD}'")?;
         if has_rules {
             // Few users have the same pair of groups, and so the same rules.
-            let (first, second) = (n % groups, (n + 1 + n / groups % (groups - 1)) % groups);
+            let first = n % groups;
+            let second = (n + 1 + n / groups % (groups - 1)) % groups;
             writeln!(text, "groups = ['g{first}', 'g{second}', 'staff']")?;
         }
     }
     if has_rules {
         for n in 1..args.rules {
-            let (group, to) = (n % groups, format!("10.20.{}.{}", n / 256, n % 256));
+            let group = n % groups;
+            let to = format!("10.20.{}.{}", n / 256, n % 256);
             writeln!(
                 text,
                 "[access.r{n}]\ngroups = ['g{group}']\nto = ['{to}[tcp/443]']"
@@ -129,7 +132,8 @@ impl Gateway {
             command.arg("--cacert").arg(&own.root);
             anyhow::Ok(command)
         };
-        let (count, interval) = (args.users, args.interval);
+        let count = args.users;
+        let interval = args.interval;
         let visitors = bench(format!(
             "handshake --json --first {count} --count {VISITORS}"
         ))?;
@@ -163,11 +167,14 @@ impl Gateway {
     fn packets(&mut self, time: Duration, turn: &mut Turn<'_>) -> Result<()> {
         let resumed = self.users.ask("resume")?;
         ensure!(resumed["missing"] == 0, "not all are answered: {resumed}");
-        let (before, began) = (self.counters()?, Instant::now());
+        let before = self.counters()?;
+        let began = Instant::now();
         std::thread::sleep(time);
-        let (after, took) = (self.counters()?, began.elapsed());
+        let after = self.counters()?;
+        let took = began.elapsed();
         self.users.say("pause")?;
-        let (cpu, packets) = (after.0 - before.0, (after.1 - before.1) as f64);
+        let cpu = after.0 - before.0;
+        let packets = (after.1 - before.1) as f64;
         turn.add("packets per second", packets / took.as_secs_f64())?;
         turn.add("busy CPUs", cpu.div_duration_f64(took))?;
         turn.add(PER_PACKET, cpu.as_secs_f64() * 1e6 / packets)
@@ -198,7 +205,8 @@ pub(super) fn run(args: &Args, results: &mut Results) -> Result<()> {
     programs.extend(args.beside.clone().map(|other| ("other binary, ", other)));
     let pki = Pki::new("root", Key::P256)?;
     let certificate = pki.issue("gw.test", Key::P256)?;
-    let (mut cases, mut gateways) = (Vec::new(), Vec::new());
+    let mut cases = Vec::new();
+    let mut gateways = Vec::new();
     for (prefix, program) in &programs {
         for rules in [0, args.rules] {
             let case = format!("{prefix}{rules} rules");

@@ -43,7 +43,8 @@ impl Outage {
     /// The swanctl.conf of the peer, or of a gateway. Each Child SA is due for a rekey in the
     /// second half of the outage, and its lifetime outlasts the measurement.
     fn swanctl(self, is_peer: bool) -> String {
-        let (rekey, life) = (self.lasts.as_secs(), 3600 + self.lasts.as_secs());
+        let rekey = self.lasts.as_secs();
+        let life = 3600 + self.lasts.as_secs();
         let spread = rekey / 2;
         let [peer, gw] = if is_peer {
             ["local", "remote"]
@@ -121,7 +122,8 @@ impl Outage {
         for n in 1..=self.tunnels {
             peer.initiate_within(&format!("t{n}"), 60)?;
         }
-        let (server, before) = (bind("host", PROTECTED[0])?, Spis::of(&peer.sas()?));
+        let server = bind("host", PROTECTED[0])?;
+        let before = Spis::of(&peer.sas()?);
         switch("down")?;
         // A tenth of the tunnels is idle, since only those have liveness checks.
         let during = echo(&clients[clients.len() / 10..], &server, self.lasts)?;
@@ -154,7 +156,10 @@ struct Datagrams {
 
 /// Sends about two datagrams a second from each client, and counts those that are not echoed.
 fn echo(clients: &[UdpSocket], server: &UdpSocket, time: Duration) -> Result<Datagrams> {
-    (clients.iter().chain([server])).try_for_each(|socket| socket.set_nonblocking(true))?;
+    clients
+        .iter()
+        .chain([server])
+        .try_for_each(|socket| socket.set_nonblocking(true))?;
     let pause = millis(500) / u32::try_from(clients.len())?;
     let end = Instant::now() + time;
     let mut sent: usize = 0;
@@ -188,7 +193,8 @@ fn cut_off(program: &str, settings: &str, cuts: usize, turn: &mut Turn<'_>) -> R
     trio.start_members(&[])?;
     trio.up(G)?;
     for _ in 0..cuts {
-        let (owner, flow) = (trio.active(G)?, trio.traffic(V4, 2)?);
+        let owner = trio.active(G)?;
+        let flow = trio.traffic(V4, 2)?;
         flow.runs(500, secs(10))?;
         trio.cut(owner, true)?;
         until(secs(20), "another member serves", || {

@@ -144,7 +144,8 @@ fn next_page(html: &str) -> Option<String> {
 
 /// The median time of requests for a page over one connection, in milliseconds.
 fn median(client: &Client, path: &str) -> Result<f64> {
-    let (url, mut command) = (client.url(path), client.curl());
+    let url = client.url(path);
+    let mut command = client.curl();
     command.extend([
         "--write-out",
         "%{http_code} %{num_connects} %{time_total}\n",
@@ -193,12 +194,14 @@ fn watched_transfer(lab: &Lab, pids: &[u32], people: &[Client], turn: &mut Turn<
 
 /// Starts clients that do what the overview's script does, evenly spread over its interval.
 fn watch(lab: &Lab, people: &[Client], round: u32) -> Result<Vec<Process>> {
-    let (rate, mut all) = (format!("{}/m", 60 / REFRESH.as_secs()), Vec::new());
+    let rate = format!("{}/m", 60 / REFRESH.as_secs());
+    let mut all = Vec::new();
     for (n, person) in people.iter().enumerate() {
         let file = |kind: &str| lab.dir().join(format!("{kind}-{round}-{n}"));
         let began = Instant::now();
         all.push(person.live(&file("live"))?);
-        let (url, mut command) = (person.url("/"), person.curl());
+        let url = person.url("/");
+        let mut command = person.curl();
         command.extend(["--header", "X-Live: 1", "--fail", "--fail-early"]);
         command.extend(["--rate", &rate]);
         command.extend(["--output", "/dev/null", url.as_str()].repeat(100));

@@ -112,7 +112,9 @@ impl Run {
         crowd.env = &[WITH_FENCER];
         // The bridges stand for cables. This fails if they have no IP hooks anyway.
         for host in ["inet", "gw"] {
-            let _ = (crowd.lab).sysctl(host, &["net.bridge.bridge-nf-call-iptables=0"]);
+            let _ = crowd
+                .lab
+                .sysctl(host, &["net.bridge.bridge-nf-call-iptables=0"]);
         }
         if let Some(lease) = &plan.lease {
             crowd.configure_cluster(&format!("lease = {lease:?}"))?;

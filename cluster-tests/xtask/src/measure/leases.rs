@@ -163,7 +163,8 @@ fn watch_cpus() -> Result<()> {
                 STALL_MS.fetch_max(u64::try_from(late).unwrap_or(u64::MAX), Ordering::Relaxed);
             }
         });
-        let (thread, mut only) = (told.recv()?, CpuSet::new());
+        let thread = told.recv()?;
+        let mut only = CpuSet::new();
         only.set(cpu)?;
         sched_setaffinity(thread, &only)?;
         if let Err(error) = process::run(&["chrt", "--fifo", "--pid", "20", &thread.to_string()]) {

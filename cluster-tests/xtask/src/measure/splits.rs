@@ -209,7 +209,8 @@ fn measure(lab: &Lab, peer: &StrongSwan, fault: impl FnOnce() -> Result<()>) -> 
     sleep(AFTERWARDS);
     let is_kept = flow.runs(10, secs(1)).is_ok() && Spis::of(&peer.sas()?).ike == before.ike;
     let report = flow.stop();
-    let (forth, back) = (&report.forth, &report.back);
+    let forth = &report.forth;
+    let back = &report.back;
     Ok(vec![
         ("tunnels lost", f64::from(!is_kept)),
         ("datagrams sent", (forth.sent + back.sent) as f64),

@@ -36,7 +36,8 @@ impl BackgroundLoad {
     /// Keeps tasks from running below the priority of the other programs, where they would starve.
     /// The runner raises its own priority if it may, so that its tasks keep their order.
     pub(crate) fn keep_level<'a>(&self, tasks: impl Iterator<Item = &'a mut Task>) {
-        let (priority, id) = (format!("-{HEADROOM}"), std::process::id().to_string());
+        let priority = format!("-{HEADROOM}");
+        let id = std::process::id().to_string();
         let headroom =
             run(&["renice", "--priority", &priority, "--pid", &id]).map_or(0, |_| HEADROOM);
         for task in tasks {

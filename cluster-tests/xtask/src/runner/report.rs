@@ -51,7 +51,8 @@ pub(crate) fn say(played: &[Played], stages: &Stages) -> ExitCode {
     }
     println!("\ntests   summed      CPU");
     for (part, (count, took, cpu)) in parts {
-        let (took, cpu) = (took.as_secs_f32(), cpu.as_secs_f32());
+        let took = took.as_secs_f32();
+        let cpu = cpu.as_secs_f32();
         println!("{count:5} {took:6.0} s {cpu:6.0} s  {part}");
     }
     stages.print();

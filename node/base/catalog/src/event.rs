@@ -94,7 +94,8 @@ impl EventDeclaration {
                 !(needs_remedy && remedy.is_empty()),
                 "event {name} has no remedy"
             );
-            let (name, level) = (format!("`{name}`"), level.to_lowercase());
+            let name = format!("`{name}`");
+            let level = level.to_lowercase();
             table.push([name, level, prose(meaning), prose(remedy)]);
         }
         table

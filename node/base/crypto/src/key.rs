@@ -113,7 +113,8 @@ impl Key {
             return Err(KeyMaterialError { cipher, len });
         }
         let mut salt = Zeroizing::new([0; MAX_SALT_LEN]);
-        let (start, salt_len) = (cipher.encryption.key_len(), cipher.encryption.salt_len());
+        let start = cipher.encryption.key_len();
+        let salt_len = cipher.encryption.salt_len();
         salt[..salt_len].copy_from_slice(&material[start..start + salt_len]);
         Ok(Self {
             cipher,

@@ -75,7 +75,9 @@ impl VaesGcm {
         tag: &mut [u8],
     ) {
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let sealed = (self.key()).seal_in_place_separate_tag(nonce, Aad::from(aad), text);
+        let sealed = self
+            .key()
+            .seal_in_place_separate_tag(nonce, Aad::from(aad), text);
         let sealed = sealed.expect("a packet is far below the limit of the cipher");
         tag.copy_from_slice(sealed.as_ref());
     }
@@ -90,7 +92,9 @@ impl VaesGcm {
     ) -> Result<(), Forged> {
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let tag = Tag::try_from(tag).map_err(|_| Forged)?;
-        let opened = (self.key()).open_in_place_separate_tag(nonce, Aad::from(aad), tag, text, 0..);
+        let opened = self
+            .key()
+            .open_in_place_separate_tag(nonce, Aad::from(aad), tag, text, 0..);
         opened.map(|_| ()).map_err(|_| Forged)
     }
 
@@ -129,8 +133,10 @@ mod tests {
         ) {
             let vaes = VaesGcm::new(&key, TAG_LEN).unwrap();
             let other = Aead::new(Algorithm::AesGcm, &key, TAG_LEN).unwrap();
-            let (mut sealed, mut tag) = (text.clone(), [0; TAG_LEN]);
-            let (mut expected, mut expected_tag) = (text.clone(), [0; TAG_LEN]);
+            let mut sealed = text.clone();
+            let mut tag = [0; TAG_LEN];
+            let mut expected = text.clone();
+            let mut expected_tag = [0; TAG_LEN];
             vaes.seal(&nonce, &aad, &mut sealed, &mut tag);
             other.seal(&nonce, &aad, &mut expected, &mut expected_tag);
             prop_assert_eq!((&sealed, tag), (&expected, expected_tag));

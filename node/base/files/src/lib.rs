@@ -119,7 +119,9 @@ fn draft(
 
 /// Gives a file the owner and the group of the file that it replaces, and returns its mode.
 fn keep_owner(file: &File, former: &Metadata, readers: Readers) -> io::Result<u32> {
-    let (new, owner, group) = (file.metadata()?, former.uid(), former.gid());
+    let new = file.metadata()?;
+    let owner = former.uid();
+    let group = former.gid();
     if (new.uid(), new.gid()) != (owner, group) {
         fchown(file, Some(owner), Some(group))
             .map_err(|e| io::Error::new(e.kind(), format!("cannot keep the file's owner: {e}")))?;

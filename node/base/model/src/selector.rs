@@ -213,7 +213,8 @@ impl TrafficSelector {
             _ => return None,
         };
         let (start_port, end_port) = common_ports(self.ports(), other.ports())?;
-        let (start, end) = (self.start.max(other.start), self.end.min(other.end));
+        let start = self.start.max(other.start);
+        let end = self.end.min(other.end);
         (self.same_family(other) && start <= end).then_some(Self {
             protocol,
             start_port,
@@ -265,7 +266,8 @@ fn common_ports(a: (u16, u16), b: (u16, u16)) -> Option<(u16, u16)> {
         (OPAQUE, OPAQUE) => Some(OPAQUE),
         (OPAQUE, _) | (_, OPAQUE) => None,
         _ => {
-            let (start, end) = (a.0.max(b.0), a.1.min(b.1));
+            let start = a.0.max(b.0);
+            let end = a.1.min(b.1);
             (start <= end).then_some((start, end))
         }
     }

@@ -237,7 +237,8 @@ mod tests {
         fn it_is_changed_and_encoded_like_a_vec(
             steps in prop::collection::vec((0..5u8, 0..4u16), 0..24),
         ) {
-            let (mut list, mut plain) = (ShortList::<u16>::default(), Vec::<u16>::new());
+            let mut list = ShortList::<u16>::default();
+            let mut plain = Vec::<u16>::new();
             for (step, n) in steps {
                 match step {
                     0 => {

@@ -82,7 +82,8 @@ impl LogQueue {
 /// report that the log cannot be written.
 fn write_lines(queued: &Receiver<Item>, waiting: &AtomicUsize, output: impl Write) {
     let mut output = BufWriter::with_capacity(ATOMIC_WRITE, output);
-    let (mut second, mut lines) = (Instant::now(), 0);
+    let mut second = Instant::now();
+    let mut lines = 0;
     while let Ok(first) = queued.recv() {
         if second.elapsed() >= Duration::from_secs(1) {
             (second, lines) = (Instant::now(), 0);
@@ -152,7 +153,8 @@ mod tests {
 
     #[test]
     fn waiting_lines_share_atomic_writes_of_whole_lines() {
-        let ((items, queued), (output, writes)) = (mpsc::channel(), mpsc::channel());
+        let (items, queued) = mpsc::channel();
+        let (output, writes) = mpsc::channel();
         for _ in 0..10 {
             items.send(Item::Line(vec![b'x'; 1000])).unwrap();
         }

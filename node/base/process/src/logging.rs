@@ -201,7 +201,8 @@ impl LogFilter {
             true => format!("info,{text}"),
             false => text.to_owned(),
         };
-        let (filter, mut current) = (parse(text)?, self.text.lock());
+        let filter = parse(text)?;
+        let mut current = self.text.lock();
         log!(
             LogFilterChanged,
             from = *current,

@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn locks_stay_usable_after_their_holder_has_panicked() {
-        let (mutex, shared) = (Mutex::new(1), RwLock::new(2));
+        let mutex = Mutex::new(1);
+        let shared = RwLock::new(2);
         let holder = || {
             let _held = (mutex.lock(), shared.write());
             panic!("while both locks are held");

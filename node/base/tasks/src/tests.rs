@@ -66,7 +66,8 @@ fn so_does_the_early_return_of_a_thread() {
 #[test]
 fn and_that_of_a_task_unless_it_was_stopped() {
     let said = last_words(supervised(async {
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         tasks.close();
         Task::essential("stopped").spawn_until(&tasks, &stop, std::future::pending::<()>());
         stop.cancel();

@@ -26,7 +26,10 @@ pub fn parse_moment(text: &str) -> Result<u64, &'static str> {
         let mut parts = clock.split(':').map(|part| part.parse::<u8>().ok());
         let mut next = |limit: u8| parts.next().unwrap_or(Some(0)).filter(|n| *n < limit);
         let [hour, minute, second] = [next(24)?, next(60)?, next(60)?].map(i64::from);
-        (parts.next().is_none()).then_some(hour * 3600 + minute * 60 + second)
+        parts
+            .next()
+            .is_none()
+            .then_some(hour * 3600 + minute * 60 + second)
     };
     let read = || {
         let (date, rest) = text.split_once(['T', ' ']).unwrap_or((text, "0"));

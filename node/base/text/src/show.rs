@@ -68,7 +68,8 @@ pub fn counted(number: impl Number, noun: &str) -> String {
 
 /// Two or three significant digits, in the largest unit that leaves a whole part.
 fn scaled(number: u64, step: f64, units: &[&str]) -> String {
-    let (mut value, mut unit) = (number as f64, 0);
+    let mut value = number as f64;
+    let mut unit = 0;
     while value >= step - 0.5 && unit + 1 < units.len() {
         (value, unit) = (value / step, unit + 1);
     }
@@ -112,7 +113,8 @@ pub fn span(millis: impl Number) -> String {
 
 /// How far a time is from now. A time that is a little ahead is due to another member's clock.
 pub fn relative(unix_ms: impl Number) -> String {
-    let (then, now) = (unix_ms.get(), now());
+    let then = unix_ms.get();
+    let now = now();
     match then.abs_diff(now) {
         ..2000 => "just now".to_owned(),
         distance if then < now => format!("{} ago", span(distance)),

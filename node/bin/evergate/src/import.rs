@@ -98,7 +98,8 @@ pub(crate) fn run(arguments: ImportArgs) -> anyhow::Result<ExitCode> {
         let count = import.notes.iter().filter(|n| n.kind == kind).count();
         format!("{count} {kind}")
     });
-    let (connections, counts) = (import.connections, counts.join(", "));
+    let connections = import.connections;
+    let counts = counts.join(", ");
     writeln!(log, "{connections} connections; notes: {counts}; {outcome}")?;
     Ok(match (import.is_complete(), import.is_faithful()) {
         (false, _) => ExitCode::from(INCOMPLETE),

@@ -22,7 +22,9 @@ pub(crate) fn run(arguments: &IpseckeyArgs) -> anyhow::Result<()> {
         let exists = policy.connection(name).is_some();
         ensure!(exists, "there is no connection {name:?}");
     }
-    let lines: BTreeSet<String> = (policy.connections.iter())
+    let lines: BTreeSet<String> = policy
+        .connections
+        .iter()
         .filter(|connection| wanted.is_none_or(|name| *name == connection.name))
         .flat_map(|connection| own_ipseckey_records(&policy, connection))
         .collect();

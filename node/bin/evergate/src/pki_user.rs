@@ -169,7 +169,8 @@ fn table(all: &[Issued]) -> String {
             None => "expired".to_owned(),
         };
         let kind = if issued.is_gateway { "gateway" } else { "user" };
-        let (serial, expires) = (issued.serial.clone(), issued.expires.date().to_string());
+        let serial = issued.serial.clone();
+        let expires = issued.expires.date().to_string();
         [
             issued.names.join(","),
             kind.to_owned(),

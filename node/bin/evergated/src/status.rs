@@ -38,7 +38,8 @@ pub(crate) async fn report_member(member: &RunningMember) -> Infallible {
     if !is_connected() {
         return pending().await;
     }
-    let (mut served, mut leader) = (member.gateways.served(), member.replica.cluster().leader());
+    let mut served = member.gateways.served();
+    let mut leader = member.replica.cluster().leader();
     let mut reported = Reported::default();
     loop {
         reported.update(describe(member));
@@ -74,7 +75,8 @@ fn describe(member: &RunningMember) -> String {
 
 /// Reports an arbiter's leader, and sends keep-alives while the arbiter's thread runs.
 pub(crate) async fn report_arbiter(replica: &Replica) -> Infallible {
-    let (mut leader, mut reported) = (replica.cluster().leader(), Reported::default());
+    let mut leader = replica.cluster().leader();
+    let mut reported = Reported::default();
     loop {
         let name = leader.borrow_and_update().as_ref().map(|l| l.name.clone());
         reported.update(match name {

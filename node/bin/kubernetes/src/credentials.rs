@@ -50,7 +50,8 @@ pub(crate) async fn run(arguments: CredentialsArgs) -> anyhow::Result<()> {
         None => drop(create(&api, members, data).await?),
         Some(mut secret) => {
             secret.data = Some(data);
-            let (secrets, options) = (api.objects::<Secret>(), PostParams::default());
+            let secrets = api.objects::<Secret>();
+            let options = PostParams::default();
             let renewed = secrets.replace(&members, &options, &secret);
             api.call("renew the certificates", renewed).await?;
             log!(SecretWritten, "renewed Secret {members}");
@@ -73,7 +74,8 @@ async fn create(api: &ApiServer, name: String, data: Data) -> anyhow::Result<Sec
         data: Some(data),
         ..Secret::default()
     };
-    let (secrets, options) = (api.objects(), PostParams::default());
+    let secrets = api.objects();
+    let options = PostParams::default();
     let created = secrets.create(&options, &secret);
     let created = api.call("create a Secret", created).await?;
     log!(SecretWritten, "created Secret {name}");
@@ -118,7 +120,8 @@ fn completed(release: &Release, mut data: Data) -> anyhow::Result<Option<Data>> 
     if lacking.is_empty() && data.contains_key(CRL) {
         return Ok(None);
     }
-    let (authority, mut revoked) = (pki::authority()?, Vec::new());
+    let authority = pki::authority()?;
+    let mut revoked = Vec::new();
     for name in &lacking {
         let [certificate, key] = files(name);
         let pair = match *name == release.arbiter() {

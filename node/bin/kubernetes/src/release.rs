@@ -65,8 +65,10 @@ impl Release {
 
     /// The host and port at which a member is reached, wherever its pod runs.
     pub(crate) fn address(&self, member: &str) -> String {
-        let (service, namespace) = (self.object("members"), &self.namespace);
-        let (domain, port) = (&self.cluster_domain, self.cluster_port);
+        let service = self.object("members");
+        let namespace = &self.namespace;
+        let domain = &self.cluster_domain;
+        let port = self.cluster_port;
         format!("{member}.{service}.{namespace}.svc.{domain}:{port}")
     }
 

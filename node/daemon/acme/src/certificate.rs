@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn an_issued_certificate_is_checked_and_signs_for_the_connections_that_name_it() {
         let mut served = policy("'vpn.example', '2001:db8::2'");
-        let (wanted, key) = (served.acme[0].clone(), new_key().unwrap());
+        let wanted = served.acme[0].clone();
+        let key = new_key().unwrap();
         let pem = answer(request(&wanted, &key).unwrap());
         let other_names = policy("'other.example'").acme.remove(0);
         let other_key = Secret::new(KeyPair::generate().unwrap().serialize_der());

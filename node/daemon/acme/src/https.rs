@@ -77,7 +77,8 @@ impl Https {
 
     /// Bounds and notes a response's `Retry-After`, and fails on an error that is not from ACME.
     fn check(&self, response: &mut Response<Bytes>) -> anyhow::Result<()> {
-        let (status, headers) = (response.status(), response.headers_mut());
+        let status = response.status();
+        let headers = response.headers_mut();
         let asked = headers.remove(RETRY_AFTER);
         if let Some(seconds) = asked.and_then(|asked| pause(&asked, SystemTime::now())) {
             // The library adds it to the time, and panics on an overflow.

@@ -22,7 +22,8 @@ use std::sync::Arc;
 
 /// Starts the tasks of a member, which end when the member stops.
 pub fn start(node: &Arc<MemberHandle>) {
-    let (stop, tasks) = (&node.stopping, &node.tasks);
+    let stop = &node.stopping;
+    let tasks = &node.tasks;
     let own = Arc::clone(node);
     let orders = restarting("acme-orders", move || schedule::run(Arc::clone(&own)));
     Task::contained("acme-orders").spawn_until(tasks, stop, orders);

@@ -94,7 +94,8 @@ impl Job {
 
     /// The account, which is registered unless there is one for these settings.
     async fn account(&self, node: &MemberHandle, https: Https) -> anyhow::Result<Account> {
-        let (directory, contact) = (self.wanted.directory.clone(), self.wanted.contact.clone());
+        let directory = self.wanted.directory.clone();
+        let contact = self.wanted.contact.clone();
         let builder = Account::builder_with_http(Box::new(https));
         if let Some(known) = &self.account
             && known.directory == directory
@@ -183,7 +184,8 @@ fn identifier(name: &Identity) -> Identifier {
 
 /// The key authorizations of an order's pending HTTP-01 challenges, by token.
 async fn pending_challenges(order: &mut Order) -> anyhow::Result<BTreeMap<String, String>> {
-    let (mut all, mut authorizations) = (BTreeMap::new(), order.authorizations());
+    let mut all = BTreeMap::new();
+    let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         if authorization.status == AuthorizationStatus::Pending {

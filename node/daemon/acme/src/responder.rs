@@ -46,7 +46,8 @@ struct Listeners {
 
 /// Runs until the log ends.
 pub(crate) async fn run(node: Arc<MemberHandle>) {
-    let (mut applied, mut served) = (node.replica.applied(), node.served.clone());
+    let mut applied = node.replica.applied();
+    let mut served = node.served.clone();
     let mut listeners = Listeners::default();
     loop {
         let all = node.replica.read(|state| duties(state, &served.borrow()));

@@ -37,8 +37,10 @@ enum Next {
 pub(crate) async fn run(node: Arc<MemberHandle>) {
     let mut applied = node.replica.applied();
     loop {
-        let (me, clock) = (&node.me, &node.clock);
-        let (now, calendar) = (clock.now(), clock.calendar());
+        let me = &node.me;
+        let clock = &node.clock;
+        let now = clock.now();
+        let calendar = clock.calendar();
         let next = node.replica.read(|state| next(state, me, now, calendar));
         let changed = match next {
             Next::Idle => applied.changed().await,
@@ -89,7 +91,8 @@ fn next(state: &State, me: &Owner, now: UnixMillis, calendar: UnixMillis) -> Nex
 
 /// Runs an order, and commits its result.
 async fn carry_out(node: &MemberHandle, job: &Job) {
-    let (name, directory) = (job.wanted.name.as_str(), job.wanted.directory.as_str());
+    let name = job.wanted.name.as_str();
+    let directory = job.wanted.directory.as_str();
     log!(
         AcmeOrdering,
         certificate = name,
@@ -128,7 +131,8 @@ mod tests {
     use std::path::Path;
 
     fn apply(state: &mut State, command: Command) {
-        let (at, commands) = (UnixMillis(0), vec![command]);
+        let at = UnixMillis(0);
+        let commands = vec![command];
         let outcomes = state.apply(&Entry { at, commands });
         assert!(!matches!(outcomes[0], Outcome::Refused(_)), "{outcomes:?}");
     }

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 /// The policy in force, and the state of its ACME certificates.
 pub(crate) fn current(node: &RunningMember) -> (Arc<Policy>, Arc<Acme>) {
-    (node.replica).read(|state| (Arc::clone(state.policy()), Arc::clone(state.acme())))
+    node.replica
+        .read(|state| (Arc::clone(state.policy()), Arc::clone(state.acme())))
 }
 
 /// All certificates, with the status of those that are ordered. One that has not been issued yet
@@ -20,7 +21,8 @@ pub(crate) fn current(node: &RunningMember) -> (Arc<Policy>, Arc<Acme>) {
 pub(crate) async fn list(node: &RunningMember) -> Result<Vec<Certificate>, AdminError> {
     let (policy, acme) = current(node);
     let clock = &node.gateways.parts.local.clock;
-    let (now, calendar) = (clock.now(), clock.calendar());
+    let now = clock.now();
+    let calendar = clock.calendar();
     blocking(move || {
         let mut all = certificates::list(&policy, &acme);
         for (wanted, entry) in acme.of(&policy) {
@@ -110,7 +112,8 @@ mod tests {
             });
             finding("gw", &entry, UnixMillis(5)).map(|(severity, _)| severity)
         };
-        let (warning, error) = (Some(Severity::Warning), Some(Severity::Error));
+        let warning = Some(Severity::Warning);
+        let error = Some(Severity::Error);
         for (not_after, expected) in [
             (None, [warning, error]),
             (Some(9), [None, warning]),

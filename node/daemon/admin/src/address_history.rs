@@ -20,7 +20,10 @@ impl Wanted {
     fn includes(&self, holding: &Holding) -> bool {
         let covers = |at| holding.since <= at && holding.until.is_none_or(|until| at <= until);
         self.address.is_none_or(|a| a == holding.address)
-            && (self.user.as_ref()).is_none_or(|user| *user == holding.holder.user)
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|user| *user == holding.holder.user)
             && self.at.is_none_or(covers)
     }
 }

@@ -71,7 +71,8 @@ pub(crate) fn list(policy: &Arc<Policy>, acme: &Acme) -> Vec<admin::Certificate>
         }
     }
     for connection in &policy.connections {
-        let (auth, name) = (&connection.auth, &connection.name);
+        let auth = &connection.auth;
+        let name = &connection.name;
         let local = auth.more_local.iter().map(|r| &r.auth).chain([&auth.local]);
         let remote = auth
             .more_remote

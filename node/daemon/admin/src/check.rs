@@ -65,12 +65,16 @@ pub fn check_start_files(config: &Config) -> anyhow::Result<()> {
 
 /// Like `check_host`, but does not check the ports, which a starting member may have bound itself.
 pub(crate) fn check_host_environment(config: &Config, member: &MemberTable) -> Vec<Finding> {
-    let (policy, plane) = (&config.policy, &config.dataplane);
+    let policy = &config.policy;
+    let plane = &config.dataplane;
     let mut found = Vec::new();
     if let Err(error) = KeyRing::from_file(&member.key_file) {
         found.push(Subject::Keys.finding(Severity::Error, error.to_string()));
     }
-    let unusable = (config.cluster.as_ref()).and_then(|cluster| credentials(cluster, &member.name));
+    let unusable = config
+        .cluster
+        .as_ref()
+        .and_then(|cluster| credentials(cluster, &member.name));
     found.extend(unusable.map(|text| Subject::Certificate.finding(Severity::Error, text)));
     if let Some(Err(error)) = config.admin.as_ref().map(ApiTls::new) {
         let text = format!("the files of [admin] cannot be used: {error:#}");
@@ -80,7 +84,8 @@ pub(crate) fn check_host_environment(config: &Config, member: &MemberTable) -> V
         let text = "there is no /dev/net/tun: the kernel lacks the module tun".to_owned();
         found.push(Subject::Kernel.finding(Severity::Error, text));
     }
-    let (members, way) = (members(config), (&plane.tun[..], plane.route_table));
+    let members = members(config);
+    let way = (&plane.tun[..], plane.route_table);
     let rerouted = host::reached_otherwise(policy, &members, way).into_iter();
     found.extend(rerouted.map(|text| Subject::Network.finding(Severity::Info, text)));
     let peers: Vec<(IpAddr, IpAddr)> = host::peers(policy, source).into_iter().collect();

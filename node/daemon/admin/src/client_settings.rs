@@ -38,7 +38,8 @@ pub(crate) async fn for_device(
     let user = node.replica.read(|state| state.user_entry(owner).cloned());
     let user = user.ok_or_else(|| AdminError::NotFound(format!("there is no user {owner:?}")))?;
     let (policy, orders) = acme::current(node);
-    let (owner, name) = (owner.to_owned(), connection.to_owned());
+    let owner = owner.to_owned();
+    let name = connection.to_owned();
     blocking(move || of_device(&orders.added_to(&policy), &name, &owner, &user)).await?
 }
 
@@ -140,7 +141,8 @@ fn has_password(
 }
 
 fn admits(connection: &Connection, name: &str, user: Option<&User>) -> Result<(), AdminError> {
-    let (id, eap) = (user_identity(name), connection.remote_eap());
+    let id = user_identity(name);
+    let eap = connection.remote_eap();
     let groups = user.map_or(&[][..], |user| &user.groups);
     let key = if !connection.remote_id.matches(&id) {
         "remote.id"
@@ -188,7 +190,10 @@ fn describe(
             None => all,
         }
     };
-    let tunnels = (connection.children.iter()).filter(|child| !child.remote_ts.is_empty());
+    let tunnels = connection
+        .children
+        .iter()
+        .filter(|child| !child.remote_ts.is_empty());
     let child = tunnels.min_by_key(|child| routes.is_some() && networks(child).is_empty());
     let child = child.ok_or_else(|| lacks("child"))?;
     let pools = || connection.pools.iter().filter_map(|name| policy.pool(name));

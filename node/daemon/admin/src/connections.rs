@@ -73,7 +73,8 @@ pub(crate) async fn list(
     let reported = ClusterFailures::gather(node, &request).await;
     let (mut page, size) = (Vec::new(), walk::page(request.page_size));
     for piece in positions.chunks(walk::PIECE) {
-        let (piece, known) = (piece.to_vec(), Arc::clone(&policy));
+        let piece = piece.to_vec();
+        let known = Arc::clone(&policy);
         let read = move |state: &State| activities(state, &known, &piece);
         for activity in walk::piece(&node.replica, read).await {
             let name = &policy.connections[activity.position].name;

@@ -52,22 +52,27 @@ pub fn answer_new_hosts(node: &Arc<RunningMember>, config: &Config) {
     };
     // The cluster outlives the member: the handler must not keep the member alive.
     let weak = Arc::downgrade(node);
-    (node.coordinator.cluster).on_enrolment(Arc::new(move |application| {
-        let (node, files) = (weak.upgrade(), Arc::clone(&files));
-        async move {
-            let reply = match node {
-                Some(node) if !node.health.has_failed() => enrol(&node, &files, &application).await,
-                _ => Err(AdminError::Unavailable("this member has stopped".into())),
-            };
-            let reply = reply.unwrap_or_else(|error| EnrolReply {
-                refusal: error.to_string(),
-                may_retry: matches!(error, AdminError::Unavailable(_)),
-                ..EnrolReply::default()
-            });
-            Zeroizing::new(reply.encode_to_vec())
-        }
-        .boxed()
-    }));
+    node.coordinator
+        .cluster
+        .on_enrolment(Arc::new(move |application| {
+            let node = weak.upgrade();
+            let files = Arc::clone(&files);
+            async move {
+                let reply = match node {
+                    Some(node) if !node.health.has_failed() => {
+                        enrol(&node, &files, &application).await
+                    }
+                    _ => Err(AdminError::Unavailable("this member has stopped".into())),
+                };
+                let reply = reply.unwrap_or_else(|error| EnrolReply {
+                    refusal: error.to_string(),
+                    may_retry: matches!(error, AdminError::Unavailable(_)),
+                    ..EnrolReply::default()
+                });
+                Zeroizing::new(reply.encode_to_vec())
+            }
+            .boxed()
+        }));
 }
 
 /// Nothing is revealed or committed before the token is found valid, and no key is given out before
@@ -80,9 +85,13 @@ async fn enrol(
     let malformed = || AdminError::Invalid("the request is malformed".into());
     let request = EnrolRequest::decode(&application.request[..]).map_err(|_| malformed())?;
     let token = JoinToken::from_slice(&request.token).ok_or_else(malformed)?;
-    let (name, address, digest) = (&request.name, &request.address, token.digest());
+    let name = &request.name;
+    let address = &request.address;
+    let digest = token.digest();
     let now = node.gateways.parts.local.clock.now();
-    let invited = (node.replica).read(|s| s.claimable(name, &digest, now).map(|(_, e)| e.clone()));
+    let invited = node
+        .replica
+        .read(|s| s.claimable(name, &digest, now).map(|(_, e)| e.clone()));
     let is_arbiter = request.arbiter;
     let key = MemberKey {
         digest: application.key(),

@@ -78,7 +78,8 @@ pub(crate) async fn here(
     request: &ListConnectionsRequest,
 ) -> ConnectionFailures {
     let unresponsive = unresponsive(node).await;
-    let (parts, services) = (&node.gateways.parts, node.gateways.all());
+    let parts = &node.gateways.parts;
+    let services = node.gateways.all();
     let policy = node.replica.read(|state| Arc::clone(state.policy()));
     let asked = connections::candidates(&policy, request).unwrap_or_default();
     let asked = asked

@@ -284,7 +284,8 @@ mod tests {
     #[test]
     fn a_member_that_takes_no_forwarded_capture_is_named() {
         let error = |code: Code| {
-            let (code, message) = (code.into(), "why".to_owned());
+            let code = code.into();
+            let message = "why".to_owned();
             capture_error("m2", Refusal { code, message })
         };
         let there = "member m2 serves this SA: run the capture there";

@@ -25,9 +25,11 @@ evergate_catalog::limits! {
 /// Installs the handler for requests forwarded by other members.
 pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
     // The cluster outlives the member: the handler must not keep the member alive.
-    let (weak, doctor) = (Arc::downgrade(node), Arc::clone(doctor));
+    let weak = Arc::downgrade(node);
+    let doctor = Arc::clone(doctor);
     let handler: ForwardHandler = Arc::new(move |from, request| {
-        let (node, doctor) = (weak.upgrade(), Arc::clone(&doctor));
+        let node = weak.upgrade();
+        let doctor = Arc::clone(&doctor);
         async move {
             let is_diagnosis = matches!(
                 request.call,
@@ -56,7 +58,8 @@ pub(crate) fn answer_others(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) {
 /// Starts the captures that other members forward. They have entered the call in the audit log.
 fn capture_handler(node: &Arc<RunningMember>) -> CaptureHandler {
     // The handler is called on the runtime of Raft, where the capture's task must not run.
-    let (weak, runtime) = (Arc::downgrade(node), Handle::try_current().ok());
+    let weak = Arc::downgrade(node);
+    let runtime = Handle::try_current().ok();
     Arc::new(move |from: String, request| {
         let Some(node) = weak.upgrade().filter(|node| !node.health.has_failed()) else {
             let why = "this member no longer serves anything";

@@ -91,9 +91,11 @@ fn relaying(node: &RunningMember) -> Option<admin::Relaying> {
         protected: counts.protected,
         replies: counts.replies,
     };
-    let (gateways, parts) = (&node.gateways, &node.gateways.parts);
+    let gateways = &node.gateways;
+    let parts = &node.gateways.parts;
     let counts = gateways.relay_counts();
-    let (sent, received) = (packets(counts.sent), packets(counts.received));
+    let sent = packets(counts.sent);
+    let received = packets(counts.received);
     let has_relayed = [sent, received] != [admin::RelayedPackets::default(); 2];
     let is_shared = parts.policy.load().gateways.iter().any(|g| g.shared);
     (has_relayed || is_shared).then(|| admin::Relaying {

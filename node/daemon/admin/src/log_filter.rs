@@ -16,7 +16,8 @@ pub(super) fn set(
             "this member has no log of its own".into(),
         ));
     };
-    let (log, filter) = (&environment.log_filter, &request.filter);
+    let log = &environment.log_filter;
+    let filter = &request.filter;
     let previous = log.get();
     if filter.len() > MAX_FILTER {
         let what = format!("the filter is longer than {MAX_FILTER} bytes");

@@ -43,7 +43,8 @@ pub(crate) async fn find(
     };
     let owners = |name: &str| node.replica.read(|state| state.device_owner(name));
     let now = calendar();
-    let (mut listed, mut count) = (Vec::new(), 0);
+    let mut listed = Vec::new();
+    let mut count = 0;
     for piece in sas.chunks(PIECE) {
         for record in piece {
             let losses = judge.losses(record, &users, &owners, now);

@@ -202,7 +202,8 @@ pub(crate) async fn trace(
     request: TracePacketRequest,
 ) -> Result<TracePacketResponse, AdminError> {
     let packet = packet_of(&request).map_err(|(field, why)| AdminError::field(field, why))?;
-    let (member, own) = (Arc::clone(node), Arc::clone(monitor));
+    let member = Arc::clone(node);
+    let own = Arc::clone(monitor);
     if let Some(gateway) = crate::blocking(move || own.gateway_for(&member, packet)).await?
         && let Some(traced) = forward::trace(node, gateway, &request).await?
     {
@@ -218,7 +219,8 @@ pub(crate) async fn trace_here(
     request: &TracePacketRequest,
 ) -> Result<TracePacketResponse, AdminError> {
     let packet = packet_of(request).map_err(|(field, why)| AdminError::field(field, why))?;
-    let (node, monitor) = (Arc::clone(node), Arc::clone(monitor));
+    let node = Arc::clone(node);
+    let monitor = Arc::clone(monitor);
     let traced = crate::blocking(move || monitor.trace(&node, packet)).await?;
     traced.ok_or_else(|| AdminError::Unsupported("this member has no host to examine".into()))
 }

@@ -41,7 +41,8 @@ pub(super) async fn initiate(
     request: InitiateRequest,
 ) -> Result<InitiateResponse, AdminError> {
     let service = serving(node, gateway_of_initiation(node, &request)?)?;
-    let (connection, child) = (&request.connection, request.child.as_deref());
+    let connection = &request.connection;
+    let child = request.child.as_deref();
     let up = operations::initiate(&service, connection, child).await;
     let (ike, child) = up?;
     Ok(InitiateResponse { ike: ike.0, child })

@@ -48,8 +48,11 @@ pub(crate) async fn invite(
     node: &RunningMember,
     request: InviteUserRequest,
 ) -> Result<InviteUserResponse, AdminError> {
-    let (name, url) = (users::name(&request.name)?, portal_settings(node)?.url);
-    let lifetime = (request.valid_for_seconds).map_or(INVITATION_LIFETIME, Duration::from_secs);
+    let name = users::name(&request.name)?;
+    let url = portal_settings(node)?.url;
+    let lifetime = request
+        .valid_for_seconds
+        .map_or(INVITATION_LIFETIME, Duration::from_secs);
     if lifetime.is_zero() || lifetime > MAX_INVITATION_LIFETIME {
         let expected = "expected a second to 30 days";
         return Err(AdminError::field("valid_for_seconds", expected));
@@ -73,7 +76,8 @@ pub(crate) async fn invite(
         }
     }
     let clock = &node.gateways.parts.local.clock;
-    let ((token, digest), until) = (TokenKind::Invitation.issue(&name), clock.now() + lifetime);
+    let (token, digest) = TokenKind::Invitation.issue(&name);
+    let until = clock.now() + lifetime;
     let invitation = Invitation {
         digest,
         until,
@@ -122,17 +126,16 @@ pub(crate) async fn reset_accounts(
 }
 
 pub(crate) fn get(node: &RunningMember, name: &str) -> Result<Person, AdminError> {
-    let (name, clock) = (users::name(name)?, &node.gateways.parts.local.clock);
+    let name = users::name(name)?;
+    let clock = &node.gateways.parts.local.clock;
     let person = node.replica.read(|state| shown(state, &name, clock));
     person.ok_or_else(|| AdminError::NotFound(format!("there is no user {name:?}")))
 }
 
 fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
-    let (groups, now, none) = (
-        &state.barred_or_entry(name)?.groups,
-        clock.now(),
-        Account::default(),
-    );
+    let groups = &state.barred_or_entry(name)?.groups;
+    let now = clock.now();
+    let none = Account::default();
     let account = state.account(name).unwrap_or(&none);
     let principal = &state.principal_of_user(name);
     let standing = state.standing(principal, groups, now);
@@ -166,7 +169,9 @@ fn shown(state: &State, name: &str, clock: &ClusterClock) -> Option<Person> {
         volume_used: state.volume_used(standing.quota, principal, now),
         monthly_volume: standing.quota.and_then(|quota| quota.monthly_volume),
         rate: standing.quota.and_then(|quota| quota.rate),
-        destinations: (destinations.iter().take(MAX_SHOWN_OF_PERSON))
+        destinations: destinations
+            .iter()
+            .take(MAX_SHOWN_OF_PERSON)
             .map(ToString::to_string)
             .collect(),
         has_more_destinations: destinations.len() > MAX_SHOWN_OF_PERSON,
@@ -183,7 +188,8 @@ pub(crate) fn destinations(
 ) -> Vec<TrafficSelector> {
     let mut all = Vec::new();
     for admission in admissions {
-        let (carried, who) = (admission.carried(), &admission.applicant);
+        let carried = admission.carried();
+        let who = &admission.applicant;
         if !admission.connection.access_rules {
             all.extend(carried);
             continue;

@@ -50,7 +50,8 @@ impl Access {
         request: FinishProviderSignInRequest,
     ) -> Result<ProviderTest, AdminError> {
         let policy = self.node.policy();
-        let (access, providers) = (&policy.access, &self.providers);
+        let access = &policy.access;
+        let providers = &self.providers;
         let times = Times {
             cluster: self.node.gateways.parts.local.clock.now(),
             calendar: self.node.gateways.parts.local.clock.calendar(),

@@ -90,11 +90,20 @@ impl Filter {
         };
         of_phase
             && request.after.is_none_or(|id| record.id.0 > id)
-            && (request.connection.as_ref()).is_none_or(|name| record.connection == *name)
-            && (self.gateways.as_ref()).is_none_or(|all| all.contains(&record.gateway))
+            && request
+                .connection
+                .as_ref()
+                .is_none_or(|name| record.connection == *name)
+            && self
+                .gateways
+                .as_ref()
+                .is_none_or(|all| all.contains(&record.gateway))
             && self.identity.as_ref().is_none_or(is_peer)
             && self.address.is_none_or(is_in)
-            && (self.user.as_deref()).is_none_or(|name| is_of_user(record, name))
+            && self
+                .user
+                .as_deref()
+                .is_none_or(|name| is_of_user(record, name))
             && self.search.finds_sa(record, buffer)
     }
 }
@@ -114,7 +123,8 @@ fn gateways(
     node: &RunningMember,
     request: &ListSasRequest,
 ) -> Result<Option<BTreeSet<GatewayId>>, AdminError> {
-    let (name, member) = (request.gateway.as_ref(), request.member.as_ref());
+    let name = request.gateway.as_ref();
+    let member = request.member.as_ref();
     if name.is_none() && member.is_none() {
         return Ok(None);
     }
@@ -196,7 +206,8 @@ impl Mask {
         let paths: BTreeSet<&str> = paths.map(String::as_str).collect();
         let unknown =
             |path| AdminError::field("read_mask", format_args!("IkeSa has no field {path:?}"));
-        let (mut mask, mut own) = (Self::default(), BTreeSet::new());
+        let mut mask = Self::default();
+        let mut own = BTreeSet::new();
         mask.has_stats =
             paths.is_empty() || paths.contains("children") || paths.contains("children.stats");
         mask.has_observed = paths.is_empty() || paths.contains("observed");

@@ -65,8 +65,10 @@ pub async fn serve(
     listeners: Listeners<'_>,
     signals: ReloadSignals,
 ) -> anyhow::Result<()> {
-    let (socket, tcp) = (listeners.socket, listeners.tcp);
-    let (stop, tasks) = (node.stopping.clone(), node.tasks.clone());
+    let socket = listeners.socket;
+    let tcp = listeners.tcp;
+    let stop = node.stopping.clone();
+    let tasks = node.tasks.clone();
     let tls = tcp.map(ApiTls::new).transpose();
     let tls = tls
         .context("the TLS files of [admin] are unusable")?
@@ -218,7 +220,8 @@ fn start_tasks(node: &Arc<RunningMember>, doctor: &Arc<Doctor>, access: &Access)
         .until(&node.stopping)
         .spawn_tracked(&node.tasks, monitor().run(member()));
     Task::essential("event-reports").spawn_tracked(&node.tasks, events::report::start(member()));
-    let (own, known) = (member(), providers());
+    let own = member();
+    let known = providers();
     let follow = move || evergate_oidc::follow(own.handle(), Arc::clone(&known));
     Task::essential("provider-checks").spawn_tracked(
         &node.tasks,

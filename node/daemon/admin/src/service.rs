@@ -79,7 +79,9 @@ impl AdminService {
         request: Request<R>,
         run: impl FnOnce(&'a Arc<RunningMember>, R) -> F,
     ) -> Reply<T> {
-        let (node, call, request) = (&self.node, Call::of(&request)?, request.into_inner());
+        let node = &self.node;
+        let call = Call::of(&request)?;
+        let request = request.into_inner();
         let audited = Audited::begin(node, &call, &request.arguments()).await?;
         let result = run(node, request).await;
         audited.end_with(&result);
@@ -209,7 +211,8 @@ impl Admin for AdminService {
         &self,
         request: Request<SetLogFilterRequest>,
     ) -> Reply<SetLogFilterResponse> {
-        let (call, request) = (Call::of(&request)?, request.into_inner());
+        let call = Call::of(&request)?;
+        let request = request.into_inner();
         // An empty filter only asks for the one in force.
         if request.filter.is_empty() {
             return Ok(Response::new(log_filter::set(&self.doctor, &request)?));
@@ -334,7 +337,8 @@ impl Admin for AdminService {
         &self,
         request: Request<ApplyConfigRequest>,
     ) -> Reply<ApplyConfigResponse> {
-        let (call, request) = (self.policy_call(&request)?, request.into_inner());
+        let call = self.policy_call(&request)?;
+        let request = request.into_inner();
         let is_dry_run = request.dry_run;
         self.conclude_change(call.apply(request).await?, is_dry_run)
             .await
@@ -344,7 +348,8 @@ impl Admin for AdminService {
         &self,
         request: Request<RollBackConfigRequest>,
     ) -> Reply<ApplyConfigResponse> {
-        let (call, request) = (self.policy_call(&request)?, request.into_inner());
+        let call = self.policy_call(&request)?;
+        let request = request.into_inner();
         self.conclude_change(call.roll_back(request).await?, request.dry_run)
             .await
     }
@@ -375,7 +380,8 @@ impl Admin for AdminService {
     }
 
     async fn add_site(&self, request: Request<AddSiteRequest>) -> Reply<AddSiteResponse> {
-        let (call, request) = (self.policy_call(&request)?, request.into_inner());
+        let call = self.policy_call(&request)?;
+        let request = request.into_inner();
         let is_dry_run = request.options.is_some_and(|options| options.dry_run);
         let _turn = self.edits.lock().await;
         let mut added = call.add_site(request).await?;
@@ -385,7 +391,8 @@ impl Admin for AdminService {
     }
 
     async fn remove_site(&self, request: Request<RemoveSiteRequest>) -> Reply<ApplyConfigResponse> {
-        let (call, request) = (self.policy_call(&request)?, request.into_inner());
+        let call = self.policy_call(&request)?;
+        let request = request.into_inner();
         let is_dry_run = request.options.is_some_and(|options| options.dry_run);
         let _turn = self.edits.lock().await;
         let done = call.remove_site(request).await?;
@@ -462,7 +469,8 @@ impl Admin for AdminService {
         &self,
         request: Request<ListTakeoversRequest>,
     ) -> Reply<ListTakeoversResponse> {
-        let (history, limit) = (&self.doctor.history, request.into_inner().page_size);
+        let history = &self.doctor.history;
+        let limit = request.into_inner().page_size;
         Ok(Response::new(history.takeovers(&self.node, limit).await))
     }
 
@@ -519,7 +527,8 @@ impl Admin for AdminService {
     }
 
     async fn sign_in(&self, request: Request<SignInRequest>) -> Reply<SignInResponse> {
-        let (call, request) = (Call::of(&request)?, request.into_inner());
+        let call = Call::of(&request)?;
+        let request = request.into_inner();
         let session = self.access.sign_in(call, &request.credential).await?;
         Ok(Response::new(session))
     }
@@ -543,7 +552,8 @@ impl Admin for AdminService {
         &self,
         request: Request<FinishProviderSignInRequest>,
     ) -> Reply<SignInResponse> {
-        let (call, request) = (Call::of(&request)?, request.into_inner());
+        let call = Call::of(&request)?;
+        let request = request.into_inner();
         let session = self.access.finish_at_provider(call, request).await?;
         Ok(Response::new(session))
     }

@@ -140,7 +140,9 @@ fn advice(node: &RunningMember, target: Option<&Target>) -> Option<String> {
 
 /// Ends an IKE SA, or the one that has just taken its place.
 async fn end_session(node: &RunningMember, sa: SaId) -> Result<u32, AdminError> {
-    let (record, now) = (node.replica).read(|state| (state.sa(sa).cloned(), state.clock()));
+    let (record, now) = node
+        .replica
+        .read(|state| (state.sa(sa).cloned(), state.clock()));
     let open = record.filter(|r| !matches!(r.phase, Phase::Closed(_)));
     let open = open.ok_or_else(|| {
         AdminError::NotFound(format!(
@@ -155,9 +157,12 @@ async fn end_session(node: &RunningMember, sa: SaId) -> Result<u32, AdminError> 
 async fn end_all(node: &RunningMember, selector: &Selector, what: &str) -> Result<u32, AdminError> {
     let began = node.gateways.parts.local.clock.now();
     let began = began.max(node.replica.read(State::clock));
-    let (mut decided, mut gateways, mut count) = (BTreeSet::new(), BTreeSet::new(), None);
+    let mut decided = BTreeSet::new();
+    let mut gateways = BTreeSet::new();
+    let mut count = None;
     for _ in 0..MAX_SELECTIONS {
-        let (mut found, mut sessions) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut sessions = 0;
         walk::each_sa(node, |record| {
             if selector.selects(record, began) && decided.insert(record.id) {
                 found.push(SaKey::Ike(record.id));
@@ -248,7 +253,9 @@ async fn until_closed(
     let Some(gateway) = late() else {
         return unheard::ensure_none(node, |gateway| gateways.contains(&gateway)).await;
     };
-    let owner = (node.replica).read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
+    let owner = node
+        .replica
+        .read(|s| Some(s.gateway(gateway)?.owner.as_ref()?.member.clone()));
     let name = lookup::name_of(node, gateway);
     let why = match owner {
         Some(member) => {

@@ -172,8 +172,10 @@ mod tests {
 
     #[test]
     fn the_next_step_names_the_members_that_it_concerns() {
-        let (old, patch) = (Some(("0.1.9", 1)), Some(("0.1.10", 1)));
-        let (candidate, new) = (Some(("0.2.0-rc.1", 2)), Some(("0.2.0", 2)));
+        let old = Some(("0.1.9", 1));
+        let patch = Some(("0.1.10", 1));
+        let candidate = Some(("0.2.0-rc.1", 2));
+        let new = Some(("0.2.0", 2));
         for (releases, step, is_finding) in [
             ([old, new, old], "upgrade m1, m3,", true),
             ([patch, old, patch], "upgrade m2,", true),

@@ -116,7 +116,8 @@ pub(crate) async fn update(
 }
 
 fn is_configured(node: &RunningMember, name: &str) -> bool {
-    (node.replica).read(|state| state.policy().users.contains_key(name))
+    node.replica
+        .read(|state| state.policy().users.contains_key(name))
 }
 
 /// For a controller that must keep a user out while it cannot make a whole valid document.
@@ -216,7 +217,8 @@ pub(crate) fn list(
         piece.map(|(name, user)| shown(state, name, user)).collect()
     };
     let name = |user: &admin::User| user.name.clone();
-    let (group, page) = (request.group, walk::page(request.page_size));
+    let group = request.group;
+    let page = walk::page(request.page_size);
     let after = request.after.map(|after| after.to_lowercase());
     let is_wanted = move |user: &admin::User| {
         group.as_ref().is_none_or(|g| user.groups.contains(g))

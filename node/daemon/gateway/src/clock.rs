@@ -138,7 +138,8 @@ impl ClusterClock {
     /// is left unchanged so that the output is stable.
     pub fn shown(&self, at: UnixMillis) -> u64 {
         const SAME: u64 = 10_000;
-        let (calendar, now) = (self.calendar().0, self.now().0);
+        let calendar = self.calendar().0;
+        let now = self.now().0;
         match calendar.abs_diff(now) {
             ..SAME => at.0,
             _ => (calendar + at.0).saturating_sub(now),

@@ -45,7 +45,8 @@ impl ReplicatedLog {
     /// # Panics
     /// If the log implementation does not call the closure.
     pub fn read<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        let (mut look, mut seen) = (Some(look), None);
+        let mut look = Some(look);
+        let mut seen = None;
         self.0.show(&mut |state| {
             seen = look.take().map(|look| look(state));
         });

@@ -115,11 +115,15 @@ fn use_iv_prefix(service: &GatewayService, state: &State) {
 }
 
 fn install(service: &GatewayService, record: &Record) {
-    let (path, now) = (record.children_path(), service.parts.local.clock.now());
+    let path = record.children_path();
+    let now = service.parts.local.clock.now();
     for child in record.children() {
         // What another service of this process has left has that service's gate and reservation.
         let _ = children::remove(service, child.spi_in, Duration::ZERO);
-        let is_over = (service.parts.log).read(|state| is_overdue(state, record, child, now));
+        let is_over = service
+            .parts
+            .log
+            .read(|state| is_overdue(state, record, child, now));
         if !is_over
             && let Err(e) = children::install(service, record.id, child, &path, &record.connection)
         {
@@ -132,10 +136,12 @@ fn install(service: &GatewayService, record: &Record) {
 /// Makes the workers stop serving those of these IKE SAs that are in no exchange. Their Child SAs
 /// go on carrying packets. Each SA comes with the time for which it should stay after the move.
 pub async fn release(service: &Arc<GatewayService>, sas: &BTreeMap<SaId, Duration>) -> ReleasedSas {
-    let (mut replies, mut verdicts) = (Vec::new(), Vec::new());
+    let mut replies = Vec::new();
+    let mut verdicts = Vec::new();
     for (index, worker) in service.workers.all().iter().enumerate() {
         let is_its = |sa: &SaId| worker_of(*sa, service.workers.count()) == index;
-        let ((reply, released), (decide, verdict)) = (oneshot::channel(), oneshot::channel());
+        let (reply, released) = oneshot::channel();
+        let (decide, verdict) = oneshot::channel();
         let message = WorkerMessage::Release {
             sas: sas.keys().copied().filter(is_its).collect(),
             reply,
@@ -222,7 +228,7 @@ impl ReleasedSas {
     pub fn leave(self, redirect: impl FnOnce()) {
         for record in &self.records {
             children::uninstall(&self.service, record);
-            if let Some(session) = (self.service.parts.log).read(|s| s.session_of(record.id)) {
+            if let Some(session) = self.service.parts.log.read(|s| s.session_of(record.id)) {
                 self.service.meter.forget(&session);
             }
         }

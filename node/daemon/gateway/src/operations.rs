@@ -187,7 +187,10 @@ fn child_of<'p>(
 /// Whether another Child SA can be created in an IKE SA: the IKE SA is established, and not
 /// scheduled to end.
 pub fn is_usable(record: &Record) -> bool {
-    let stays = (record.phase.established()).is_some_and(|e| e.deadline.is_none());
+    let stays = record
+        .phase
+        .established()
+        .is_some_and(|e| e.deadline.is_none());
     stays && record.identities().is_some()
 }
 

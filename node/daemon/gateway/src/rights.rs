@@ -89,7 +89,9 @@ impl Facts {
             None => Ruling::Unruled,
             Some(access) => {
                 let principal = &access.applicant.principal;
-                let party = (access.quota).and_then(|q| Some((q.bucket(principal), q.rate? / 8)));
+                let party = access
+                    .quota
+                    .and_then(|q| Some((q.bucket(principal), q.rate? / 8)));
                 Ruling::Ruled(access.applicant, access.until, party)
             }
         };

@@ -95,7 +95,8 @@ fn resume(
     thread::scope(|scope| {
         let threads: Vec<_> = shares
             .map(|(index, records)| {
-                let (service, runtime) = (Arc::clone(service), &runtime);
+                let service = Arc::clone(service);
+                let runtime = &runtime;
                 Task::essential("takeover").spawn_scoped(scope, move || {
                     let _entered = runtime.as_ref().map(Handle::enter);
                     Worker::resume(service, index, records, activated)
@@ -194,7 +195,8 @@ impl<'a> LaterTasks<'a> {
         stop: &CancellationToken,
         run: fn(Arc<GatewayService>, CancellationToken) -> F,
     ) {
-        let (service, stop) = (Arc::clone(service), stop.clone());
+        let service = Arc::clone(service);
+        let stop = stop.clone();
         self.spawn(
             Task::essential(name),
             restarting(name, move || run(Arc::clone(&service), stop.clone())),

@@ -99,7 +99,9 @@ impl Sweep {
         dpd_shard: RangeInclusive<u64>,
     ) -> bool {
         let policy = service.parts.log.read(|state| Arc::clone(state.policy()));
-        let connections: HashMap<&str, &Connection> = (policy.connections.iter())
+        let connections: HashMap<&str, &Connection> = policy
+            .connections
+            .iter()
             .filter(|connection| has_limit(connection) || dpd_on_demand::has_action(connection))
             .map(|connection| (connection.name.as_str(), connection))
             .collect();

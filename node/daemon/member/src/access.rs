@@ -110,7 +110,8 @@ impl Enforcer {
         let was_gone = matches!(checked, Ok(true));
         let back = was_gone.then(|| "the table for access rules".to_owned());
         let failed = checked.err();
-        (self.drift).note(DriftPart::Access, back.as_slice(), failed.as_slice());
+        self.drift
+            .note(DriftPart::Access, back.as_slice(), failed.as_slice());
         match (&failed, self.has_failed) {
             (Some(error), false) => log!(
                 AccessUnenforced,
@@ -134,7 +135,10 @@ impl Enforcer {
             (owner.member == self.member).then(|| Arc::clone(record))
         };
         let is_missing = |child: &ChildRecord| parts.plane.stats(child.spi_in).is_none();
-        let stranded = (parts.rights.ruled().into_iter())
+        let stranded = parts
+            .rights
+            .ruled()
+            .into_iter()
             .filter_map(|id| parts.log.read(|state| own(state, id)))
             .filter(|record| record.children().iter().any(is_missing));
         let stranded = Vec::from_iter(stranded.map(|record| SaKey::Ike(record.id)));

@@ -170,7 +170,8 @@ impl AddressManager for KernelAddressManager {
             taken.extend(others);
         }
         self.gateway_links.set(gateway, taken.clone());
-        let (announcer, stop) = (Arc::clone(&self.announcer), stop.child_token());
+        let announcer = Arc::clone(&self.announcer);
+        let stop = stop.child_token();
         self.defences.insert(gateway, stop.clone().drop_guard());
         Task::essential("announcements")
             .spawn(stop.run_until_cancelled_owned(defend(announcer, taken)));

@@ -97,7 +97,8 @@ async fn log_leaders(replica: &Replica) {
     leaders.mark_changed();
     while leaders.changed().await.is_ok() {
         if let Some(leader) = &*leaders.borrow_and_update() {
-            let (member, term) = (&leader.name, leader.term);
+            let member = &leader.name;
+            let term = leader.term;
             log!(LeaderChanged, member, term, "{member} is now the leader");
         }
     }

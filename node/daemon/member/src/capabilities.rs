@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 /// Converts data plane capabilities to the form announced to other members.
 pub(crate) fn of(plane: &dyn DataPlane) -> MemberCapabilities {
-    let (relays, plane) = (plane.directory().is_some(), plane.capabilities());
+    let relays = plane.directory().is_some();
+    let plane = plane.capabilities();
     let all = [
         (
             MemberCapabilities::IMPLICIT_IV,

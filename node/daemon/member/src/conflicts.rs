@@ -100,7 +100,8 @@ impl LinkWatch {
     }
 
     async fn keep_probing(&self) -> io::Error {
-        let (mut pauses, mut failures) = (FIRST_PAUSES.into_iter(), 0);
+        let mut pauses = FIRST_PAUSES.into_iter();
+        let mut failures = 0;
         loop {
             match self.0.iter().try_for_each(|(socket, _)| socket.probe()) {
                 Ok(()) => failures = 0,

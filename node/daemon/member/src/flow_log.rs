@@ -66,7 +66,8 @@ pub(crate) fn start(running: &RunningMember, path: &Path, tun: &str) -> anyhow::
         has_overflowed: false,
         failure: None,
     };
-    let (stop, (done, ended)) = (running.stopping.clone(), oneshot::channel::<()>());
+    let stop = running.stopping.clone();
+    let (done, ended) = oneshot::channel::<()>();
     Task::contained("flow-log").spawn_thread(move || {
         writer.run(&stop);
         drop(done);
@@ -170,7 +171,9 @@ impl Writer {
 
 /// The flows that the kernel has.
 fn tracked() -> io::Result<BTreeSet<FlowKey>> {
-    let (mut dump, mut keys, mut is_last) = (FlowDump::begin()?, BTreeSet::new(), false);
+    let mut dump = FlowDump::begin()?;
+    let mut keys = BTreeSet::new();
+    let mut is_last = false;
     while !is_last {
         let mut entries = Vec::new();
         is_last = dump.read(&mut entries)?;
@@ -217,7 +220,8 @@ impl Flows {
 }
 
 fn line(notice: &FlowNotice, holder: &AddressHolder, member: &str, now: UnixMillis) -> Value {
-    let (original, translated) = (notice.key.original, notice.state.reply.destination);
+    let original = notice.key.original;
+    let translated = notice.state.reply.destination;
     let event = if notice.has_ended { "end" } else { "begin" };
     let mut line = json!({
         "time": precise_moment(now.0), "event": event, "member": member,

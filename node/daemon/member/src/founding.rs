@@ -35,7 +35,8 @@ mod tests {
                     ca = 'ca.pem'\ncert = 'm.pem'\nkey = 'm.key'\n\
                     [gateways.default]\nouter = ['192.0.2.2/24']\n";
         let config = evergate_config::parse(text, directory.path()).unwrap();
-        let (mut member, mut cluster) = (config.member.unwrap(), config.cluster.unwrap());
+        let mut member = config.member.unwrap();
+        let mut cluster = config.cluster.unwrap();
         member.state_dir = directory.path().to_owned();
         assert!(is_permitted(&member, &cluster));
         cluster.ca_key = Some("ca.key".into());

@@ -199,7 +199,9 @@ impl Gateways {
         let policy = capabilities::narrowed(&acme.added_to(policy), can);
         parts.policy.store(Arc::clone(&policy));
         crate::marked::follow_policy(&policy);
-        (parts.protection).set_policy(&parts.plane, &policy, &parts.log);
+        parts
+            .protection
+            .set_policy(&parts.plane, &policy, &parts.log);
         self.changes.send_replace(());
         for service in self.all() {
             service.policy_changed().await;

@@ -52,7 +52,8 @@ impl GuardSettings {
         let member = config.member.as_ref();
         let health = member.and_then(|m| m.health_listen);
         // The connections of marked listeners bypass the tunnels, so their ports must be closed.
-        let (mut closed, mut management) = (reachable(&cluster), reachable(&[health]));
+        let mut closed = reachable(&cluster);
+        let mut management = reachable(&[health]);
         closed.extend(member.filter(|m| m.listen_tcp).map(|m| m.tcp_port));
         match plane.management_from.is_empty() {
             true => closed.extend(reachable(&[api, metrics])),
@@ -73,7 +74,8 @@ impl GuardSettings {
         replica: Replica,
         mut endpoints: watch::Receiver<Vec<SocketAddr>>,
     ) {
-        let (mut applied, mut last) = (replica.applied(), None);
+        let mut applied = replica.applied();
+        let mut last = None;
         loop {
             let changed = tokio::select! {
                 changed = applied.changed() => changed.map(|()| true),

@@ -35,7 +35,9 @@ impl MemberHooks {
     ) -> Self {
         let none = || HookLauncher::Refused("this machine runs no programs".to_owned());
         let policy = gateways.parts.log.read(|state| Arc::clone(state.policy()));
-        let launcher = (machine.privileges()).map_or_else(none, |p| p.settle_hooks(&policy));
+        let launcher = machine
+            .privileges()
+            .map_or_else(none, |p| p.settle_hooks(&policy));
         let settings = Settings {
             launcher: launcher.clone(),
             member: Some(member.name.clone()),
@@ -49,7 +51,8 @@ impl MemberHooks {
             let now = announcements(&served.borrow_and_update());
             Some((now, served))
         });
-        let (over, task) = (CancellationToken::new(), TaskTracker::new());
+        let over = CancellationToken::new();
+        let task = TaskTracker::new();
         let changes = changes.take_until(over.clone().cancelled_owned());
         Task::essential("route-hooks")
             .spawn_tracked(&task, Arc::clone(&routes).run(changes.boxed()));

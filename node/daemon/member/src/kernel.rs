@@ -99,7 +99,8 @@ impl<'a> LinuxMachine<'a> {
     }
 
     fn plane_config(&self) -> PlaneConfig {
-        let (config, member) = (self.config, self.member);
+        let config = self.config;
+        let member = self.member;
         let usual = PlaneConfig::default();
         PlaneConfig {
             protection: protection(config),

@@ -95,7 +95,8 @@ pub(crate) async fn connect(host: (&str, u16)) -> io::Result<TcpStream> {
 /// Notes which tunnels of a policy need the revocation status of their own peers.
 pub(crate) fn follow_policy(policy: &Policy) {
     let is_checked = |c: &&Connection| {
-        (c.remote_auths()).any(|auth| matches!(auth.certificates(), RemoteAuth::Pubkey { .. }))
+        c.remote_auths()
+            .any(|auth| matches!(auth.certificates(), RemoteAuth::Pubkey { .. }))
     };
     let checked = policy.connections.iter().filter(is_checked);
     let templates = checked.flat_map(|c| &c.children).flat_map(|c| &c.remote_ts);

@@ -36,7 +36,8 @@ pub(crate) async fn watch(context: MemberContext, tun: String, stop: Cancellatio
         );
         return;
     }
-    let (mut applied, mut policy) = (context.replica.applied(), Weak::new());
+    let mut applied = context.replica.applied();
+    let mut policy = Weak::new();
     let mut peers = Vec::new();
     loop {
         let present = context.replica.read(|state| Arc::clone(state.policy()));
@@ -125,7 +126,8 @@ fn spawn(
 /// plane has failed permanently.
 fn restore(context: &MemberContext) {
     let restored = context.gateways.parts.plane.restore();
-    let (back, failed) = (&restored.back, &restored.failed);
+    let back = &restored.back;
+    let failed = &restored.failed;
     context.drift.note(DriftPart::Protection, back, failed);
     if restored.deviceless {
         context.health.fail(&"the tunnel device was removed");

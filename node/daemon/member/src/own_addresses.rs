@@ -13,7 +13,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Reports the addresses whenever they differ from those in the replicated state.
 pub(crate) async fn report(gateways: Arc<Gateways>, me: Owner, ports: MemberPorts) {
     let parts = &gateways.parts;
-    let (mut applied, mut changes) = (parts.process.applied(), gateways.changes());
+    let mut applied = parts.process.applied();
+    let mut changes = gateways.changes();
     loop {
         let addresses = reportable(&parts.policy.load(), &parts.local.addresses.load());
         let is_news = parts.log.read(|state| {

@@ -151,7 +151,8 @@ pub async fn apply(
     if let Some(used) = changes::in_use(&changes).filter(|_| !terms.force) {
         return Err(ApplyError::InUse(used));
     }
-    let (author, policy) = (author.to_owned(), Arc::new(policy));
+    let author = author.to_owned();
+    let policy = Arc::new(policy);
     let command = match terms.confirm_within {
         None => Command::SetPolicy {
             expected,
@@ -173,7 +174,8 @@ pub async fn apply(
         Outcome::Refused(refusal) => return Err(refusal.into()),
         outcome => debug_assert_eq!(outcome, Outcome::Applied),
     }
-    let (version, policy) = (expected + 1, log.read(|s| Arc::clone(s.policy())));
+    let version = expected + 1;
+    let policy = log.read(|s| Arc::clone(s.policy()));
     gateways.adopt_policy(&policy).await;
     log!(
         PolicyApplied,
@@ -219,7 +221,9 @@ mod tests {
     fn a_shared_gateway_needs_members_that_relay() {
         let text = "[gateways.a]\nouter = ['192.0.2.2/32']\nshared = true";
         let policy = parse(text, Path::new(".")).unwrap().policy;
-        let (mut state, member, incarnation) = (State::new(), "m".to_owned(), 1);
+        let mut state = State::new();
+        let member = "m".to_owned();
+        let incarnation = 1;
         let commands = vec![
             Command::RegisterMember {
                 member: member.clone(),

@@ -105,10 +105,8 @@ pub(crate) async fn at_start(
     config: &Config,
     member: &MemberTable,
 ) -> anyhow::Result<()> {
-    let (is_new, has_changed) = (
-        SeenFile::read(member).is_none(),
-        has_changed(config, member),
-    );
+    let is_new = SeenFile::read(member).is_none();
+    let has_changed = has_changed(config, member);
     let follows = config.cluster.is_none() && has_changed;
     loop {
         let version = replica.read(State::policy_version);
@@ -358,7 +356,9 @@ mod tests {
 
     #[tokio::test]
     async fn in_a_cluster_a_file_seeds_the_policy_and_never_changes_it() {
-        let (first, second, replica) = (tempdir().unwrap(), tempdir().unwrap(), replica().await);
+        let first = tempdir().unwrap();
+        let second = tempdir().unwrap();
+        let replica = replica().await;
         for name in ["a", "b", "c"] {
             for member in [&first, &second] {
                 let file = format!("{CLUSTER}{}", secret(name));
@@ -371,7 +371,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_standalone_member_follows_a_file_that_has_changed() {
-        let (dir, replica) = (tempdir().unwrap(), replica().await);
+        let dir = tempdir().unwrap();
+        let replica = replica().await;
         assert_eq!(start(&replica, &dir, &secret("a")).await, "1a");
         let set = Command::SetPolicy {
             author: String::new(),

@@ -86,7 +86,8 @@ impl Privileges {
                 .mode(0o700)
                 .create(directory);
         }
-        let (state, secrets) = (state_paths(config, member), secrets(config, member));
+        let state = state_paths(config, member);
+        let secrets = secrets(config, member);
         let written = [&state[..], &needs.directories].concat();
         let has_fencer = needs.child_fencer && config.cluster.is_some();
         let mut wanted = for_scheduling(config, has_fencer);
@@ -139,10 +140,8 @@ impl Privileges {
             .recursive(true)
             .mode(0o700)
             .create(&member.state_dir);
-        let (state, read) = (
-            state_paths(config, member),
-            read_again(config, &secrets(config, member)),
-        );
+        let state = state_paths(config, member);
+        let read = read_again(config, &secrets(config, member));
         let changed = with_contents(&state);
         let wanted = without_overrides(|| for_files(&read, &changed))?;
         Ok(Self {
@@ -262,7 +261,8 @@ fn state_paths(config: &Config, member: &MemberTable) -> Vec<PathBuf> {
 
 /// The given directories and their contents, down to the depth of the state directory.
 fn with_contents(directories: &[PathBuf]) -> Vec<PathBuf> {
-    let (mut all, mut from) = (directories.to_vec(), 0);
+    let mut all = directories.to_vec();
+    let mut from = 0;
     for _ in 0..STATE_DEPTH {
         let listed = all[from..].iter().filter_map(|p| fs::read_dir(p).ok());
         let below: Vec<PathBuf> = listed.flatten().flatten().map(|e| e.path()).collect();

@@ -22,7 +22,8 @@ pub(crate) struct MemberLog {
 
 impl Replicated for MemberLog {
     fn propose(&self, command: Command) -> BoxFuture<'static, Result<Outcome, LogFailed>> {
-        let (replica, health) = (self.replica.clone(), self.health.clone());
+        let replica = self.replica.clone();
+        let health = self.health.clone();
         let proposal = async move {
             let outcomes = replica.propose(vec![command]).await;
             // An error ends the service. In holdover the proposal waits, as it would for a

@@ -171,7 +171,8 @@ impl RecoveryContext {
     fn start_generation(&self, stored: OfflineStore, seed: &NewGeneration) -> anyhow::Result<()> {
         self.outwait_leases(&seed.state);
         stored.start_generation(seed)?;
-        let (number, name) = (seed.generation.number, &seed.member.name);
+        let number = seed.generation.number;
+        let name = &seed.member.name;
         log!(
             GenerationFounded,
             generation = number,

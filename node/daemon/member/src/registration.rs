@@ -119,7 +119,8 @@ pub(crate) async fn describe(
 
 /// Returns the commands that announce this process and its format version.
 fn registration(replica: &Replica, me: &Owner) -> [Command; 2] {
-    let (member, incarnation) = (&me.member, me.incarnation);
+    let member = &me.member;
+    let incarnation = me.incarnation;
     [
         Command::RegisterMember {
             member: member.clone(),

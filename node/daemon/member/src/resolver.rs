@@ -148,9 +148,11 @@ impl Resolver {
     /// Keeps the resolver in line with the tunnels until cancelled.
     pub(crate) async fn keep(mut self, gateways: Arc<Gateways>, stop: CancellationToken) {
         let mut given = (!self.in_use.exists()).then(Wanted::default);
-        let (mut applied, mut changes) = (gateways.parts.process.applied(), gateways.changes());
+        let mut applied = gateways.parts.process.applied();
+        let mut changes = gateways.changes();
         while !stop.is_cancelled() {
-            let (wanted, mut pause) = (wanted(&gateways), LOOK_AGAIN);
+            let wanted = wanted(&gateways);
+            let mut pause = LOOK_AGAIN;
             if given.as_ref() != Some(&wanted) {
                 given = self.change(wanted).await;
                 pause = if given.is_some() { pause } else { RETRY };
@@ -439,7 +441,8 @@ fn merged<'a>(all: impl Iterator<Item = &'a DnsSettings>) -> Wanted {
             }
         }
     }
-    let (mut wanted, root) = (Wanted::default(), [ROOT.to_owned()]);
+    let mut wanted = Wanted::default();
+    let root = [ROOT.to_owned()];
     let mut all_have_tls = true;
     for DnsSettings {
         servers,
@@ -477,10 +480,8 @@ mod tests {
             encrypted: Vec::new(),
             domains: words(domains),
         };
-        let (split, full) = (
-            settings("10.1.0.53", &["corp.test"]),
-            settings("fd02::53", &[]),
-        );
+        let split = settings("10.1.0.53", &["corp.test"]);
+        let full = settings("fd02::53", &[]);
         let wanted = merged([&split, &full, &split].into_iter());
         let lines = |tool: Tool| {
             let all = tool.commands("t0", &wanted).into_iter();
@@ -511,7 +512,8 @@ mod tests {
             }],
             domains: Vec::new(),
         };
-        let (tls, plain) = (settings("dot", None), (words(&["10.1.0.53"]), false));
+        let tls = settings("dot", None);
+        let plain = (words(&["10.1.0.53"]), false);
         let wanted = merged([&tls].into_iter());
         let encrypted = (words(&["[fd01::53]:853#dns.test"]), true);
         assert_eq!(wanted.servers_for(Tool::Resolvectl), encrypted);

@@ -172,10 +172,13 @@ mod tests {
 
     #[test]
     fn a_lifetime_outlasts_the_lease_by_a_second_and_is_not_renewed_without_one() {
-        let (routed, ms) = (RoutedAddresses::default(), Duration::from_millis);
-        let (address, lease) = (IpAddr::from([192, 0, 2, 2]), ms(350));
+        let routed = RoutedAddresses::default();
+        let ms = Duration::from_millis;
+        let address = IpAddr::from([192, 0, 2, 2]);
+        let lease = ms(350);
         assert_eq!(routed.lifetime(address, ms(0)), None);
-        let (mut expiry, mut renewals) = (ms(0), 0);
+        let mut expiry = ms(0);
+        let mut renewals = 0;
         for now in (0..=250).map(|n| ms(40 * n)) {
             if routed.record(&[(address, lease)], now) {
                 expiry = now + routed.lifetime(address, now).unwrap();

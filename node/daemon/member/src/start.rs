@@ -80,7 +80,8 @@ pub async fn start(
     let member = member_of(config)?;
     let kernel = LinuxMachine::new(config, member, privileges, fencer.is_some());
     let running = start_on(config, keys, &kernel, decorator).await?;
-    let (stop, tasks) = (&running.stopping, &running.tasks);
+    let stop = &running.stopping;
+    let tasks = &running.tasks;
     let tun = config.dataplane.tun.clone();
     pools::serve(&running, &tun);
     if let Some(path) = &config.telemetry.flow_log
@@ -101,7 +102,8 @@ pub async fn start(
     );
     Task::essential("network-watch")
         .spawn_tracked(tasks, network::watch(running.context(), tun, stop.clone()));
-    let (cluster, parts) = (running.coordinator.cluster.clone(), &running.gateways.parts);
+    let cluster = running.coordinator.cluster.clone();
+    let parts = &running.gateways.parts;
     let (found, others) = watch::channel(Vec::new());
     Task::essential("member-addresses")
         .until(stop)
@@ -186,12 +188,19 @@ pub async fn start_on(
         health: context.health.clone(),
         foreign: ForeignMessages::default(),
     };
-    let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+    let stop = CancellationToken::new();
+    let tasks = TaskTracker::new();
     protect(&context);
     let parts = &context.gateways.parts;
-    (parts.plane).restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
-    (parts.plane).guard(&GuardSettings::of(config).rules(parts, &[]));
-    let enforcement = (machine.carries_packets()).then(|| Enforcement::start(&context));
+    parts
+        .plane
+        .restrict_fast_path(fast_path_obstacles(&parts.policy.load()));
+    parts
+        .plane
+        .guard(&GuardSettings::of(config).rules(parts, &[]));
+    let enforcement = machine
+        .carries_packets()
+        .then(|| Enforcement::start(&context));
     let settings = config.cluster.as_ref();
     let streams = machine.streams(&context.replica, parts, own.process.edges.clone());
     if settings.is_some() {
@@ -286,7 +295,8 @@ impl MemberParts {
         local: Arc<LocalContext>,
         admission: AdmissionControl,
     ) -> anyhow::Result<ServiceParts> {
-        let policy = (self.log)
+        let policy = self
+            .log
             .read(|s| capabilities::narrowed(&s.acme().added_to(s.policy()), s.capabilities()));
         let exchanges = KeyExchangePool::start().context(NO_THREADS)?;
         let admission = Arc::new(admission);
@@ -398,7 +408,9 @@ fn protect(context: &cluster::MemberContext) {
     parts.protection.except(&parts.plane, members);
     let policy = parts.policy.load_full();
     crate::marked::follow_policy(&policy);
-    (parts.protection).set_policy(&parts.plane, &policy, &parts.log);
+    parts
+        .protection
+        .set_policy(&parts.plane, &policy, &parts.log);
 }
 
 /// Starts the process-wide background tasks.
@@ -409,7 +421,8 @@ fn keep_up(
     stop: &CancellationToken,
     tasks: &TaskTracker,
 ) {
-    let (replica, parts) = (&context.replica, &context.gateways.parts);
+    let replica = &context.replica;
+    let parts = &context.gateways.parts;
     let me = context.coordinator.me.clone();
     Task::essential("secret-rotation")
         .spawn_tracked(tasks, secrets::rotate(context.clone(), stop.clone()));
@@ -431,7 +444,8 @@ fn keep_up(
         .spawn_tracked(tasks, stop.clone().run_until_cancelled_owned(moving));
     Task::essential("key-report")
         .spawn_tracked(tasks, keys::announce(replica.clone(), me, stop.clone()));
-    let (log, clock) = (parts.log.clone(), Arc::clone(&parts.local.clock));
+    let log = parts.log.clone();
+    let clock = Arc::clone(&parts.local.clock);
     Task::essential("clock")
         .until(stop)
         .spawn_tracked(tasks, time::keep(log, replica.clone(), clock, stop.clone()));

@@ -243,7 +243,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_lags_catches_up_with_the_next_entry() {
-        let (clock, time) = (ClusterClock::unset(), watch::Sender::new(1_000_000));
+        let clock = ClusterClock::unset();
+        let time = watch::Sender::new(1_000_000);
         let written = || UnixMillis(*time.borrow());
         clock.resume(written(), false);
         let mut following = Box::pin(follow(time.subscribe(), written, &clock));

@@ -89,8 +89,9 @@ impl Rounds {
         let policy = node.gateways.parts.policy.load_full();
         let mut host = Default::default();
         if monitor.host.is_some() {
-            let (monitor, node, policy) =
-                (Arc::clone(monitor), Arc::clone(node), Arc::clone(&policy));
+            let monitor = Arc::clone(monitor);
+            let node = Arc::clone(node);
+            let policy = Arc::clone(&policy);
             let suspects = self.suspects.clone();
             let round = move || {
                 Some(

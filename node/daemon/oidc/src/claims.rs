@@ -188,7 +188,8 @@ impl Claims {
     /// Whether these claims admit the person. A domain counts only if the provider calls the
     /// address verified.
     pub(crate) fn is_admitted(&self, provider: &OidcProvider) -> bool {
-        let (admission, groups) = (&provider.admission, self.named_groups(provider));
+        let admission = &provider.admission;
+        let groups = self.named_groups(provider);
         let is_managed = provider
             .domain_claim
             .as_ref()
@@ -213,7 +214,8 @@ impl Claims {
             let is_plain = !name.contains(char::is_control) && name.trim() == *name;
             (1..=MAX_GROUP_NAME).contains(&name.len()) && is_plain
         });
-        let (named, roles) = (access.groups(), &provider.console);
+        let named = access.groups();
+        let roles = &provider.console;
         let gives_role = |name: &str| {
             let all = [&roles.administrators, &roles.operators, &roles.readers];
             all.into_iter().flatten().any(|group| group == name)

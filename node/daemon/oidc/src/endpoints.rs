@@ -74,7 +74,8 @@ impl Endpoints {
                     Err(error) => failure = Some(error.to_string()),
                 }
             }
-            let (began, mut has_names) = (Instant::now(), false);
+            let began = Instant::now();
+            let mut has_names = false;
             for (host, port) in &origins {
                 has_names |= host.parse::<IpAddr>().is_err();
                 match timeout(RESOLVE_TIMEOUT, resolve(host, 0)).await {
@@ -133,7 +134,8 @@ mod tests {
 
     #[test]
     fn a_former_address_stays_for_a_while_and_during_a_failure() {
-        let (mut endpoints, start) = (Endpoints::default(), Instant::now());
+        let mut endpoints = Endpoints::default();
+        let start = Instant::now();
         let [old, new] = [1_u8, 2].map(|n| IpAddr::from([192, 0, 2, n]));
         endpoints.note(&[old, IpAddr::from([127_u8, 0, 1, 1])], 443, start);
         let later = start + ENDPOINT_RETENTION;

@@ -62,7 +62,9 @@ impl Failures {
     /// Takes the results of a batch. Each sign-in is checked once in an interval, so only a longer
     /// time without a failure shows that all checks succeed.
     pub(crate) fn note(&self, provider: &OidcProvider, tally: &Tally, now: Instant) {
-        let (name, interval, mut all) = (&provider.name, provider.check_interval, self.0.lock());
+        let name = &provider.name;
+        let interval = provider.check_interval;
+        let mut all = self.0.lock();
         if let Some(error) = &tally.failure {
             let text = format!(
                 "cannot ask {name} about sign-ins, so people who have left keep their access until their sign-ins lapse: {error}"

@@ -49,10 +49,12 @@ const PIECE: usize = 1024;
 /// Runs on every member until the member stops, and works while it leads a cluster with a portal.
 /// The caller should let it end by itself, so that a new refresh token is not lost.
 pub async fn follow(node: Arc<MemberHandle>, providers: Arc<Providers>) {
-    let (node, providers) = (&*node, &*providers);
+    let node = &*node;
+    let providers = &*providers;
     let mut endpoints = Endpoints::default();
     loop {
-        let (version, stop) = (duty(node), node.stopping.child_token());
+        let version = duty(node);
+        let stop = node.stopping.child_token();
         let watching = async {
             let changed = node
                 .stopping
@@ -103,7 +105,8 @@ fn duty(node: &MemberHandle) -> Option<u64> {
 
 /// Waits until [`duty`] gives another value; `None` if the log has ended.
 async fn duty_changes(node: &MemberHandle, from: Option<u64>) -> Option<()> {
-    let (mut applied, mut leader) = (node.replica.applied(), node.replica.cluster().leader());
+    let mut applied = node.replica.applied();
+    let mut leader = node.replica.cluster().leader();
     while duty(node) == from {
         tokio::select! {
             changed = applied.changed() => changed.ok()?,
@@ -127,7 +130,8 @@ pub(crate) async fn select_accounts<T>(
     node: &MemberHandle,
     select: impl Fn(&str, &Account) -> Option<T>,
 ) -> Vec<T> {
-    let (mut found, mut after) = (Vec::new(), None::<String>);
+    let mut found = Vec::new();
+    let mut after = None::<String>;
     loop {
         after = node.replica.read(|state| {
             let mut last = None;
@@ -250,7 +254,8 @@ impl Checker<'_> {
         self.node.replica.read(|state| {
             state.fresh_until(user).filter(|until| *until > now)?;
             let account = state.account(user)?;
-            let (sign_in, subject) = (account.sign_in.as_ref()?, account.subject()?);
+            let sign_in = account.sign_in.as_ref()?;
+            let subject = account.subject()?;
             let grant = sign_in.grant.as_ref()?;
             let token = grant.refresh_token.as_ref()?;
             (subject.issuer == self.provider.issuer).then(|| Held {

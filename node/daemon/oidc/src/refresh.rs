@@ -158,7 +158,8 @@ impl Question<'_> {
             }
             claims.complete_with(more);
         }
-        let (provider, access) = (self.provider, self.access);
+        let provider = self.provider;
+        let access = self.access;
         let uses_groups = !provider.admission.groups.is_empty() || !access.groups().is_empty();
         if claims.omits_groups(provider) && uses_groups {
             return Err(refused(format!("the provider {}", Doubt::TooManyGroups)));

@@ -94,7 +94,8 @@ pub(crate) fn token_request(
     let escaped = |bytes: &[u8]| String::from_iter(form_urlencoded::byte_serialize(bytes));
     let mut request = with_headers(Request::post(metadata.token_endpoint.as_str()))
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-    let (form, id) = (encoded(grant), escaped(provider.client_id.as_bytes()));
+    let form = encoded(grant);
+    let id = escaped(provider.client_id.as_bytes());
     let secret = provider
         .client_secret
         .as_ref()

@@ -160,7 +160,8 @@ impl Providers {
             claims.complete_with(more);
         }
         if claims.omits_groups(provider) {
-            let (provider, subject) = (&provider.name, claims.text("sub").map(quoted));
+            let provider = &provider.name;
+            let subject = claims.text("sub").map(quoted);
             let why = crate::Doubt::TooManyGroups;
             evergate_catalog::log!(ProviderOmitsGroups, provider, subject, "{provider} {why}");
         }
@@ -213,7 +214,9 @@ pub(crate) fn authorization_url(
     let listed = &metadata.scopes_supported;
     let is_listed = listed.is_empty() || listed.iter().any(|scope| scope == OFFLINE_ACCESS);
     scopes.retain(|scope| is_listed || *scope != OFFLINE_ACCESS);
-    let (scope, state, nonce) = (scopes.join(" "), transaction.state(), transaction.nonce());
+    let scope = scopes.join(" ");
+    let state = transaction.state();
+    let nonce = transaction.nonce();
     let challenge = transaction.challenge();
     let max_age = provider.max_age.map(|age| age.as_secs().to_string());
     let mut pairs = vec![

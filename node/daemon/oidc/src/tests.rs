@@ -216,7 +216,8 @@ fn an_answer_fits_only_its_own_unchanged_transaction() {
         ..Metadata::default()
     };
     let begun = Transaction::new("company", CALLBACK, NOW).unwrap();
-    let (text, state) = (begun.encode(), begun.state());
+    let text = begun.encode();
+    let state = begun.state();
     assert!(Transaction::decode(&text, begun.until()).is_err());
     assert!(Transaction::decode(&text, UnixMillis(0)).is_err());
     let mut read = Transaction::decode(&text, NOW).unwrap();
@@ -315,7 +316,8 @@ fn only_a_verified_address_admits_by_its_domain() {
 
 #[test]
 fn a_refresh_takes_groups_away_only_if_the_person_is_described() {
-    let (access, provider) = (AccessPolicy::default(), provider());
+    let access = AccessPolicy::default();
+    let provider = provider();
     let question = Question {
         access: &access,
         provider: &provider,
@@ -340,7 +342,8 @@ fn a_refresh_takes_groups_away_only_if_the_person_is_described() {
 
 #[test]
 fn only_a_plain_answer_shuts_a_person_out_and_doubt_keeps_no_group_silently() {
-    let (access, mut provider) = (AccessPolicy::default(), provider());
+    let access = AccessPolicy::default();
+    let mut provider = provider();
     provider.admission = Admission {
         groups: vec!["staff".into()],
         ..Default::default()
@@ -356,7 +359,8 @@ fn only_a_plain_answer_shuts_a_person_out_and_doubt_keeps_no_group_silently() {
     let alone = |from_userinfo, more| {
         question(from_userinfo).judge_by_token(token(more), crate::refused("401"))
     };
-    let (staff, other) = (json!({"groups": ["staff"]}), json!({"groups": ["x"]}));
+    let staff = json!({"groups": ["staff"]});
+    let other = json!({"groups": ["x"]});
     let too_many = json!({"_claim_names": {"groups": "src1"}});
     assert_eq!(
         question(false).judge(token(json!({})), None),
@@ -382,7 +386,8 @@ fn only_a_plain_answer_shuts_a_person_out_and_doubt_keeps_no_group_silently() {
 #[test]
 fn checks_that_fail_for_an_interval_raise_an_alert_until_all_succeed_again() {
     use crate::failures::Tally;
-    let (providers, provider) = (crate::Providers::new(), provider());
+    let providers = crate::Providers::new();
+    let provider = provider();
     let portal = Portal {
         url: String::new(),
         title: String::new(),

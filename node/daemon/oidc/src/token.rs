@@ -138,7 +138,8 @@ impl Claims {
             is_short("sub") && is_short("sid"),
             "the token has too long an identifier",
         )?;
-        let (now, skew) = (calendar.0 / 1000, PROVIDER_CLOCK_SKEW.as_secs());
+        let now = calendar.0 / 1000;
+        let skew = PROVIDER_CLOCK_SKEW.as_secs();
         let issued = self
             .seconds("iat")
             .ok_or_else(|| refused("the token has no time of issue"))?;

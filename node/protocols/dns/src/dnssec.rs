@@ -121,7 +121,8 @@ fn proven(
     kind: RecordType,
     answers: &[Record],
 ) -> Result<ProvenRecords, DnssecError> {
-    let (mut name, mut used) = (owner, Vec::new());
+    let mut name = owner;
+    let mut used = Vec::new();
     // No chain without a loop is longer than the answer.
     for _ in answers {
         let alias = answers.iter().find_map(|record| match &record.data {
@@ -195,7 +196,8 @@ mod tests {
             let found = proven(&name("a.test."), KIND, answers);
             found.map(|found| (found.rdata.concat(), found.ttl.as_secs()))
         };
-        let (own, other) = (key("A.test.", 1, Secure), key("b.test.", 2, Secure));
+        let own = key("A.test.", 1, Secure);
+        let other = key("b.test.", 2, Secure);
         assert_eq!(ask(&[other.clone(), own.clone()]), Ok((vec![1], 60)));
         assert_eq!(ask(std::slice::from_ref(&other)), Err(NoRecords));
         let to_other = |proof| [other.clone(), alias("a.test.", "b.test.", proof)];

@@ -232,7 +232,8 @@ mod tests {
         let mut hosts = Hosts::default();
         let file = "192.0.2.7 a.test b.test # a comment\n2001:db8::7 b.test\n";
         hosts.read_hosts_conf(file.as_bytes()).unwrap();
-        let (v4, v6) = ("192.0.2.7", "2001:db8::7");
+        let v4 = "192.0.2.7";
+        let v6 = "2001:db8::7";
         for (name, expected) in [
             ("a.test", vec![v4]),
             ("b.test.", vec![v6, v4]),
@@ -255,7 +256,8 @@ mod tests {
             Err(_) => 0, // no right to set marks
         };
         // The first one does not answer.
-        let (silent, server) = (udp_socket(local, 0).unwrap(), udp_socket(local, 0).unwrap());
+        let silent = udp_socket(local, 0).unwrap();
+        let server = udp_socket(local, 0).unwrap();
         let servers = [&silent, &server].map(|socket| {
             let at = socket.local_addr().unwrap();
             let mut server = NameServerConfig::udp(at.ip());

@@ -145,7 +145,8 @@ impl Server {
 
     /// Returns the request that proves to the peer that we know its password.
     pub fn accept_password(&mut self, proof: Proof) -> Vec<u8> {
-        let (method, data) = (Method::Mschapv2, mschapv2::success(self.id, &proof));
+        let method = Method::Mschapv2;
+        let data = mschapv2::success(self.id, &proof);
         let msk = proof.msk;
         self.request(Stage::Last { method, msk }, method, &data)
     }

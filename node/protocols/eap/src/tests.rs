@@ -48,8 +48,10 @@ fn converse(
     };
     let (mut server_tls, server_certificate) = session(TlsRole::Server(Vec::new()), version);
     let (mut peer_tls, peer_certificate) = session(TlsRole::Peer, version);
-    let ((mut server, mut request), mut peer) = (Server::start(254), Peer::default());
-    let (mut seen, mut server_msk) = (Vec::new(), None);
+    let (mut server, mut request) = Server::start(254);
+    let mut peer = Peer::default();
+    let mut seen = Vec::new();
+    let mut server_msk = None;
     for _ in 0..32 {
         (server, peer) = (stored(&server), stored(&peer));
         let response = match peer.receive(&request, settings, [1; 16])? {
@@ -129,7 +131,8 @@ fn each_method_ends_with_one_msk_at_both_ends() {
 
 #[test]
 fn a_nak_chooses_among_the_methods_of_the_server() {
-    let (password, tls) = (&[Method::Mschapv2][..], &[Method::Tls][..]);
+    let password = &[Method::Mschapv2][..];
+    let tls = &[Method::Tls][..];
     assert!(converse((BOTH, tls), "wrong", &version::TLS13).is_ok());
     let tls_first = &[Method::Tls, Method::Mschapv2][..];
     assert!(converse((tls_first, password), "right", &version::TLS13).is_ok());
@@ -169,7 +172,8 @@ fn neither_end_can_skip_the_proof() {
         methods: BOTH,
         nt_hash: Some(&own_hash),
     };
-    let (mut peer, success) = (Peer::default(), Packet::Success(1).to_bytes());
+    let mut peer = Peer::default();
+    let success = Packet::Success(1).to_bytes();
     assert!(peer.receive(&success, settings, [0; 16]).is_err());
     peer.receive(&challenge, settings, [0; 16]).unwrap();
     assert!(peer.receive(&success, settings, [0; 16]).is_err());
@@ -191,7 +195,8 @@ fn tls_fragments_are_bounded_and_must_add_up() {
     for bad in [&[][..], &[0], &[0x40], &[0x80, 0], &[0x80, 0, 0, 0, 2, 22]] {
         assert!(server().step(bad).is_err(), "{bad:?}");
     }
-    let (mut endless, fragment) = (server(), [0x40; 1025]);
+    let mut endless = server();
+    let fragment = [0x40; 1025];
     let taken = (0..100).take_while(|_| endless.step(&fragment).is_ok());
     assert_eq!(taken.count(), MAX_TLS_MESSAGE / 1024);
 }
@@ -212,7 +217,8 @@ proptest! {
     ) {
         let own_hash = hash("right");
         let settings = PeerSettings { identity: b"carol", methods: BOTH, nt_hash: Some(&own_hash) };
-        let (mut server, mut peer) = (Server::start(0).0, Peer::default());
+        let mut server = Server::start(0).0;
+        let mut peer = Peer::default();
         for (kind, opcode, rest) in packets {
             let size = if opcode == 1 { 16 } else { 49 };
             let data = [&[opcode, 0, 0, 0, size], &rest[..]].concat();

@@ -149,7 +149,8 @@ impl Unfinished {
         pieces.insert(at, piece);
         let pairs = || pieces.iter().zip(&pieces[1..]);
         let kept: usize = pieces.iter().map(|p| p.bytes.len()).sum();
-        let (first, last) = (&pieces[0], &pieces[pieces.len() - 1]);
+        let first = &pieces[0];
+        let last = &pieces[pieces.len() - 1];
         if pairs().any(|(a, b)| !a.more || a.part.end > b.part.start)
             || pieces.len() > MAX_FRAGMENTS
             || kept > MAX_KEPT
@@ -208,17 +209,20 @@ fn parse_fragment(packet: &[u8], inner: &InnerPacket) -> Option<(u32, Piece)> {
     let (id, offset, more, payload_at, announced_at) = if inner.selectors.source.is_ipv4() {
         let &[_, _, _, _, a, b, high, low, _, protocol] = packet.first_chunk()?;
         let flags = u16::from_be_bytes([high, low]);
-        let (id, more) = (u32::from_be_bytes([0, protocol, a, b]), flags & 0x2000 != 0);
+        let id = u32::from_be_bytes([0, protocol, a, b]);
+        let more = flags & 0x2000 != 0;
         (id, (flags & 0x1fff) * 8, more, inner.upper_offset, None)
     } else {
         let (announced_at, at) = fragment_header(packet)?;
         let &[_, _, high, low, a, b, c, d] = packet.get(at..)?.first_chunk()?;
         let field = u16::from_be_bytes([high, low]);
-        let (id, more) = (u32::from_be_bytes([a, b, c, d]), field & 1 != 0);
+        let id = u32::from_be_bytes([a, b, c, d]);
+        let more = field & 1 != 0;
         let payload_at = at + FRAGMENT_HEADER_LEN;
         (id, field & 0xfff8, more, payload_at, Some(announced_at))
     };
-    let (offset, len) = (usize::from(offset), packet.len().checked_sub(payload_at)?);
+    let offset = usize::from(offset);
+    let len = packet.len().checked_sub(payload_at)?;
     // A second fragment header could make the two disagree.
     let is_sound = len > 0 && (offset == 0) == (inner.fragment == Fragment::First);
     let piece = || Piece {
@@ -232,7 +236,8 @@ fn parse_fragment(packet: &[u8], inner: &InnerPacket) -> Option<(u32, Piece)> {
 
 /// Returns the offsets of the field that announces an IPv6 fragment header, and of that header.
 fn fragment_header(packet: &[u8]) -> Option<(usize, usize)> {
-    let (mut announced_at, mut at) = (6, IPV6_HEADER_LEN);
+    let mut announced_at = 6;
+    let mut at = IPV6_HEADER_LEN;
     while PER_FRAGMENT.contains(packet.get(announced_at)?) {
         announced_at = at;
         at += (usize::from(*packet.get(at + 1)?) + 1) * 8;

@@ -77,7 +77,8 @@ fn word_of(ring: &[AtomicU64], seq: u64) -> &AtomicU64 {
 /// never accept a replay.
 fn mark(word: u64, seq: u64) -> Result<u64, Replayed> {
     let [tag, marks] = halves(word);
-    let (block, mark) = (halves(seq / BLOCK)[1], 1 << (seq % BLOCK));
+    let block = halves(seq / BLOCK)[1];
+    let mark = 1 << (seq % BLOCK);
     let marks = if tag == block { marks } else { 0 };
     if marks & mark != 0 {
         return Err(Replayed::Duplicate);

@@ -316,7 +316,8 @@ impl Coalescer {
     fn same_headers(&self, first: &[u8], packet: &[u8]) -> bool {
         let same = |range: Range<usize>| first[range.clone()] == packet[range];
         let network = if self.ipv4 {
-            let (flags, id) = (u16_at(first, 6), u16_at(first, 4));
+            let flags = u16_at(first, 6);
+            let id = u16_at(first, 4);
             let dont_fragment = flags & 0x4000 != 0;
             // The identification matters only if routers may fragment (RFC 6864 §4.1); then it must
             // be consecutive.

@@ -216,7 +216,8 @@ impl<S> SpdRule<S> {
     /// Computes the rank on demand. Storing it would double the size of a rule, and every Child SA
     /// has one.
     fn rank(&self) -> Rank {
-        let (local, remote) = (&self.local, &self.remote);
+        let local = &self.local;
+        let remote = &self.remote;
         Rank {
             remote_addresses: address_span(remote),
             local_addresses: address_span(local),
@@ -399,7 +400,8 @@ impl<S> Spd<S> {
             let Some(pair) = PrefixPair::covering(&remote, &local) else {
                 continue;
             };
-            let (rules, hash) = (&self.rules.rules, self.rules.hash(&pair));
+            let rules = &self.rules.rules;
+            let hash = self.rules.hash(&pair);
             let is_there = |r: &SpdRule<S>| r.is(entry.id, &local, &remote).then_some(());
             if rules.find(hash, is_there).is_some() {
                 continue;
@@ -422,7 +424,8 @@ impl<S> Spd<S> {
             let Some(pair) = PrefixPair::covering(&remote, &local) else {
                 continue;
             };
-            let (rules, hash) = (&self.rules.rules, self.rules.hash(&pair));
+            let rules = &self.rules.rules;
+            let hash = self.rules.hash(&pair);
             let gone = rules.remove(hash, |rule| rule.is(id, &local, &remote));
             removed.extend(gone.map(|_| pair));
         }

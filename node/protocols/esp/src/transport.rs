@@ -78,7 +78,8 @@ pub fn covered(packet: &[u8], inner: &InnerPacket) -> Result<(Range<usize>, u8),
         };
     }
     let first = *packet.get(6).ok_or(PacketError::Truncated)?;
-    let (mut next, mut at) = (first, IPV6_HEADER_LEN);
+    let mut next = first;
+    let mut at = IPV6_HEADER_LEN;
     // Destination options in front of a routing header are for the hosts that it names.
     while next == DESTINATION_OPTIONS {
         let &[following, len] = packet

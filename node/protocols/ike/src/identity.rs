@@ -146,7 +146,8 @@ impl IdPattern {
             (Self::Exact(exact), id) => exact.is_equivalent(id),
             (Self::Dn(pattern), Identity::Dn(der)) => pattern.matches(der),
             (Self::FqdnSuffix(domain), Identity::Fqdn(name)) => {
-                let (name, domain) = (name.to_ascii_lowercase(), domain.to_ascii_lowercase());
+                let name = name.to_ascii_lowercase();
+                let domain = domain.to_ascii_lowercase();
                 name.strip_suffix(&domain)
                     .and_then(|host| host.strip_suffix('.'))
                     .is_some_and(|host| !host.is_empty())

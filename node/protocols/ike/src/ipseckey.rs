@@ -242,7 +242,8 @@ pub fn record_key(spki: &[u8]) -> Option<(u8, Vec<u8>)> {
     match KeyKind::of(spki)? {
         KeyKind::Rsa | KeyKind::RsaPss => {
             let numbers = Vec::<UintRef<'_>>::from_der(bits).ok()?;
-            let (modulus, exponent) = (numbers.first()?.as_bytes(), numbers.get(1)?.as_bytes());
+            let modulus = numbers.first()?.as_bytes();
+            let exponent = numbers.get(1)?.as_bytes();
             let len = [u8::try_from(exponent.len()).ok()?];
             Some((RSA, [&len[..], exponent, modulus].concat()))
         }

@@ -629,7 +629,9 @@ impl SharedSecret {
         local: &Identity,
         remote: &Identity,
     ) -> Option<&'a Self> {
-        let fitting = (secrets.into_iter()).filter_map(|s| Some((s.fit(local, remote)?, s)));
+        let fitting = secrets
+            .into_iter()
+            .filter_map(|s| Some((s.fit(local, remote)?, s)));
         fitting.max_by_key(|(score, _)| *score).map(|(_, s)| s)
     }
 

@@ -300,7 +300,7 @@ impl Request<'_> {
         let bytes = self.packet.to_bytes();
         match &self.identifier.port.link {
             Link::Udp(socket) => Ok(socket.send_to(&bytes, self.to).await.map(drop)?),
-            Link::Tls(connection) => (connection.packets.try_send(bytes)).map_err(|_| self.lost()),
+            Link::Tls(connection) => connection.packets.try_send(bytes).map_err(|_| self.lost()),
         }
     }
 

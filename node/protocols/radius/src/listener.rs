@@ -67,7 +67,8 @@ impl Listener {
             Destination::V4(info) => ControlMessage::Ipv4PacketInfo(info),
             Destination::V6(info) => ControlMessage::Ipv6PacketInfo(info),
         };
-        let (to, content) = (SockaddrStorage::from(request.from), IoSlice::new(response));
+        let to = SockaddrStorage::from(request.from);
+        let content = IoSlice::new(response);
         let flags = MsgFlags::empty();
         sendmsg(self.0.as_raw_fd(), &[content], &[source], flags, Some(&to))?;
         Ok(())
@@ -77,7 +78,8 @@ impl Listener {
         let mut bytes = vec![0; MAX_PACKET];
         let mut control = nix::cmsg_space!(in6_pktinfo);
         let mut buffers = [IoSliceMut::new(&mut bytes)];
-        let (socket, flags) = (self.0.as_raw_fd(), MsgFlags::empty());
+        let socket = self.0.as_raw_fd();
+        let flags = MsgFlags::empty();
         let message = recvmsg::<SockaddrStorage>(socket, &mut buffers, Some(&mut control), flags)?;
         // Without an interface, the response is routed like any packet.
         let to = message.cmsgs()?.find_map(|control| match control {

@@ -15,7 +15,8 @@ const MSK: usize = 64;
 /// Authenticator. `None` if a key is missing or malformed.
 pub fn msk(accept: &Attributes, request: &[u8; 16], secret: &Secret) -> Option<Secret> {
     let key = |which| decrypt(accept.microsoft(which)?, request, secret);
-    let (first, second) = (key(Microsoft::MppeRecvKey)?, key(Microsoft::MppeSendKey)?);
+    let first = key(Microsoft::MppeRecvKey)?;
+    let second = key(Microsoft::MppeSendKey)?;
     let length = MSK.max(first.len() + second.len());
     let mut msk = Vec::with_capacity(length);
     msk.extend(first.iter().chain(second.iter()));

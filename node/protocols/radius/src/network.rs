@@ -28,7 +28,9 @@ pub(crate) fn any(ipv6: bool) -> IpAddr {
 /// The address to send from to a server: the first of these that has its family and that this host
 /// has now. If none has its family, the routes choose.
 pub(crate) fn source_for(server: IpAddr, configured: &[IpAddr]) -> io::Result<IpAddr> {
-    let mut of_family = (configured.iter().copied())
+    let mut of_family = configured
+        .iter()
+        .copied()
         .filter(|source| source.is_ipv4() == server.is_ipv4())
         .peekable();
     if of_family.peek().is_none() {

@@ -118,11 +118,15 @@ impl Server {
         code: Code,
         attributes: &Attributes,
     ) -> Result<Answer, ExchangeError> {
-        let (began, first) = (Instant::now(), self.config.timeout);
+        let began = Instant::now();
+        let first = self.config.timeout;
         let longer = |wait: &Duration| Some((*wait * 2).min(LONGEST_PAUSE).max(first));
         let waits = (1..self.config.tries).map(|_| first);
         let waits = waits.chain(std::iter::successors(Some(first), longer));
-        let limit = (self.config.conversation_timeout).max(first * self.config.tries);
+        let limit = self
+            .config
+            .conversation_timeout
+            .max(first * self.config.tries);
         let result = tokio::select! {
             result = self.transmit(address, code, attributes, waits) => result,
             why = self.found_down(address) => Err(why),
@@ -181,7 +185,8 @@ impl Server {
             None => self.address().await?,
         };
         let once = std::iter::once(self.config.timeout);
-        (self.transmit(address, Code::StatusServer, attributes, once)).await?;
+        self.transmit(address, Code::StatusServer, attributes, once)
+            .await?;
         self.health.lock().answers_status = true;
         Ok(())
     }
@@ -267,7 +272,8 @@ impl Server {
             if let Ok(answered) = timeout(wait, &mut request.answer).await {
                 let packet = answered.map_err(|_| request.lost())?;
                 self.heard();
-                let (authenticator, secret) = (request.packet.authenticator(), &self.own.secret);
+                let authenticator = request.packet.authenticator();
+                let secret = &self.own.secret;
                 let host = self.own.host.clone();
                 return Ok(Answer {
                     msk: mppe::msk(packet.attributes(), authenticator, secret),

@@ -70,7 +70,8 @@ impl ExitWatch {
 
     /// Opens the exit watch of another process.
     pub(crate) fn open(file: OwnedFd) -> io::Result<Self> {
-        let (access, fd) = (libc::PROT_READ | libc::PROT_WRITE, file.as_raw_fd());
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let fd = file.as_raw_fd();
         // SAFETY: the kernel picks an address that nothing uses.
         let mapped = unsafe { libc::mmap(ptr::null_mut(), 4, access, libc::MAP_SHARED, fd, 0) };
         if mapped == libc::MAP_FAILED {
@@ -124,7 +125,8 @@ impl ExitWatch {
     fn futex(&self, operation: i32, value: u32, limit: Option<Duration>) {
         let limit = limit.map(nix::sys::time::TimeSpec::from_duration);
         let limit: Option<&libc::timespec> = limit.as_ref().map(AsRef::as_ref);
-        let (word, limit) = (self.word(), limit.map_or(ptr::null(), ptr::from_ref));
+        let word = self.word();
+        let limit = limit.map_or(ptr::null(), ptr::from_ref);
         // SAFETY: the word and the timeout, if any, outlive the call.
         unsafe { libc::syscall(libc::SYS_futex, word.as_ptr(), operation, value, limit) };
     }

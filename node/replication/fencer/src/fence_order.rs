@@ -212,7 +212,8 @@ impl FencerChannel {
     fn receive_with_files(&self, bytes: &mut [u8]) -> nix::Result<(usize, Vec<OwnedFd>)> {
         let mut parts = [IoSliceMut::new(bytes)];
         let mut space = nix::cmsg_space!([RawFd; MAX_FILES]);
-        let (fd, flags) = (self.0.as_raw_fd(), MsgFlags::MSG_CMSG_CLOEXEC);
+        let fd = self.0.as_raw_fd();
+        let flags = MsgFlags::MSG_CMSG_CLOEXEC;
         let message = recvmsg::<()>(fd, &mut parts, Some(&mut space), flags)?;
         let mut files = Vec::new();
         for control in message.cmsgs()? {
@@ -227,7 +228,8 @@ impl FencerChannel {
 
     /// Returns the latest of the contacts that have arrived, without blocking.
     pub(crate) fn receive_contacts(&self) -> Option<Contacts> {
-        let (fd, mut latest) = (self.0.as_raw_fd(), None);
+        let fd = self.0.as_raw_fd();
+        let mut latest = None;
         let peek = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC;
         loop {
             match recv(fd, &mut [], peek) {
@@ -338,8 +340,10 @@ mod tests {
     fn what_a_later_member_adds_is_ignored() {
         let (member, fencer) = pair();
         let proof = FenceProof::generate(|secret| secret.fill(7));
-        let (page, process) = (ExitWatch::new().unwrap(), own_pidfd().unwrap());
-        let (page, process) = (page.as_fd().as_raw_fd(), process.as_raw_fd());
+        let page = ExitWatch::new().unwrap();
+        let process = own_pidfd().unwrap();
+        let page = page.as_fd().as_raw_fd();
+        let process = process.as_raw_fd();
         let files = [process, page, process, process];
         // More than the fencer's buffer holds.
         let more = wire::Added(Some(vec![9_u8; 1000]));

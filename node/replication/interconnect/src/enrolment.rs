@@ -121,7 +121,10 @@ impl Invitation {
     ) -> io::Result<Zeroizing<Vec<u8>>> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let key = PrivateKeyDer::from_pem_slice(key).map_err(io::Error::other)?;
-        let key = (provider.key_provider.load_private_key(key)).map_err(io::Error::other)?;
+        let key = provider
+            .key_provider
+            .load_private_key(key)
+            .map_err(io::Error::other)?;
         let public = key
             .public_key()
             .ok_or(io::ErrorKind::InvalidInput)?
@@ -311,7 +314,9 @@ impl ServerCertVerifier for PinnedKeys {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        (self.provider.signature_verification_algorithms).supported_schemes()
+        self.provider
+            .signature_verification_algorithms
+            .supported_schemes()
     }
 }
 
@@ -353,7 +358,8 @@ mod tests {
     async fn arrives(invitation: &Invitation, member: &Tls, request: &[u8]) -> bool {
         let (near, mut far) = tokio::io::duplex(1 << 16);
         let key = KeyPair::generate().unwrap();
-        let (public_key, key) = (key.subject_public_key_info(), key.serialize_pem());
+        let public_key = key.subject_public_key_info();
+        let key = key.serialize_pem();
         let answered = async move {
             let preamble = Preamble::read(&mut far).await.unwrap();
             assert!(matches!(preamble, Preamble::Enrolment));

@@ -122,7 +122,8 @@ impl Interconnect for TcpInterconnect {
     }
 
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<BoxStream>> {
-        let (mark, book) = (self.mark, Arc::clone(&self.book));
+        let mark = self.mark;
+        let book = Arc::clone(&self.book);
         let dialled = async move {
             let (host, port) = host_of(&address).ok_or(io::ErrorKind::InvalidInput)?;
             let addresses = book.addresses(host).await?;
@@ -237,7 +238,8 @@ mod tests {
     fn an_adopted_connection_outlives_the_runtime_that_accepted_it() {
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let runtime = || tokio::runtime::Runtime::new().unwrap();
-        let (first, second) = (runtime(), runtime());
+        let first = runtime();
+        let second = runtime();
         let (dialled, accepted) = first.block_on(ends(0));
         let mut ends: [BoxStream; 2] = [Box::new(dialled), Box::new(accepted)];
         second.block_on(async { ends.iter_mut().try_for_each(adopt).unwrap() });

@@ -186,10 +186,8 @@ impl TlsCredentials {
         let (own, between) = chain.split_first().ok_or_else(no_certificate)?;
         let own = webpki::EndEntityCert::try_from(own).map_err(untrusted)?;
         let provider = rustls::crypto::aws_lc_rs::default_provider();
-        let (algorithms, now) = (
-            provider.signature_verification_algorithms.all,
-            UnixTime::now(),
-        );
+        let algorithms = provider.signature_verification_algorithms.all;
+        let now = UnixTime::now();
         for usage in [KeyUsage::server_auth(), KeyUsage::client_auth()] {
             own.verify_for_usage(algorithms, &roots.roots, between, now, usage, None, None)
                 .map_err(untrusted)?;
@@ -202,7 +200,8 @@ impl TlsCredentials {
     /// # Errors
     /// If a member of this name cannot use the credentials.
     pub fn tls(&self, name: &str) -> Result<Tls, TlsError> {
-        let (latest, former) = (Arc::new(self.configs(name)?), None);
+        let latest = Arc::new(self.configs(name)?);
+        let former = None;
         Ok(Tls {
             member: name.into(),
             configs: Arc::new(ArcSwap::new(Arc::clone(&latest))),

@@ -130,7 +130,8 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
     fn the_first_path_is_used_while_it_answers_within_its_distance() {
-        let (start, mut table) = (Instant::now(), PathTable::default());
+        let start = Instant::now();
+        let mut table = PathTable::default();
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(table.choose(BOTH, at(0)), "a:1");
         for ms in [300, 50] {
@@ -151,7 +152,8 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
     fn a_member_is_near_while_its_only_path_answers_quickly() {
-        let (start, mut table) = (Instant::now(), PathTable::default());
+        let start = Instant::now();
+        let mut table = PathTable::default();
         let ms = Duration::from_millis;
         assert!(!table.is_near("a:1", ms(5), start), "nothing is measured");
         for address in ["a:1", "a:1", "b:1", "b:1"] {

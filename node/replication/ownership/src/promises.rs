@@ -140,9 +140,12 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
     fn a_voter_promises_unless_it_has_had_a_leader_for_some_time() {
         let start = Instant::now();
-        let (mut voter, at) = (Promises::new(start), |time| start + ms(time));
+        let mut voter = Promises::new(start);
+        let at = |time| start + ms(time);
         let led_until = |voter: &mut Promises, times: std::ops::Range<u64>| {
-            (times.step_by(20)).for_each(|now| voter.vote_held(1, at(now + 100), at(now)));
+            times
+                .step_by(20)
+                .for_each(|now| voter.vote_held(1, at(now + 100), at(now)));
         };
         led_until(&mut voter, 0..1001);
         assert_eq!(

@@ -88,7 +88,8 @@ mod tests {
     }
 
     fn yields(own: Candidacy, rival: Candidacy) -> bool {
-        let (mut tie_break, now) = (PreVoteTieBreak::default(), some_time());
+        let mut tie_break = PreVoteTieBreak::default();
+        let now = some_time();
         assert!(!tie_break.should_yield(own, now));
         tie_break.note(rival, PATIENCE, now);
         tie_break.should_yield(own, now)
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn a_rival_that_keeps_asking_leaves_most_of_the_time_to_others() {
-        let (mut tie_break, start) = (PreVoteTieBreak::default(), some_time());
+        let mut tie_break = PreVoteTieBreak::default();
+        let start = some_time();
         let yielded = (0..160).filter(|ms| {
             let now = start + Duration::from_millis(*ms);
             tie_break.note(candidacy(2, 7, 1), PATIENCE, now);
@@ -117,7 +119,8 @@ mod tests {
 
     #[test]
     fn a_hung_disk_does_not_make_a_member_yield_for_longer_than_a_second() {
-        let (mut tie_break, start) = (PreVoteTieBreak::default(), some_time());
+        let mut tie_break = PreVoteTieBreak::default();
+        let start = some_time();
         tie_break.note(candidacy(2, 7, 1), Duration::from_secs(30), start);
         let yields = |ms| {
             let now = start + Duration::from_millis(ms);
@@ -128,7 +131,8 @@ mod tests {
 
     #[test]
     fn a_later_term_begins_anew() {
-        let (mut tie_break, start) = (PreVoteTieBreak::default(), some_time());
+        let mut tie_break = PreVoteTieBreak::default();
+        let start = some_time();
         tie_break.note(candidacy(2, 7, 1), PATIENCE, start);
         tie_break.note(candidacy(3, 7, 1), PATIENCE, start + PATIENCE * 2);
         assert!(tie_break.should_yield(candidacy(3, 7, 2), start + PATIENCE * 2));

@@ -161,7 +161,8 @@ impl State {
     /// The peer that has a virtual address now, with its gateway and its outer address.
     pub fn holder_of(&self, address: IpAddr) -> Option<(AddressHolder, GatewayId, IpAddr)> {
         let sas = self.lease_of(address)?.holders();
-        let record = (sas.filter_map(|sa| self.sa(sa)))
+        let record = sas
+            .filter_map(|sa| self.sa(sa))
             .filter(|record| record.peer_vips().contains(&address))
             .max_by_key(|r| r.phase.established().map(|e| e.authenticated))?;
         let e = record.phase.established()?;
@@ -197,7 +198,9 @@ impl State {
         }
         let now = self.calendar_time(self.clock());
         for &address in addresses {
-            let peer = (self.holder_of(address)).map(|(holder, _, from)| (holder, from));
+            let peer = self
+                .holder_of(address)
+                .map(|(holder, _, from)| (holder, from));
             self.body.people.records.history.set(address, peer, now);
         }
     }

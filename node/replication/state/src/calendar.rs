@@ -69,7 +69,8 @@ impl State {
         let before = calendar.correct(offset, since);
         let mut known = std::mem::take(&mut calendar.issued);
         let of_api = body.api_tokens.values_mut();
-        let tokens = (of_api.map(|token| (token.digest, vec![&mut token.until])))
+        let tokens = of_api
+            .map(|token| (token.digest, vec![&mut token.until]))
             .chain(body.enrolments.token_expiries())
             .chain(body.console.token_expiries())
             .chain(body.people.token_expiries());

@@ -60,7 +60,8 @@ impl State {
         let ids = key
             .into_iter()
             .flat_map(|key| found(&self.index.devices.0, key));
-        (ids.filter_map(|id| self.sa(id))).filter(move |r| holder(r) == name)
+        ids.filter_map(|id| self.sa(id))
+            .filter(move |r| holder(r) == name)
     }
 
     fn max_devices(&self, record: &Record) -> usize {

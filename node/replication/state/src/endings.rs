@@ -76,7 +76,9 @@ impl State {
                 inherited.extend(of_creator.map(|deadline| (SaKey::Ike(record.id), deadline)));
             }
             for child in record.children() {
-                let of_old = (child.replaces).and_then(|old| self.ending(SaKey::Child(old)));
+                let of_old = child
+                    .replaces
+                    .and_then(|old| self.ending(SaKey::Child(old)));
                 inherited.extend(of_old.map(|deadline| (SaKey::Child(child.spi_in), deadline)));
             }
         }
@@ -96,7 +98,9 @@ impl State {
         let record = self.sa(self.ike_sa_of(sa)?)?;
         match sa {
             SaKey::Ike(_) => record.replaced_by().map(SaKey::Ike),
-            SaKey::Child(spi) => (record.children().iter())
+            SaKey::Child(spi) => record
+                .children()
+                .iter()
                 .find(|child| child.replaces == Some(spi))
                 .map(|child| SaKey::Child(child.spi_in)),
         }

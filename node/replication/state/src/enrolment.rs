@@ -217,7 +217,8 @@ impl State {
         digest: &[u8; 32],
     ) -> Result<Outcome, Refusal> {
         let (holder, enrolment) = self.claimable(name, digest, self.body.clock)?;
-        let (holder, mut claimed) = (holder.to_owned(), enrolment.clone());
+        let holder = holder.to_owned();
+        let mut claimed = enrolment.clone();
         address.clone_into(&mut claimed.address);
         // The token makes room for its successor, and stays if that is refused.
         let former = self.body.enrolments.pending.remove_entry(&holder);

@@ -31,7 +31,9 @@ mod tests {
 
     #[test]
     fn an_evacuation_lasts_until_it_is_undone() {
-        let (mut state, known, unknown) = (State::new(), GatewayId(0), GatewayId(7));
+        let mut state = State::new();
+        let known = GatewayId(0);
+        let unknown = GatewayId(7);
         state.evacuate(&[known, unknown], &RedirectPolicy::Load);
         let mut state = State::from_snapshot(&state.to_snapshot()).unwrap();
         assert_eq!(state.evacuation(known), Some(&RedirectPolicy::Load));

@@ -38,7 +38,10 @@ impl State {
         let mut leases = self.body.leases.clone();
         leases.vacate();
         let mut people = self.body.people.inherited();
-        (people.records.history).close_all(self.calendar_time(self.clock()));
+        people
+            .records
+            .history
+            .close_all(self.calendar_time(self.clock()));
         Self {
             body: Body {
                 clock: self.body.clock,

@@ -86,7 +86,8 @@ impl SaIndex {
     }
 
     fn add_keys(&mut self, record: &Record) {
-        let (keys, id) = (IndexKeys::of(record), record.id);
+        let keys = IndexKeys::of(record);
+        let id = record.id;
         self.gateways.insert((keys.gateway, id));
         self.connections.insert((digest(&keys.connection), id));
         let addresses = keys.own_addresses.iter();
@@ -104,7 +105,8 @@ impl SaIndex {
     }
 
     fn remove_keys(&mut self, record: &Record) {
-        let (keys, id) = (IndexKeys::of(record), record.id);
+        let keys = IndexKeys::of(record);
+        let id = record.id;
         self.gateways.remove(&(keys.gateway, id));
         self.connections.remove(&(digest(&keys.connection), id));
         for new in keys.replacements {

@@ -170,7 +170,8 @@ impl AddressLeases {
 
     /// The first addresses of one family that are leased to an identity.
     fn held_by<'a>(&'a self, identity: &'a Identity, v4: bool) -> impl Iterator<Item = IpAddr> {
-        let (key, (first, last)) = (digest(identity), family(v4));
+        let key = digest(identity);
+        let (first, last) = family(v4);
         let found = self.index.by_identity.range((key, first)..=(key, last));
         let is_own = move |a: &IpAddr| self.of(*a).is_some_and(|l| l.identity == *identity);
         found.map(|(_, a)| *a).filter(is_own).take(MAX_LOOKED_AT)

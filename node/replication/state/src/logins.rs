@@ -90,7 +90,8 @@ impl LoginLimits {
 
     /// The counts that apply to an attempt.
     fn scopes(&self, attempt: &LoginAttempt) -> Vec<LoginScope> {
-        let (user, source) = (Some(&attempt.user), attempt.address.map(source::site));
+        let user = Some(&attempt.user);
+        let source = attempt.address.map(source::site);
         let scope = |user: Option<&String>, source| LoginScope {
             user: user.cloned(),
             source,
@@ -172,7 +173,8 @@ impl State {
 
     /// Takes back attempts that were charged before their success was known.
     pub(crate) fn refund_login(&mut self, attempt: &LoginAttempt, count: u8) -> Outcome {
-        let (now, limits) = (self.body.clock, &mut self.body.logins);
+        let now = self.body.clock;
+        let limits = &mut self.body.logins;
         for scope in limits.scopes(attempt) {
             let Some(until) = limits.counts.remove(&scope) else {
                 continue;

@@ -106,7 +106,10 @@ impl State {
     /// The records of the IKE SAs that have moved since [`State::moves`] had this value.
     pub fn moved_since(&self, moves: u64) -> impl Iterator<Item = &Arc<Record>> {
         let all = (moves < self.moves()).then_some(&self.body.moves.latest);
-        let newer = (all.into_iter().flatten()).filter(move |(_, last)| last.serial > moves);
+        let newer = all
+            .into_iter()
+            .flatten()
+            .filter(move |(_, last)| last.serial > moves);
         newer.filter_map(|(id, _)| self.sa(*id))
     }
 
@@ -137,7 +140,8 @@ impl State {
     }
 
     fn check_move(&self, order: &SaMove) -> Result<(), Refusal> {
-        let ((from, epoch), (to, to_epoch)) = (order.from, order.to);
+        let (from, epoch) = order.from;
+        let (to, to_epoch) = order.to;
         self.check_epoch(from, epoch)?;
         // The refusal of `check_epoch` would tell the proposer that it has lost its own gateway.
         let is_served = self.check_epoch(to, to_epoch).is_ok();
@@ -176,7 +180,9 @@ impl State {
             at: self.clock(),
             hold_down: moved.hold_down,
         };
-        (self.body.sessions).move_to(&before, gateway, moved.traffic, last.at);
+        self.body
+            .sessions
+            .move_to(&before, gateway, moved.traffic, last.at);
         self.body.moves.latest.insert(id, last);
         self.index.replace(Some(&before), &after);
         self.changes.note(id);

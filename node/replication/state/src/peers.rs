@@ -78,7 +78,8 @@ impl State {
         let older = others
             .filter_map(|id| self.sa(id))
             .filter(|r| r.created <= new.created);
-        (older.flat_map(|old| old.children()))
+        older
+            .flat_map(|old| old.children())
             .any(|old| old.remote_ts == child.remote_ts && old.local_ts == child.local_ts)
     }
 
@@ -133,7 +134,10 @@ impl State {
     /// we redirected.
     pub(crate) fn address_before_redirect(&self, sa: SaId, own: &[SaId], wanted: IpAddr) -> IpAddr {
         let has_followed = |r: &&Arc<Record>| r.redirect.support == RedirectSupport::Redirected;
-        let Some(new) = (self.sa(sa).filter(has_followed)).filter(|_| wanted.is_unspecified())
+        let Some(new) = self
+            .sa(sa)
+            .filter(has_followed)
+            .filter(|_| wanted.is_unspecified())
         else {
             return wanted;
         };
@@ -143,7 +147,8 @@ impl State {
         let addresses = left.iter().flat_map(|old| old.peer_vips()).copied();
         // Peers may share identity and host, and each address has one successor.
         let has_successor = |a: &IpAddr| {
-            (self.lease_of(*a)).is_some_and(|l| l.pending().is_some() || l.holders().count() > 1)
+            self.lease_of(*a)
+                .is_some_and(|l| l.pending().is_some() || l.holders().count() > 1)
         };
         let mut free = addresses.filter(|a| a.is_ipv4() == wanted.is_ipv4() && !has_successor(a));
         free.next().unwrap_or(wanted)
@@ -286,7 +291,8 @@ impl State {
     /// Sets the deadlines of the displaced SAs that still exist.
     pub(crate) fn displace(&mut self, displaced: BTreeMap<SaId, Displaced>) -> Outcome {
         let now = self.clock();
-        let ids: Vec<SaId> = (displaced.into_iter())
+        let ids: Vec<SaId> = displaced
+            .into_iter()
             .filter(|(id, how)| self.end(SaKey::Ike(*id), how.deadline(now)))
             .map(|(id, _)| id)
             .collect();

@@ -160,7 +160,8 @@ impl State {
                 current,
             });
         }
-        let (version, at) = (current.checked_add(1), self.clock());
+        let version = current.checked_add(1);
+        let at = self.clock();
         let version = version.ok_or(Refusal::Limit("versions of the policy"))?;
         self.bar_users_for(policy)?;
         let new = Revision {

@@ -231,7 +231,12 @@ impl State {
 
     pub(crate) fn find_next_expiry(&mut self) {
         let now = self.calendar_time(self.clock());
-        let all = (self.records().expiries.values().copied()).chain(self.shut_out_times());
+        let all = self
+            .records()
+            .expiries
+            .values()
+            .copied()
+            .chain(self.shut_out_times());
         let next = all.filter(|at| *at > now).min();
         self.body.people.records.next_expiry = next;
     }
@@ -272,7 +277,9 @@ impl State {
 
     /// Notes the login of a record that is about to be written.
     pub(crate) fn note_login(&mut self, record: &Record) {
-        let was_up = (self.sa(record.id)).is_some_and(|old| old.phase.established().is_some());
+        let was_up = self
+            .sa(record.id)
+            .is_some_and(|old| old.phase.established().is_some());
         let is_new = self.keeps_records() && !was_up && record.identities().is_some();
         let Some(e) = record.phase.established().filter(|_| is_new) else {
             return;

@@ -207,7 +207,8 @@ impl State {
         user: Option<&User>,
     ) -> Result<Outcome, Refusal> {
         let policy = &self.body.revisions.current.policy;
-        let (users, bars) = (&mut self.body.users, &mut self.body.bars);
+        let users = &mut self.body.users;
+        let bars = &mut self.body.bars;
         if users.get(name) != expected || policy.users.contains_key(name) {
             return Err(Refusal::StaleUser(name.to_owned()));
         }
@@ -271,7 +272,8 @@ fn merged<'a>(
     first: impl Iterator<Item = (&'a String, &'a User)>,
     second: impl Iterator<Item = (&'a String, &'a User)>,
 ) -> impl Iterator<Item = (&'a String, &'a User)> {
-    let (mut first, mut second) = (first.peekable(), second.peekable());
+    let mut first = first.peekable();
+    let mut second = second.peekable();
     iter::from_fn(move || {
         let next = first.peek().map(|(name, _)| *name);
         second.next_if(|(name, _)| next == Some(*name));

@@ -250,7 +250,8 @@ mod tests {
     #[test]
     fn other_contents_are_refused_where_they_stand() {
         let good = "0f".repeat(32);
-        let (short, long) = ("00".repeat(31), "00".repeat(33));
+        let short = "00".repeat(31);
+        let long = "00".repeat(33);
         for wrong in [
             "no key",
             &short,

@@ -247,7 +247,8 @@ mod tests {
 
     #[test]
     fn names_are_of_the_key_and_show_nothing_of_it() {
-        let (a, b) = (KeyRing::from(key(1)), KeyRing::from(key(2)));
+        let a = KeyRing::from(key(1));
+        let b = KeyRing::from(key(2));
         assert_ne!(a.ids(), b.ids());
         assert_eq!(a.ids(), KeyRing::from(key(1)).ids());
         assert!(a.is_checked(&a.check()) && !a.is_checked(&b.check()));

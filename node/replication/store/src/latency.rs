@@ -47,7 +47,8 @@ fn bucket(micros: u64) -> usize {
 
 /// The largest value in a bucket.
 fn largest(place: usize) -> u64 {
-    let (power, part) = (place / PARTS, (place % PARTS) as u64);
+    let power = place / PARTS;
+    let part = (place % PARTS) as u64;
     match power.checked_sub(1) {
         None => part,
         Some(power) => ((PARTS as u64 + part + 1) << power) - 1,

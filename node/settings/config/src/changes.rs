@@ -70,7 +70,8 @@ pub fn between(before: &Policy, after: &Policy) -> Vec<TableChange> {
     };
     // Connections come first, because they matter most and a summary may be cut.
     for &table in PolicyTable::ALL.iter().rev() {
-        let (old, new) = (table.entries(before), table.entries(after));
+        let old = table.entries(before);
+        let new = table.entries(after);
         let old_by_name: HashMap<&str, Entry<'_>> = old.iter().copied().collect();
         let new_names: HashSet<&str> = new.iter().map(|(name, _)| *name).collect();
         for (name, entry) in &new {
@@ -170,7 +171,8 @@ impl Settings {
 fn differing_keys(old: &Settings, new: &Settings) -> Vec<KeyChange> {
     let gone = old.keys_against(new).filter(|key| new.value(key).is_none());
     let changes = new.keys_against(old).chain(gone).filter_map(|key| {
-        let (before, after) = (old.value(key), new.value(key));
+        let before = old.value(key);
+        let after = new.value(key);
         let text = |value: Option<Value>| value.map(|v| v.to_string()).unwrap_or_default();
         let reference = after
             .as_ref()
@@ -235,7 +237,8 @@ fn count<'a>(
     before: &Policy,
     sas: impl Iterator<Item = (GatewayId, &'a str)>,
 ) {
-    let (mut gateways, mut connections) = (BTreeMap::new(), BTreeMap::new());
+    let mut gateways = BTreeMap::new();
+    let mut connections = BTreeMap::new();
     for change in changes.iter_mut().filter(|c| c.kind == ChangeKind::Removed) {
         let id = before.gateways.iter().find(|g| g.name == change.name);
         let id = id.map(|g| g.id);
@@ -357,7 +360,8 @@ mod tests {
     #[test]
     fn of_a_new_entry_or_child_only_the_stated_keys_are_listed() {
         let listed = |added: &str| {
-            let (before, after) = (policy(BEFORE), policy(&format!("{BEFORE}{added}")));
+            let before = policy(BEFORE);
+            let after = policy(&format!("{BEFORE}{added}"));
             let all = keys(&before, &after, &between(&before, &after), 9).concat();
             Vec::from_iter(all.iter().map(|c| format!("{} = {}", c.key, c.after)))
         };
@@ -380,7 +384,8 @@ mod tests {
         let mut changes = between(&before, &after);
         let id = |name: &str| before.gateways.iter().find(|g| g.name == name).unwrap().id;
         assert_eq!(in_use(&changes), None);
-        let (east, west) = (id("east"), id("west"));
+        let east = id("east");
+        let west = id("west");
         let sas = [(east, "a"), (east, "b"), (west, "b"), (west, "a")];
         count(&mut changes, &before, sas.into_iter());
         let said = in_use(&changes).unwrap();

@@ -149,7 +149,8 @@ impl EntryEdit {
     /// Says of an error that a deletion causes in another entry that the deletion is the cause.
     fn explained(&self, mut error: FieldError) -> FieldError {
         if matches!(self.edit, Edit::Delete) {
-            let (noun, name) = (self.table.noun(), &self.name);
+            let noun = self.table.noun();
+            let name = &self.name;
             error.message = format!("needs the {noun} {name:?}; without it, {}", error.message);
         }
         error

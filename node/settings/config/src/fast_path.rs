@@ -32,7 +32,8 @@ pub fn inner_obstacle(policy: &Policy) -> Option<String> {
     policy.connections.iter().find_map(|connection| {
         let mut children = connection.children.iter();
         let child = children.find(|child| !child.nat.is_empty() || !child.marks.is_none())?;
-        let (name, of) = (&child.name, &connection.name);
+        let name = &child.name;
+        let of = &connection.name;
         Some(format!(
             "child {name:?} of {of:?} has NAT or marks, which need the firewall"
         ))
@@ -47,7 +48,8 @@ impl Validator<'_> {
         policy: &Policy,
         cluster: Option<&ClusterConfig>,
     ) {
-        let (span, plane) = (table.span(), table.get_ref());
+        let span = table.span();
+        let plane = table.get_ref();
         for (key, names) in [
             ("fast_path", &plane.fast_path),
             ("fast_path_inner", &plane.fast_path_inner),

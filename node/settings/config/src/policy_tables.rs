@@ -262,7 +262,8 @@ impl Exporter<'_> {
 
     /// The whole policy as a document, which has every table.
     pub(crate) fn document(&mut self) -> toml::Table {
-        let (policy, mut document) = (self.policy, toml::Table::new());
+        let policy = self.policy;
+        let mut document = toml::Table::new();
         for &table in PolicyTable::ALL {
             table.add_to(&mut document, "", None);
             for (name, entry) in table.entries(policy) {

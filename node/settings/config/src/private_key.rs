@@ -81,7 +81,8 @@ pub(crate) fn read_bundle(
     file: &[u8],
     passphrase: Option<&Secret>,
 ) -> Result<Bundle, PrivateKeyError> {
-    let (file, passphrase) = (without_bom(file), passphrase.map(Secret::expose));
+    let file = without_bom(file);
+    let passphrase = passphrase.map(Secret::expose);
     if is_pkcs12(file) {
         let opened = encrypted::pkcs12(file, passphrase.unwrap_or_default());
         let (key, certificates) = opened.ok_or(match passphrase {

@@ -111,7 +111,8 @@ pub fn own_credentials(policy: &mut Policy) -> impl Iterator<Item = &mut Credent
 /// The same, each with its table.
 fn credentials(policy: &mut Policy) -> impl Iterator<Item = (Place, &mut Credential)> {
     let of_connections = policy.connections.iter_mut().flat_map(|connection| {
-        let (name, auth) = (&connection.name, &mut connection.auth);
+        let name = &connection.name;
+        let auth = &mut connection.auth;
         let more = auth.more_local.iter_mut().map(|round| &mut round.auth);
         let all = [&mut auth.local]
             .into_iter()

@@ -77,7 +77,8 @@ impl Sources {
             ConfigLoadError::Unreadable { path, error }
         })?;
         let main = reader.follow(None, &main, 0).map_err(|problem| {
-            let (path, problems) = (shown, vec![problem]);
+            let path = shown;
+            let problems = vec![problem];
             ConfigLoadError::Invalid { path, problems }
         })?;
         let included = reader.included;
@@ -112,7 +113,8 @@ struct SourceReader<'a> {
 
 impl SourceReader<'_> {
     fn text(&mut self, input: impl Read) -> io::Result<String> {
-        let (mut text, room) = (String::new(), MAX_BYTES.saturating_sub(self.bytes));
+        let mut text = String::new();
+        let room = MAX_BYTES.saturating_sub(self.bytes);
         self.bytes += input.take(room as u64 + 1).read_to_string(&mut text)?;
         if self.bytes > MAX_BYTES {
             let what = format!("the configuration is longer than {MAX_BYTES} bytes");
@@ -135,7 +137,8 @@ impl SourceReader<'_> {
             wrong(value.span().start, what.to_owned())
         })?;
         for pattern in patterns {
-            let (at, path) = (pattern.span().start, source.beside(pattern.get_ref()));
+            let at = pattern.span().start;
+            let path = source.beside(pattern.get_ref());
             if depth == MAX_DEPTH {
                 let what = format!("includes are nested more than {MAX_DEPTH} deep");
                 return Err(wrong(at, what));
@@ -143,7 +146,8 @@ impl SourceReader<'_> {
             for file in self.matching(&path).map_err(|what| wrong(at, what))? {
                 let text = self.unseen(&file).map_err(|what| wrong(at, what))?;
                 if let Some(text) = text {
-                    let (name, position) = (file.display().to_string(), self.included.len());
+                    let name = file.display().to_string();
+                    let position = self.included.len();
                     let text = self.follow(Some(&name), &text, depth + 1)?;
                     self.included.insert(position, IncludedFile { name, text });
                 }

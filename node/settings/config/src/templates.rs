@@ -97,7 +97,8 @@ impl<'a> Resolver<'_, 'a> {
 
     /// A copy of a template.
     fn template(&mut self, name: &Spanned<String>) -> Result<DeTable<'a>, Problem> {
-        let (map, wanted) = (self.map, name.get_ref());
+        let map = self.map;
+        let wanted = name.get_ref();
         let wrong = |what: String| Err(map.error(name.span(), what));
         let Some(node) = self.templates.get(wanted.as_str()) else {
             let known = self.templates.keys().map(|key| &key.get_ref()[..]);

@@ -123,7 +123,9 @@ pub fn certify_member(
     key: &str,
 ) -> Result<String, AuthorityError> {
     let params = authority.with_validity(member_params(name, MEMBER_DAYS)?)?;
-    Ok((params.signed_by(&KeyPair::from_pem(key)?, &authority.issuer()?)?).pem())
+    Ok(params
+        .signed_by(&KeyPair::from_pem(key)?, &authority.issuer()?)?
+        .pem())
 }
 
 /// Makes an arbiter's certificate, in PEM, for a SubjectPublicKeyInfo in DER. An arbiter cannot
@@ -275,8 +277,10 @@ pub fn issue_caller_in(
 }
 
 fn make_in(dir: &Path, name: &str, params: &CertificateParams) -> Result<PemPair, AuthorityError> {
-    let (authority, [certificate, key]) = (PemPair::authority_in(dir)?, file_names(name));
-    let (certificate_file, key_file) = (dir.join(&certificate), dir.join(&key));
+    let authority = PemPair::authority_in(dir)?;
+    let [certificate, key] = file_names(name);
+    let certificate_file = dir.join(&certificate);
+    let key_file = dir.join(&key);
     if key_file.exists() && !certificate_file.exists() {
         let key = fs::read_to_string(&key_file).map(Zeroizing::new);
         let key = KeyPair::from_pem(&key.map_err(at(&key_file))?)?;

@@ -88,7 +88,10 @@ impl HookRules {
     /// Imposes the limits on the calling thread.
     pub(crate) fn enforce(&self) -> io::Result<()> {
         let read = Rights::from(AccessFs::ReadFile);
-        let unnamed = (self.configuration.iter()).flat_map(|at| private_files(at, &self.writable));
+        let unnamed = self
+            .configuration
+            .iter()
+            .flat_map(|at| private_files(at, &self.writable));
         let hidden = Hidden::of(&unnamed.chain(self.secrets.clone()).collect::<Vec<_>>());
         let mut rules = Rules::denying(changes() | read)?;
         hidden.grant_around(&mut rules, Path::new("/"), read)?;
@@ -115,7 +118,9 @@ impl HookRules {
 /// of `except` are not entered.
 fn private_files(directory: &Path, except: &[PathBuf]) -> Vec<PathBuf> {
     let device = fs::metadata(directory).ok().map(|found| found.dev());
-    let (mut found, mut level, mut room) = (Vec::new(), vec![directory.to_owned()], MAX_ENTRIES);
+    let mut found = Vec::new();
+    let mut level = vec![directory.to_owned()];
+    let mut room = MAX_ENTRIES;
     for _ in 0..MAX_DEPTH {
         let listed = mem::take(&mut level).into_iter().flat_map(fs::read_dir);
         for entry in listed.flatten().flatten().take(room) {

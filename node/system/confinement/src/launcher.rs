@@ -60,7 +60,8 @@ impl Launcher {
         rules: Option<Arc<HookRules>>,
         mut command: Command,
     ) -> io::Result<Child> {
-        let (runtime, (answer, answered)) = (Handle::current(), oneshot::channel());
+        let runtime = Handle::current();
+        let (answer, answered) = oneshot::channel();
         let spawn = move || {
             let _entered = runtime.enter();
             let enforced = rules.map_or(Ok(()), |rules| rules.enforce());

@@ -284,7 +284,8 @@ mod tests {
     fn first_messages_leave_room_for_others() {
         let (sender, mut queue) = mpsc::channel(160);
         let events = PlaneEventSender(sender);
-        let (control, traffic) = (IkeCounters::default(), TrafficCounters::default());
+        let control = IkeCounters::default();
+        let traffic = TrafficCounters::default();
         let at = "192.0.2.1:500".parse().unwrap();
         let send = |message: &[u8]| {
             forward_ike(&events, &control, &traffic, Endpoints::udp(at, at), message);

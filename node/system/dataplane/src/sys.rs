@@ -509,7 +509,9 @@ mod tests {
         client.connect(server.local_addr().unwrap()).unwrap();
         let mut batch = RecvBatch::new();
         let end = Instant::now() + Duration::from_secs(30);
-        let (mut sent, mut arrived, mut lost) = (0, 0, 0);
+        let mut sent = 0;
+        let mut arrived = 0;
+        let mut lost = 0;
         // Later datagrams report the losses before them.
         while arrived + lost != sent || lost == 0 {
             assert!(Instant::now() < end, "{arrived} and {lost} lost of {sent}");

@@ -47,7 +47,8 @@ impl BgpSocket {
             let port = u16::from_be_bytes([id[port], id[port + 1]]);
             Some(SocketAddr::new(address.to_canonical(), port))
         };
-        let (local, remote) = (end(0, 4)?, end(2, 20)?);
+        let local = end(0, 4)?;
+        let remote = end(2, 20)?;
         (local.port() == PORT || remote.port() == PORT).then_some(Self {
             local,
             remote,
@@ -187,7 +188,8 @@ mod tests {
         evergate_netns::privileged(|| {
             for (ours, theirs, length) in [("10.0.0.2", "10.0.0.1", 24), ("fd00::2", "fd00::1", 64)]
             {
-                let (near, far) = (Host::new(), Host::new());
+                let near = Host::new();
+                let far = Host::new();
                 wire(&near, "near", &far, "far");
                 near.address(&format!("{ours}/{length}"), "near");
                 far.address(&format!("{theirs}/{length}"), "far");

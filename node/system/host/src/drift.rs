@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn what_is_put_back_is_no_failure_unless_it_goes_again_and_again() {
-        let (drift, start) = (DriftTracker::default(), Instant::now());
+        let drift = DriftTracker::default();
+        let start = Instant::now();
         let back = ["the rule".to_owned()];
         for n in 0..3 {
             assert_eq!(drift.failures_at(start), NOTHING, "after {n}");

@@ -136,13 +136,19 @@ impl HopResolver {
     /// If the kernel returns an error.
     pub fn ethernet_devices(&mut self) -> io::Result<HashMap<String, EthernetDevice>> {
         let question = RouteNetlinkMessage::GetLink(LinkMessage::default());
-        let (mut found, mut controllers, mut trunks) = (HashMap::new(), Vec::new(), Vec::new());
+        let mut found = HashMap::new();
+        let mut controllers = Vec::new();
+        let mut trunks = Vec::new();
         for answer in self.rtnl.dump(question)? {
             let RouteNetlinkMessage::NewLink(link) = answer else {
                 continue;
             };
-            let (mut name, mut mtu, mut mac) = (None, 0, None);
-            let (mut kind, mut parent, mut is_parent_here) = (None, None, true);
+            let mut name = None;
+            let mut mtu = 0;
+            let mut mac = None;
+            let mut kind = None;
+            let mut parent = None;
+            let mut is_parent_here = true;
             for attribute in link.attributes {
                 match attribute {
                     LinkAttribute::IfName(text) => name = Some(text),
@@ -270,7 +276,8 @@ impl HopResolver {
         if route.header.kind != RouteType::Unicast {
             return Ok(None);
         }
-        let (mut device, mut neighbour) = (None, to);
+        let mut device = None;
+        let mut neighbour = to;
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => device = Some(*index),

@@ -187,7 +187,8 @@ impl Interfaces {
     }
 
     fn add_route(&mut self, route: &InterfaceRoute, done: &mut Restored) {
-        let (added, what) = (self.kernel.add_route(route), route.to_string());
+        let added = self.kernel.add_route(route);
+        let what = route.to_string();
         let added = added.map_err(|e| refused(&format!("add {what}"), e));
         done.note(added.map(|()| true), &what);
     }

@@ -116,7 +116,8 @@ impl LeakFilter {
     /// A packet that is routed into an XFRM interface gets the route of its SA, and with it the MTU
     /// of the path, only after the forward hook.
     fn clamp_mss(&mut self) -> io::Result<()> {
-        let (family, table) = (NftFamily::Inet, &self.table);
+        let family = NftFamily::Inet;
+        let table = &self.table;
         let mut transaction = Transaction::default();
         for ((chain, hook), way) in [
             (MSS_FORWARD, Expression::FromXfrm),
@@ -130,7 +131,8 @@ impl LeakFilter {
     }
 
     fn make_table_for(&mut self, has_xfrm: bool) -> io::Result<()> {
-        let (family, table) = (NftFamily::Inet, &self.table);
+        let family = NftFamily::Inet;
+        let table = &self.table;
         let mut transaction = Transaction::default();
         transaction.replace_table(family, table, self.owned);
         for (i, key) in [NftKeyType::V4, NftKeyType::V6].into_iter().enumerate() {
@@ -177,7 +179,8 @@ impl LeakFilter {
     ) -> io::Result<()> {
         let mut transaction = Transaction::default();
         for net in changed.iter().filter(|net| is_host(net)) {
-            let (set, bytes) = (HOSTS[usize::from(net.addr().is_ipv6())], octets(net.addr()));
+            let set = HOSTS[usize::from(net.addr().is_ipv6())];
+            let bytes = octets(net.addr());
             transaction.remove_element(NftFamily::Inet, &self.table, set, &bytes);
             if all
                 .get(*net)
@@ -220,7 +223,8 @@ impl LeakFilter {
         for (first, end) in ranges {
             let set = NETS[usize::from(first.is_ipv6())];
             let end = end.map(octets);
-            let (table, first) = (&self.table, octets(*first));
+            let table = &self.table;
+            let first = octets(*first);
             transaction.add_interval(NftFamily::Inet, table, set, &first, end.as_deref());
         }
         self.nftables.commit(transaction)
@@ -240,7 +244,8 @@ fn table(device: &str) -> String {
 }
 
 fn rules(config: &ProtectionConfig, has_xfrm: bool) -> Vec<Vec<Expression<'_>>> {
-    let (mark, mask) = (config.mark, config.mark_mask);
+    let mark = config.mark;
+    let mask = config.mark_mask;
     // The mark comes first: each ESP packet passes here, whereas inner packets pass in large GSO
     // buffers.
     let mut rules = vec![

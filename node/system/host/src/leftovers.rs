@@ -44,7 +44,8 @@ fn remove_tables(device: &str) -> io::Result<()> {
             .and_then(|t| t.split_once('-'));
         *table == "evergate" || parts.is_some_and(|(_, of)| of == device)
     };
-    let (mut nftables, mut transaction) = (Nftables::open()?, Transaction::default());
+    let mut nftables = Nftables::open()?;
+    let mut transaction = Transaction::default();
     for family in [NftFamily::Inet, NftFamily::Arp, NftFamily::Netdev] {
         for table in nftables.tables(family)?.iter().filter(is_ours) {
             transaction.remove_table(family, table);
@@ -79,7 +80,8 @@ mod tests {
             let changes = addresses.set(&[(address, AddressSide::Outer)], &[]);
             assert_eq!(changes.unwrap().added.len(), 1);
             let others = ["filter", "evergate-clear-other0"];
-            let (mut nftables, mut all) = (Nftables::open().unwrap(), Transaction::default());
+            let mut nftables = Nftables::open().unwrap();
+            let mut all = Transaction::default();
             for table in others
                 .into_iter()
                 .chain(["evergate", "evergate-nat-evergate0"])

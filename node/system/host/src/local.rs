@@ -61,7 +61,8 @@ pub(crate) fn changed() {
 /// network namespace.
 pub fn local_address_within(ranges: &[RangeInclusive<IpAddr>], ipv6: bool) -> Option<IpAddr> {
     KNOWN.with_borrow_mut(|known| {
-        let (now, changes) = (Instant::now(), CHANGES.load(Ordering::Acquire));
+        let now = Instant::now();
+        let changes = CHANGES.load(Ordering::Acquire);
         let fresh = |k: &AddressCache| {
             k.changes == changes && now.saturating_duration_since(k.asked) < LIFETIME
         };

@@ -262,7 +262,8 @@ impl Netlink {
             AddressFamily::Inet => IpAddr::from([0; 4]),
             _ => IpAddr::from([0; 16]),
         };
-        let (mut metric, mut source) = (0, None);
+        let mut metric = 0;
+        let mut source = None;
         for attribute in &message.attributes {
             match attribute {
                 RouteAttribute::Table(t) => table = *t,

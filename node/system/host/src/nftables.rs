@@ -172,7 +172,8 @@ impl Nftables {
     /// If the kernel returns an error.
     pub(crate) fn has_table(&mut self, family: NftFamily, table: &str) -> io::Result<bool> {
         let named = Attributes::default().string(1, table).0;
-        let (kind, flags) = (SUBSYSTEM << 8 | GET_TABLE, REQUEST | ACK);
+        let kind = SUBSYSTEM << 8 | GET_TABLE;
+        let flags = REQUEST | ACK;
         let mut question = Vec::new();
         self.put(&mut question, kind, flags, family as u8, 0, &named);
         self.socket.send(&question, 0)?;

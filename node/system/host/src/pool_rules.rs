@@ -137,7 +137,8 @@ pub(crate) fn fill_sets(
 ) {
     let all: PrefixMap<bool> = networks.iter().map(|net| (*net, true)).collect();
     for (first, end) in ranges(&all) {
-        let (set, end) = (sets[usize::from(first.is_ipv6())], end.map(octets));
+        let set = sets[usize::from(first.is_ipv6())];
+        let end = end.map(octets);
         transaction.add_interval(NftFamily::Inet, table, set, &octets(first), end.as_deref());
     }
 }

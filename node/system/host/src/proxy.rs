@@ -194,7 +194,8 @@ fn only_solicitations() -> Vec<SockFilter> {
 /// The sender and the target of an ARP request. A gratuitous ARP does not count as a request.
 fn arp_request(packet: &[u8]) -> Option<(IpAddr, IpAddr)> {
     let at = |offset: usize| Some(Ipv4Addr::from(*packet.get(offset..)?.first_chunk::<4>()?));
-    let (asker, target) = (at(14)?, at(24)?);
+    let asker = at(14)?;
+    let target = at(24)?;
     (packet.starts_with(&ARP_REQUEST) && asker != target).then_some((asker.into(), target.into()))
 }
 
@@ -202,7 +203,8 @@ fn arp_request(packet: &[u8]) -> Option<(IpAddr, IpAddr)> {
 /// §7.1.1).
 fn solicitation(packet: &[u8]) -> Option<(IpAddr, IpAddr)> {
     let at = |offset: usize| Some(Ipv6Addr::from(*packet.get(offset..)?.first_chunk::<16>()?));
-    let (asker, target) = (at(8)?, at(48)?);
+    let asker = at(8)?;
+    let target = at(48)?;
     let is_valid = packet[6..8] == [ICMPV6, 255] && packet[40..42] == [SOLICITATION, 0];
     (is_valid && !asker.is_multicast()).then_some((asker.into(), target.into()))
 }

@@ -81,7 +81,8 @@ impl Reception {
     /// If the kernel refuses.
     pub fn remove_leftovers() -> Result<(), HostError> {
         let remove = || -> io::Result<()> {
-            let (mut rtnl, mut left) = (Rtnl::open()?, Vec::new());
+            let mut rtnl = Rtnl::open()?;
+            let mut left = Vec::new();
             rtnl.each_route(Some(PROTOCOL.into()), |route| {
                 left.extend(
                     routing_tables::parse(route)
@@ -267,7 +268,8 @@ mod tests {
 
     /// A member, and a router that sends it the gateways' packets.
     fn hosts() -> (Host, Host) {
-        let (member, router) = (Host::new(), Host::new());
+        let member = Host::new();
+        let router = Host::new();
         wire(&member, "wan", &router, "lan");
         member.address("192.0.2.11/24", "wan");
         member.address("2001:db8::11/64", "wan");
@@ -296,7 +298,8 @@ mod tests {
         privileged(|| {
             let (member, router) = hosts();
             let _reception = receive(&member);
-            let (socket, peer) = (member.udp("[::]:4500"), router.udp("[::]:4500"));
+            let socket = member.udp("[::]:4500");
+            let peer = router.udp("[::]:4500");
             for (gateway, from) in GATEWAYS.into_iter().zip(["192.0.2.1", "2001:db8::1"]) {
                 for size in [100, 4000] {
                     peer.send_to(&vec![0; size], (gateway, 4500)).unwrap();

@@ -192,7 +192,8 @@ impl Hints {
     /// Returns the source for a prefix, from the narrowest enclosing range or else an enclosed one.
     /// The newest hint wins.
     pub(crate) fn source(&self, prefix: IpNet) -> Option<IpAddr> {
-        let (first, last) = (prefix.network(), prefix.broadcast());
+        let first = prefix.network();
+        let last = prefix.broadcast();
         let overlaps = |w: &&SourceHint| w.start <= last && first <= w.end;
         let newest = |prefix_hints: &Vec<SourceHint>| {
             prefix_hints.iter().rev().find(overlaps).map(|w| w.source)

@@ -195,7 +195,9 @@ pub(crate) fn parse(message: &RouteMessage) -> Option<TableRoute> {
         AddressFamily::Inet => IpAddr::from([0; 4]),
         _ => IpAddr::from([0; 16]),
     };
-    let (mut table, mut metric, mut hops) = (u32::from(header.table), 0, BTreeMap::new());
+    let mut table = u32::from(header.table);
+    let mut metric = 0;
+    let mut hops = BTreeMap::new();
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Table(number) => table = *number,

@@ -109,7 +109,9 @@ fn fill(all: &mut Transaction, table: &str, wanted: &[TunnelTranslation]) {
 
 /// The rules for one translation, each with its chain.
 fn rules(translation: &TunnelTranslation) -> Vec<(&'static str, Vec<E<'_>>)> {
-    let (device, remote, real) = (&translation.device, translation.remote, translation.real);
+    let device = &translation.device;
+    let remote = translation.remote;
+    let real = translation.real;
     let family = E::NfProto(if real.addr().is_ipv4() { 2 } else { 10 });
     let outbound = [
         family,

@@ -80,7 +80,8 @@ impl UplinkProbe {
             Err(e) if e.raw_os_error().is_some() => return NextHop::None,
             _ => return NextHop::Other,
         };
-        let (mut device, mut address) = (None, Some(to));
+        let mut device = None;
+        let mut address = Some(to);
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => device = Some(*index),

@@ -110,7 +110,8 @@ fn summary(arguments: &CtlArgs, end: Option<&CaptureEnd>) -> String {
         Some(CaptureEndReason::Gone) => "gone",
         Some(CaptureEndReason::Elsewhere) => "elsewhere",
     };
-    let (packets, lost) = (end.map(|e| e.packets), end.map(|e| e.lost));
+    let packets = end.map(|e| e.packets);
+    let lost = end.map(|e| e.lost);
     let line = match (packets, lost) {
         (Some(packets), Some(lost)) => {
             format!("{packets} packets, {lost} missing; ended: {reason}\n")

@@ -423,7 +423,8 @@ pub(super) async fn doctor(client: &mut Client, arguments: &CtlArgs) -> Result<S
             ),
         };
         let observed = super::tables::duration(l.observed_seconds.saturating_mul(1000));
-        let (delay, member) = (l.longest_delay_ms, l.member);
+        let delay = l.longest_delay_ms;
+        let member = l.member;
         format!("{advice}; in {observed}, renewals were at most {delay} ms late, at {member}\n")
     }));
     let report = either(arguments.json, &json, text);

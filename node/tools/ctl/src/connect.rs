@@ -112,8 +112,10 @@ pub(super) async fn connect_from(arguments: &CtlArgs, first: usize) -> Result<Cl
         let channel = to_socket(&arguments.socket).await?;
         return Ok(AdminClient::with_interceptor(channel, Bearer(None)));
     }
-    let (tls, bearer) = (tls(remote)?, bearer(remote)?);
-    let (count, mut failures) = (remote.server.len(), Vec::new());
+    let tls = tls(remote)?;
+    let bearer = bearer(remote)?;
+    let count = remote.server.len();
+    let mut failures = Vec::new();
     for server in remote.server.iter().cycle().skip(first % count).take(count) {
         match to_server(server, &tls).await {
             Ok(channel) => return Ok(AdminClient::with_interceptor(channel, bearer)),
@@ -145,9 +147,11 @@ async fn to_server(
     server: &Server,
     tls: &TlsConnector,
 ) -> Result<Channel, tonic::transport::Error> {
-    let (server, tls) = (server.clone(), tls.clone());
+    let server = server.clone();
+    let tls = tls.clone();
     let connector = tower::service_fn(move |_: Uri| {
-        let (server, tls) = (server.clone(), tls.clone());
+        let server = server.clone();
+        let tls = tls.clone();
         async move {
             let tcp = TcpStream::connect(&server.address).await?;
             tcp.set_nodelay(true)?;

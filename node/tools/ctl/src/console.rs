@@ -78,7 +78,9 @@ async fn link(
     wanted: &LinkArgs,
 ) -> Result<String, Status> {
     let user = |variable: &str| env::var(variable).ok().filter(|name| !name.is_empty());
-    let name = (wanted.name.clone())
+    let name = wanted
+        .name
+        .clone()
         .or_else(|| user("SUDO_USER"))
         .or_else(|| user("USER"))
         .unwrap_or_else(|| "admin".into());

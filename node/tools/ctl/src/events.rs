@@ -65,7 +65,8 @@ pub(super) async fn run(
         }
         request.generation = Some(status.generation);
     }
-    let (mut broken_since, mut breaks) = (None, 0);
+    let mut broken_since = None;
+    let mut breaks = 0;
     loop {
         let began = Instant::now();
         let status = match print(&mut client, arguments, &mut request).await {

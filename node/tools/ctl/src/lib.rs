@@ -441,7 +441,8 @@ async fn initiate(
         .initiate(timed(arguments, request))
         .await?
         .into_inner();
-    let (ike, child) = (tables::spi64(up.ike), tables::spi32(up.child));
+    let ike = tables::spi64(up.ike);
+    let child = tables::spi32(up.child);
     let line = format!("Child SA {child} is up, in IKE SA {ike}\n");
     Ok(tables::either(
         arguments.json,
@@ -456,7 +457,9 @@ async fn terminate(
     target: &Terminate,
 ) -> Result<String, Status> {
     use terminate_request::Target;
-    let target = (target.ike.map(Target::Ike))
+    let target = target
+        .ike
+        .map(Target::Ike)
         .or(target.child.map(Target::Child))
         .or(target.connection.clone().map(Target::Connection))
         .or(target.identity.clone().map(Target::Identity))

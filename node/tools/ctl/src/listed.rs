@@ -21,7 +21,8 @@ pub(super) struct Selection {
 
 /// All items of a stream.
 pub(super) async fn collect<T>(response: Response<Streaming<T>>) -> Result<Vec<T>, Status> {
-    let (mut stream, mut all) = (response.into_inner(), Vec::new());
+    let mut stream = response.into_inner();
+    let mut all = Vec::new();
     while let Some(item) = stream.message().await? {
         all.push(item);
     }

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 /// A heading and a line for each SA; nothing if there are none.
 pub(super) fn text(done: &ApplyConfigResponse, is_trial: bool) -> String {
-    let (count, listed) = (done.loss_count, done.losses.len() as u64);
+    let count = done.loss_count;
+    let listed = done.losses.len() as u64;
     let mut text = match (count, is_trial) {
         (0, _) => return String::new(),
         (_, true) => format!("{count} SAs would lose access:\n"),

@@ -62,7 +62,8 @@ pub(super) async fn run(
                 valid_for_seconds: valid_for.map(|time| time.as_secs()),
             };
             let made = client.invite_user(timed(arguments, request)).await?;
-            let (link, until) = (&made.get_ref().link, made.get_ref().expires_at_ms);
+            let link = &made.get_ref().link;
+            let until = made.get_ref().expires_at_ms;
             let value = json!({ "name": name, "link": link, "expires_at_ms": until });
             let result = either(arguments.json, &value, format!("{link}\n"));
             let remark = format!("{name} can use this link once, until {}\n", moment(until));
@@ -118,7 +119,8 @@ fn text(person: &Person) -> String {
         Restriction::VolumeUsedUp => "only what signing in needs: the volume is used up",
     };
     let allowed = person.monthly_volume.map(|bytes| format!(" of {bytes}"));
-    let (used, allowed) = (person.volume_used, allowed.unwrap_or_default());
+    let used = person.volume_used;
+    let allowed = allowed.unwrap_or_default();
     let invitation = person.invited_until_ms.map(moment);
     let mut destinations = person.destinations.join(", ");
     if person.has_more_destinations {

@@ -103,7 +103,8 @@ async fn enable(
             allowed.join(", ")
         );
     }
-    let (redirect, logout) = (format!("{url}/oidc/callback"), format!("{url}/oidc/logout"));
+    let redirect = format!("{url}/oidc/callback");
+    let logout = format!("{url}/oidc/logout");
     if wanted.issuer.is_some() {
         text += &format!(
             "Register at the provider:\n  redirect URI             {redirect}\n  \
@@ -134,7 +135,8 @@ impl EnableArgs {
                 "the portal is enabled already, and nothing was changed; `ctl set portal` changes it".to_owned(),
             ));
         }
-        let (name, has_rules) = (&self.connection[..], !draft.is_empty(PolicyTable::Access));
+        let name = &self.connection[..];
+        let has_rules = !draft.is_empty(PolicyTable::Access);
         let connection = draft.entry_mut(PolicyTable::Connections, name).ok_or_else(|| {
             CtlError::Refused(format!(
                 "there is no connection {name:?}, and nothing was changed: run `ctl remote-access enable` first, or name another one with --connection"
@@ -182,7 +184,8 @@ impl EnableArgs {
                 "--issuer needs --allow-group or --allow-domain, which say who may sign in",
             ));
         }
-        let (groups, domains) = (self.allow_group.clone(), self.allow_domain.clone());
+        let groups = self.allow_group.clone();
+        let domains = self.allow_domain.clone();
         let mut settings = toml! { allow_groups = groups allow_domains = domains };
         settings.extend(given([
             ("issuer", self.issuer.clone()),

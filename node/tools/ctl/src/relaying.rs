@@ -58,7 +58,8 @@ pub(super) fn children(sas: &[IkeSa]) -> String {
     let rows = sas.iter().flat_map(|sa| {
         sa.children.iter().filter_map(|child| {
             let relay = child.stats.as_ref()?.relayed_by.clone()?;
-            let (spi, name) = (spi32(child.spi_in), child.name.clone());
+            let spi = spi32(child.spi_in);
+            let name = child.name.clone();
             Some([spi, name, relay, sa.member.clone()])
         })
     });

@@ -109,10 +109,8 @@ pub(super) async fn run(
     let name = wanted.name.clone().or(address).ok_or(CtlError::Usage(
         "--name is needed, with the host name or address that devices connect to",
     ))?;
-    let (local, pool) = (
-        gateway.protected(&wanted.local_net)?,
-        networks(&[wanted.pool]),
-    );
+    let local = gateway.protected(&wanted.local_net)?;
+    let pool = networks(&[wanted.pool]);
     let (mut connection, mut entries) = wanted
         .authentication(client, arguments, &mut draft, &name)
         .await?;
@@ -120,7 +118,8 @@ pub(super) async fn run(
         pools = [NAME]
         children = { net = { local_ts = (local.clone()) } }
     });
-    let (addrs, masquerade) = (&pool[0][..], wanted.masquerade);
+    let addrs = &pool[0][..];
+    let masquerade = wanted.masquerade;
     let mut settings = toml! { addrs = addrs masquerade = masquerade };
     if !wanted.dns.is_empty() {
         let dns = Vec::from_iter(wanted.dns.iter().map(IpAddr::to_string));
@@ -221,7 +220,8 @@ impl EnableArgs {
                 ]
             }
         };
-        let (certificate, key) = (text(&certificate), text(&key));
+        let certificate = text(&certificate);
+        let key = text(&key);
         connection.extend(toml! { local = { auth = "pubkey", id = name, certs = [certificate] } });
         entries.push((PolicyTable::Secrets, NAME, toml! { file = key }));
         Ok((connection, entries))

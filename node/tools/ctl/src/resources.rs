@@ -265,7 +265,8 @@ fn read(path: &Path) -> Result<Vec<u8>, CtlError> {
 }
 
 fn read_settings(path: &Path) -> Result<Table, CtlError> {
-    let (bytes, name) = (read(path)?, path.display().to_string());
+    let bytes = read(path)?;
+    let name = path.display().to_string();
     // A failed command at the start of a pipe gives no input, which would reset every key.
     let problem = match bytes.trim_ascii_start().first() {
         None => "is empty, expected the keys of the entry",
@@ -341,7 +342,8 @@ async fn set(
     let SetArgs { kind, terms, .. } = wanted;
     let mut words = wanted.words.iter();
     let name = name_in(*kind, kind.has_names().then(|| words.next()).flatten())?.to_owned();
-    let (mut settings, mut keys) = (Table::new(), Vec::new());
+    let mut settings = Table::new();
+    let mut keys = Vec::new();
     for word in words {
         keys.push(assign(&mut settings, kind.entry_shape(), word)?.to_owned());
     }
@@ -358,7 +360,8 @@ async fn set(
             ));
         }
     };
-    let (kind, options) = (kind.key().to_owned(), Some(terms.options()));
+    let kind = kind.key().to_owned();
+    let options = Some(terms.options());
     let before = wanted.before.clone().unwrap_or_default();
     let done = if wanted.create {
         let request = CreateResourceRequest {
@@ -495,7 +498,8 @@ mod tests {
             ),
             ("secret", "secret=123", "secret = '123'"),
         ] {
-            let (mut settings, kind) = (Table::new(), kind.parse::<PolicyTable>().unwrap());
+            let mut settings = Table::new();
+            let kind = kind.parse::<PolicyTable>().unwrap();
             assign(&mut settings, kind.entry_shape(), word).unwrap();
             assert_eq!(settings, expected.parse().unwrap(), "{word}");
         }

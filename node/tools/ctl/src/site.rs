@@ -203,10 +203,8 @@ async fn add(
     let site = site
         .map_err(|status| refusal(arguments, &status))?
         .into_inner();
-    let (trial, settings) = (
-        site.applied.unwrap_or_default(),
-        site.peer_settings.unwrap_or_default(),
-    );
+    let trial = site.applied.unwrap_or_default();
+    let settings = site.peer_settings.unwrap_or_default();
     if wanted.dry_run {
         return Ok(edited(arguments, &trial, &dry));
     }

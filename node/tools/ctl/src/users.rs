@@ -152,7 +152,8 @@ pub(super) async fn run(
             updated.map(|user| done(arguments, user.get_ref(), what))
         }
         Call::Remove(request) => {
-            let (name, forget) = (request.name.clone(), request.forget);
+            let name = request.name.clone();
+            let forget = request.forget;
             let removed = client.remove_user(timed(arguments, request)).await;
             removed.map(|response| {
                 let known = response.get_ref().known;

@@ -98,7 +98,8 @@ struct Activity(Option<(u64, Instant)>);
 impl Activity {
     /// Returns why the member is not idle.
     fn note(&mut self, status: &GetStatusResponse, now: Instant) -> Option<String> {
-        let (member, relayed) = (&status.member, relaying::sent(status));
+        let member = &status.member;
+        let relayed = relaying::sent(status);
         if status.gateways.iter().any(|gateway| gateway.active) {
             self.0 = None;
             return Some(format!("{member} serves a gateway: drain it"));
@@ -127,10 +128,12 @@ fn unrotated(keys: &[MemberKey]) -> Vec<String> {
 }
 
 pub(super) async fn run(arguments: &CtlArgs, wanted: &WaitArgs) -> Result<String, CtlError> {
-    let (condition, seconds) = (wanted.condition.name(), arguments.timeout);
+    let condition = wanted.condition.name();
+    let seconds = arguments.timeout;
     let mut missing = vec!["the member does not answer".to_owned()];
     let asking = async {
-        let (mut failures, mut activity) = (0, Activity::default());
+        let mut failures = 0;
+        let mut activity = Activity::default();
         loop {
             missing = match ask(arguments, wanted, failures, &mut activity).await? {
                 Ok(missing) => missing,
@@ -191,7 +194,8 @@ mod tests {
 
     #[test]
     fn a_member_is_idle_some_time_after_its_last_gateway_and_its_last_relayed_packet() {
-        let (start, mut activity) = (Instant::now(), Activity::default());
+        let start = Instant::now();
+        let mut activity = Activity::default();
         let mut is_idle = |seconds, active, esp| {
             let status = GetStatusResponse {
                 gateways: vec![Gateway {

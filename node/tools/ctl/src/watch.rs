@@ -99,7 +99,8 @@ async fn listing(arguments: &CtlArgs) -> Result<String, CtlError> {
 
 /// Replaces what the terminal shows by as many lines as fit.
 fn fill_screen(text: &str) -> io::Result<()> {
-    let (mut out, (_, rows)) = (Vec::new(), terminal::size()?);
+    let mut out = Vec::new();
+    let (_, rows) = terminal::size()?;
     let room = usize::from(rows).saturating_sub(2).max(1);
     queue!(out, MoveTo(0, 0), Clear(ClearType::FromCursorDown))?;
     for line in text.lines().take(room) {

@@ -93,7 +93,8 @@ fn check_tun() -> Result<()> {
 /// does without a user namespace if possible.
 fn separate() -> Result<()> {
     let wanted = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWPID;
-    let (user, group) = (geteuid(), getegid());
+    let user = geteuid();
+    let group = getegid();
     if user.is_root() {
         match unshare(wanted) {
             // Root in a container may lack the required capability.

@@ -22,7 +22,8 @@ pub(crate) fn start(pairs: &[(Host, Host)]) -> Result<()> {
     let bind = |host: &Host| host.ns.run(|| Ok(UdpSocket::bind((host.address, 0))?));
     let mut flows = Vec::new();
     for (a, b) in pairs {
-        let (a, b) = (bind(a)?, bind(b)?);
+        let a = bind(a)?;
+        let b = bind(b)?;
         a.connect(b.local_addr()?)?;
         b.connect(a.local_addr()?)?;
         flows.push([a, b]);

@@ -164,7 +164,9 @@ impl Network {
         let internet = segment(Some((ROUTER, INTERNET_PREFIX)))?;
         let office = segment(Some((OFFICE, OFFICE_PREFIX)))?;
         let cluster = topology.is_cluster().then(|| segment(None)).transpose()?;
-        let (mut members, mut peers, mut peer_hosts) = (Vec::new(), Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut peers = Vec::new();
+        let mut peer_hosts = Vec::new();
         for member in &topology.members {
             let ns = gateway(member, &internet, &office)?;
             if let (Some(segment), Some(address)) = (&cluster, member.cluster) {

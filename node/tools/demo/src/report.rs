@@ -245,7 +245,8 @@ impl Report {
 
 /// Splits the kills into takeovers and restart times.
 fn split(kills: &[Kill]) -> (Vec<Takeover>, Vec<f64>) {
-    let (mut takeovers, mut restarts) = (Vec::new(), Vec::new());
+    let mut takeovers = Vec::new();
+    let mut restarts = Vec::new();
     for kill in kills {
         match &kill.restart {
             Restart::Alone { first_packet } => restarts.push(ms(*first_packet)),
@@ -285,7 +286,8 @@ fn failures(facts: &Facts) -> Vec<String> {
     let checks = [
         facts.failure.clone(),
         too_long.map(|limit| {
-            let (gap, limit) = (gap.as_millis(), limit.as_millis());
+            let gap = gap.as_millis();
+            let limit = limit.as_millis();
             format!("a gap of {gap} ms, but less than {limit} ms is expected")
         }),
         (!facts.same_spis).then(|| "the SAs differ from those before the first kill".to_owned()),

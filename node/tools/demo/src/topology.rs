@@ -289,7 +289,8 @@ secret = "0x{secret}"
 
 /// Renders the member table with a gateway's paths. The cluster key is in `key_dir`.
 fn local_part(name: &str, root: &Path, key_dir: &Path) -> String {
-    let (dir, key_dir) = (root.join(name), key_dir.display());
+    let dir = root.join(name);
+    let key_dir = key_dir.display();
     let dir = dir.display();
     format!(
         "[member]\nname = \"{name}\"\nstate_dir = \"{dir}/{STATE_DIR}\"\nkey_file = \"{key_dir}/{KEY_FILE}\"\nadmin_socket = \"{dir}/admin.sock\"\nworkers = 1\n"

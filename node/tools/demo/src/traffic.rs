@@ -95,7 +95,8 @@ impl Traffic {
                 Ok((Arc::new(socket), address))
             });
             let [a, b] = ends;
-            let (a, b) = (a?, b?);
+            let a = a?;
+            let b = b?;
             traffic.direction(a.clone(), b.clone())?;
             traffic.direction(b, a)?;
         }
@@ -186,11 +187,9 @@ impl Traffic {
         for direction in &self.directions {
             let arrivals = direction.arrivals();
             let different: HashSet<u64> = arrivals.iter().map(|a| a.number).collect();
-            let (sent, different, all) = (
-                direction.sent.load(Ordering::Relaxed),
-                different.len() as u64,
-                arrivals.len() as u64,
-            );
+            let sent = direction.sent.load(Ordering::Relaxed);
+            let different = different.len() as u64;
+            let all = arrivals.len() as u64;
             totals.sent += sent;
             totals.lost += sent.saturating_sub(different);
             totals.duplicated += all - different;
@@ -285,7 +284,8 @@ fn content(number: u64, sent: Nanos) -> [u8; LENGTH] {
 /// Returns a payload's number and timestamp, if it is intact.
 fn numbers(bytes: &[u8]) -> Option<(u64, Nanos)> {
     let field = |at: usize| Some(u64::from_be_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
-    let (number, sent) = (field(MARKER.len())?, field(MARKER.len() + 8)?);
+    let number = field(MARKER.len())?;
+    let sent = field(MARKER.len() + 8)?;
     (bytes == content(number, sent)).then_some((number, sent))
 }
 
@@ -357,7 +357,8 @@ mod tests {
             let address = socket.local_addr().unwrap();
             (Arc::new(socket), address)
         };
-        let (a, b) = (socket(), socket());
+        let a = socket();
+        let b = socket();
         let mut traffic = Traffic {
             begin: Instant::now(),
             directions: Vec::new(),

@@ -141,7 +141,9 @@ type Extent = (usize, usize, Option<usize>);
 impl Document {
     /// The tables as TOML, and where each ends.
     pub(crate) fn write(&self, purpose: Purpose) -> (String, Vec<Extent>) {
-        let (mut text, mut extents, mut lines) = (String::new(), Vec::new(), 0);
+        let mut text = String::new();
+        let mut extents = Vec::new();
+        let mut lines = 0;
         for (index, table) in self.tables.iter().enumerate() {
             let children = table.children.iter().enumerate();
             let children = children.map(|(at, child)| (Some(at), child));
@@ -209,7 +211,8 @@ impl Names {
         // Names may have 64 characters; the rest is for the number.
         let safe = wish.chars().map(|c| if is_bare(c) { c } else { '-' });
         let stem: String = safe.take(56).collect();
-        let (mut name, mut number) = (stem.clone(), 1);
+        let mut name = stem.clone();
+        let mut number = 1;
         while !self.0.insert(name.clone()) {
             number += 1;
             name = format!("{stem}-{number}");

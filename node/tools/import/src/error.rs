@@ -40,7 +40,8 @@ pub enum ImportError {
 
 impl SourceLocation {
     pub(crate) fn error(&self, problem: impl Into<String>) -> ImportError {
-        let (origin, problem) = (self.clone(), problem.into());
+        let origin = self.clone();
+        let problem = problem.into();
         ImportError::Malformed { origin, problem }
     }
 }

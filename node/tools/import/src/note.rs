@@ -40,7 +40,8 @@ impl SourceLocation {
     }
 
     pub(crate) fn note(&self, kind: NoteKind, text: impl Into<String>) -> Note {
-        let (origin, text) = (self.clone(), text.into());
+        let origin = self.clone();
+        let text = text.into();
         Note { kind, origin, text }
     }
 }

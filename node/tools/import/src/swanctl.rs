@@ -93,7 +93,9 @@ impl<'a> Parser<'a> {
                 into.set(Setting::new(name, &value, at));
             } else if name == "include" {
                 let pattern = self.value()?;
-                let found = (self.files).included(&pattern, &at, self.includes, &mut self.notes)?;
+                let found = self
+                    .files
+                    .included(&pattern, &at, self.includes, &mut self.notes)?;
                 for file in found {
                     parse_file(self.files, &file, into, self.includes + 1, depth)?;
                 }

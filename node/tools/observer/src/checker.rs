@@ -151,7 +151,9 @@ impl Checker {
             Body::Other(TCP, segment) => {
                 for body in self.streams.take(packet.src, packet.dst, segment) {
                     self.findings.in_tcp += 1;
-                    let (at, src, dst) = (packet.at, packet.src, packet.dst);
+                    let at = packet.at;
+                    let src = packet.src;
+                    let dst = packet.dst;
                     self.packet(&Packet { at, src, dst, body });
                 }
             }

@@ -100,9 +100,11 @@ impl Parser {
         let total = usize::from(be16(ip, 2)?);
         let src = IpAddr::from(Ipv4Addr::from(<[u8; 4]>::try_from(ip.get(12..16)?).ok()?));
         let dst = IpAddr::from(Ipv4Addr::from(<[u8; 4]>::try_from(ip.get(16..20)?).ok()?));
-        let (protocol, payload) = (*ip.get(9)?, ip.get(header..total)?);
+        let protocol = *ip.get(9)?;
+        let payload = ip.get(header..total)?;
         let field = be16(ip, 6)?;
-        let (offset, more) = (usize::from(field & 0x1fff) * 8, field & 0x2000 != 0);
+        let offset = usize::from(field & 0x1fff) * 8;
+        let more = field & 0x2000 != 0;
         let id = u32::from(be16(ip, 4)?);
         let whole = self.join((src, dst, id, protocol), offset, more, payload);
         Some(whole.map(|payload| (src, dst, protocol, payload)))
@@ -112,7 +114,8 @@ impl Parser {
         let length = usize::from(be16(ip, 4)?);
         let src = IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(ip.get(8..24)?).ok()?));
         let dst = IpAddr::from(Ipv6Addr::from(<[u8; 16]>::try_from(ip.get(24..40)?).ok()?));
-        let (mut next, mut rest) = (*ip.get(6)?, ip.get(40..40 + length)?);
+        let mut next = *ip.get(6)?;
+        let mut rest = ip.get(40..40 + length)?;
         // Skip the hop-by-hop, routing and destination options headers.
         while matches!(next, 0 | 43 | 60) {
             let skip = (usize::from(*rest.get(1)?) + 1) * 8;
@@ -124,7 +127,8 @@ impl Parser {
         let field = be16(rest, 2)?;
         let id = u32::from_be_bytes(rest.get(4..8)?.try_into().ok()?);
         let protocol = *rest.first()?;
-        let (offset, more) = (usize::from(field & 0xfff8), field & 1 != 0);
+        let offset = usize::from(field & 0xfff8);
+        let more = field & 1 != 0;
         let whole = self.join((src, dst, id, protocol), offset, more, rest.get(8..)?);
         Some(whole.map(|payload| (src, dst, protocol, payload)))
     }

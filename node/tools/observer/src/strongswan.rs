@@ -73,7 +73,8 @@ fn section(rest: &mut &str) -> Map<String, Value> {
         let Some(end) = rest.find(['=', ' ', '}']) else {
             return map;
         };
-        let (key, tail) = (rest[..end].to_owned(), &rest[end..]);
+        let key = rest[..end].to_owned();
+        let tail = &rest[end..];
         if let Some(tail) = tail.strip_prefix("=[") {
             let (value, tail) = tail.split_once(']').unwrap_or((tail, ""));
             map.insert(key, Value::from(value));

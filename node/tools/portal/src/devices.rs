@@ -36,7 +36,8 @@ pub(crate) async fn add(InSession(visit, form): InSession) -> Page {
         }
     }
     // Nothing may fail once the device exists, because its password cannot be had again.
-    let (site, format) = (visit.site().await?, kind::parse(&device.format)?);
+    let site = visit.site().await?;
+    let format = kind::parse(&device.format)?;
     let credential = visit.api().add_device(device).await?.into_inner();
     profile::added(&visit, &site, &credential, format).await
 }
@@ -60,7 +61,8 @@ pub(crate) struct Link<'a> {
 }
 
 pub(crate) async fn link(InSession(visit, form): InSession) -> Page {
-    let (device, site) = (new_device(&form)?, visit.site().await?);
+    let device = new_device(&form)?;
+    let site = visit.site().await?;
     let link = visit
         .api()
         .create_device_link(device.clone())
@@ -111,7 +113,8 @@ async fn device_of(visit: &Visit, link: DeviceLink) -> Result<NewDevice, Failure
 /// A link only shows a button, because cameras and chat programs open links for their previews.
 pub(crate) async fn offer(visit: Visit) -> Page {
     let device = device_of(&visit, link_in(&visit.query)).await?;
-    let (site, token) = (visit.site().await?, visit.query.get("token"));
+    let site = visit.site().await?;
+    let token = visit.query.get("token");
     render(
         StatusCode::OK,
         &Offer {
@@ -124,7 +127,8 @@ pub(crate) async fn offer(visit: Visit) -> Page {
 
 pub(crate) async fn use_link(Submitted(visit, form): Submitted) -> Page {
     let device = device_of(&visit, link_in(&form)).await?;
-    let (site, format) = (visit.site().await?, kind::parse(&device.format)?);
+    let site = visit.site().await?;
+    let format = kind::parse(&device.format)?;
     let credential = visit.api().use_device_link(link_in(&form)).await;
     let credential = credential.map_err(unusable)?.into_inner();
     profile::added(&visit, &site, &credential, format).await

@@ -39,10 +39,8 @@ impl Failure {
     }
 
     pub(crate) fn wrong_method() -> Self {
-        let (title, text) = (
-            "This page cannot be opened",
-            "It is shown only after a form is sent.",
-        );
+        let title = "This page cannot be opened";
+        let text = "It is shown only after a form is sent.";
         Self::new(
             StatusCode::METHOD_NOT_ALLOWED,
             title,

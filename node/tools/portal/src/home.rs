@@ -89,7 +89,8 @@ pub(crate) async fn page(visit: Visit) -> Page {
         .get_person(GetPersonRequest {})
         .await?
         .into_inner();
-    let (site, message) = (visit.site().await?, Message::of(&visit.headers));
+    let site = visit.site().await?;
+    let message = Message::of(&visit.headers);
     let kinds = kind::choices(kind::of_browser(&visit.headers));
     render_with(
         message,

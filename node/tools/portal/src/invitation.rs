@@ -31,7 +31,8 @@ async fn show(visit: &Visit, token: &str, status: StatusCode, problem: &str) -> 
                       new invitation.";
         Failure::from(status).if_refused("This invitation cannot be used", advice)
     })?;
-    let (site, invitation) = (visit.site().await?, invitation.into_inner());
+    let site = visit.site().await?;
+    let invitation = invitation.into_inner();
     let qr = Qr::new(&invitation.totp_uri)?;
     render(
         status,

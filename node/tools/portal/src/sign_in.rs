@@ -21,7 +21,8 @@ pub(crate) struct SignIn<'a> {
 
 /// Shown with a session too: that is how a person renews the sign-in.
 pub(crate) async fn form(visit: Visit) -> Page {
-    let (site, message) = (visit.site().await?, Message::of(&visit.headers));
+    let site = visit.site().await?;
+    let message = Message::of(&visit.headers);
     render_with(
         message,
         &SignIn {

@@ -48,7 +48,8 @@ fn check(page: &impl Template, part: &str) {
 
 #[test]
 fn pages_without_a_session_escape_every_value() {
-    let (site, qr) = (&site(), || Qr::new(EVIL).unwrap());
+    let site = &site();
+    let qr = || Qr::new(EVIL).unwrap();
     let message = Some(Message::ENDED);
     check(
         &SignIn {
@@ -186,7 +187,8 @@ fn the_browser_chooses_the_kind() {
 async fn only_own_forms_reach_the_member() {
     let routes = routes(Member::new(Vec::new()));
     let session = ("cookie", "__Host-evergate-portal=t");
-    let (foreign, nothing) = (("origin", "https://other.test"), ("accept", "*/*"));
+    let foreign = ("origin", "https://other.test");
+    let nothing = ("accept", "*/*");
     let csrf = format!("csrf={}", SessionKey::new("t").csrf());
     let large = "a".repeat(20_000);
     for (method, path, (name, value), body, status) in [

@@ -120,7 +120,9 @@ impl Founding {
         };
         if !gateway.routed {
             let outer = founding.outer.iter().filter(|_| !gateway.shared);
-            (outer.chain(&founding.inner)).try_for_each(|address| networks.check_free(*address))?;
+            outer
+                .chain(&founding.inner)
+                .try_for_each(|address| networks.check_free(*address))?;
         }
         Ok(founding)
     }

@@ -234,7 +234,8 @@ impl JoiningHost<'_> {
     /// Asks the members in turn. Returns the addresses that this host has given, and the first
     /// reply that is no refusal.
     async fn ask_members(&self, key: &[u8]) -> anyhow::Result<(Paths, EnrolReply)> {
-        let (mut refusal, mut failures) = (None, Vec::new());
+        let mut refusal = None;
+        let mut failures = Vec::new();
         for address in &self.invitation.addresses {
             let asked = timeout(ANSWER_TIMEOUT, self.ask(address, key)).await;
             match asked.context("no answer").flatten() {
@@ -301,7 +302,8 @@ impl JoiningHost<'_> {
             reply => reply.context("the member there has not answered")?,
         };
         let reply = EnrolReply::decode(Bytes::from_owner(reply))?;
-        (self.may_be_bound).set(was_bound || reply.refusal.is_empty() || reply.may_retry);
+        self.may_be_bound
+            .set(was_bound || reply.refusal.is_empty() || reply.may_retry);
         Ok((paths, reply))
     }
 }

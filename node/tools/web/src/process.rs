@@ -129,7 +129,8 @@ fn certificate_source(arguments: &Settings<'_>) -> anyhow::Result<CertificateSou
 /// to the member's socket.
 fn confine(source: &CertificateSource) -> anyhow::Result<()> {
     keep_only(&[]).context("cannot give up privileges")?;
-    let (mut readable, mut writable) = (vec![PathBuf::from("/dev/urandom")], Vec::new());
+    let mut readable = vec![PathBuf::from("/dev/urandom")];
+    let mut writable = Vec::new();
     match source {
         CertificateSource::SelfSigned(state) => writable.push(state.clone()),
         // A renewal replaces the files, or the targets of their links, so the rules are for the

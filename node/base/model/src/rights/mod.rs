@@ -155,7 +155,8 @@ impl Rights {
         if protocol == TCP && header.len() < TCP_HEADER_LEN {
             return false;
         }
-        let (source, destination) = (u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d]));
+        let source = u16::from_be_bytes([a, b]);
+        let destination = u16::from_be_bytes([c, d]);
         let opens = protocol == TCP && header[13] & (SYN | ACK) == SYN;
         let has = |other: IpAddr| {
             self.lists.iter().any(|list| {

@@ -26,7 +26,8 @@ impl Services {
         let mut families = [Vec::new(), Vec::new()];
         for selector in selectors {
             let protocol = u32::from(selector.protocol) << 16;
-            let (first, last) = (u32::from(selector.start_port), u32::from(selector.end_port));
+            let first = u32::from(selector.start_port);
+            let last = u32::from(selector.end_port);
             families[usize::from(selector.start.is_ipv6())].push(Service {
                 addresses: (number(selector.start), number(selector.end)),
                 ports: match selector.protocol {
@@ -46,7 +47,8 @@ impl Services {
     #[inline]
     pub(super) fn has(&self, address: IpAddr, protocol: u8, port: u16) -> bool {
         let all = &self.0[usize::from(address.is_ipv6())];
-        let (address, port) = (number(address), u32::from(protocol) << 16 | u32::from(port));
+        let address = number(address);
+        let port = u32::from(protocol) << 16 | u32::from(port);
         let is_before =
             |s: &Service| s.addresses.1 < address || s.addresses.0 <= address && s.ports.1 < port;
         let next = all.get(all.partition_point(is_before));
@@ -61,7 +63,8 @@ fn disjoint(mut waiting: Vec<Service>) -> Box<[Service]> {
     let edges: BTreeSet<u128> = starts.chain(behind).collect();
     let lasts = edges.iter().skip(1).map(|next| next - 1).chain([u128::MAX]);
     waiting.sort_unstable_by_key(|s| std::cmp::Reverse(s.addresses.0));
-    let (mut open, mut all) = (Vec::new(), Vec::<Service>::new());
+    let mut open = Vec::new();
+    let mut all = Vec::<Service>::new();
     for addresses in edges.iter().copied().zip(lasts) {
         while let Some(next) = waiting.pop_if(|s| s.addresses.0 == addresses.0) {
             open.push(next);
@@ -104,7 +107,8 @@ impl TrafficSelector {
                 if part.end < first || last < part.start {
                     return [Some(part), None];
                 }
-                let (end, start) = (neighbour(first, -1), neighbour(last, 1));
+                let end = neighbour(first, -1);
+                let start = neighbour(last, 1);
                 [
                     (part.start < first).then_some(Self { end, ..part }),
                     (last < part.end).then_some(Self { start, ..part }),
@@ -142,7 +146,8 @@ mod tests {
             let set = Services::new(selectors.iter().flat_map(|s| s.without(&[except])));
             for n in 0..17 * 4 * 7_u16 {
                 let address = IpAddr::from(Ipv4Addr::from_bits((n / 28).into()));
-                let (protocol, port) = (u8::try_from(n / 7 % 4).unwrap(), n % 7);
+                let protocol = u8::try_from(n / 7 % 4).unwrap();
+                let port = n % 7;
                 let is_named = selectors.iter().any(|s| s.matches(address, protocol, Some(port)));
                 let expected = is_named && !except.contains(&address);
                 prop_assert_eq!(set.has(address, protocol, port), expected);

@@ -122,7 +122,8 @@ fn selectors_are_written_as_they_are_configured() {
 
 #[test]
 fn each_side_names_the_message_types_that_it_sends() {
-    let (request, reply) = (0x0800, 0);
+    let request = 0x0800;
+    let reply = 0;
     for (from, to, expected) in [
         ("icmp/8", "icmp/0", [true, false]),
         ("icmp/0", "icmp/8", [false, true]),
@@ -133,10 +134,8 @@ fn each_side_names_the_message_types_that_it_sends() {
         ("any", "icmp/8", [true, false]),
         ("icmp/8", "any", [true, false]),
     ] {
-        let (from, to) = (
-            ts(&format!("10.1.0.1[{from}]")),
-            ts(&format!("10.2.0.1[{to}]")),
-        );
+        let from = ts(&format!("10.1.0.1[{from}]"));
+        let to = ts(&format!("10.2.0.1[{to}]"));
         let passes = |kind| {
             from.matches(from.start, ICMP, Some(kind))
                 && to.receives(&from, to.start, ICMP, Some(kind))
@@ -147,7 +146,8 @@ fn each_side_names_the_message_types_that_it_sends() {
         assert_eq!([request, reply].map(is_listed), expected, "{from} to {to}");
         assert!(!to.receives(&from, from.start, ICMP, Some(request)));
     }
-    let (from, to) = (ts("10.1.0.1[udp/8]"), ts("10.2.0.1[udp/9]"));
+    let from = ts("10.1.0.1[udp/8]");
+    let to = ts("10.2.0.1[udp/9]");
     assert!(!to.receives(&from, to.start, 17, Some(8)));
 }
 
@@ -233,7 +233,9 @@ fn containment_and_intersection() {
         ("10.0.0.1[tcp/0-65534]", "10.0.0.1[tcp/opaque]", None),
         ("10.0.0.1[tcp/65535]", "10.0.0.1[tcp/opaque]", None),
     ] {
-        let (a, b, common) = (ts(a), ts(b), common.map(ts));
+        let a = ts(a);
+        let b = ts(b);
+        let common = common.map(ts);
         assert_eq!(a.intersect(&b), common, "{a} {b}");
         assert_eq!(b.intersect(&a), common, "{b} {a}");
         assert_eq!(a.contains(&b), common == Some(b), "{a} {b}");
@@ -451,7 +453,8 @@ proptest! {
                 n.to_be_bytes().into()
             }
         };
-        let (start, end) = (ip(a.min(b)), ip(a.max(b)));
+        let start = ip(a.min(b));
+        let end = ip(a.max(b));
         let range = TrafficSelector { protocol: 0, start_port: 0, end_port: 65535, start, end };
         let nets = range.networks();
         prop_assert!(nets.len() <= 254);

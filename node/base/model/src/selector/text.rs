@@ -106,7 +106,8 @@ fn parse_addresses(text: &str) -> Option<(IpAddr, IpAddr)> {
         return Some((ip, ip));
     }
     let (start, end) = text.split_once('-')?;
-    let (start, end) = (start.parse::<IpAddr>().ok()?, end.parse::<IpAddr>().ok()?);
+    let start = start.parse::<IpAddr>().ok()?;
+    let end = end.parse::<IpAddr>().ok()?;
     (start.is_ipv4() == end.is_ipv4() && start <= end).then_some((start, end))
 }
 
@@ -134,7 +135,8 @@ fn parse_ports(protocol: u8, text: &str) -> Option<(u16, u16)> {
         return Some(one);
     }
     let (start, end) = text.split_once('-')?;
-    let (start, end) = (parse_port(protocol, start)?.0, parse_port(protocol, end)?.1);
+    let start = parse_port(protocol, start)?.0;
+    let end = parse_port(protocol, end)?.1;
     (start <= end).then_some((start, end))
 }
 
@@ -219,7 +221,8 @@ impl fmt::Display for Restriction {
 }
 
 fn write_types(f: &mut fmt::Formatter<'_>, protocol: u8, start: u16, end: u16) -> fmt::Result {
-    let ([kind, first], [last_kind, last]) = (start.to_be_bytes(), end.to_be_bytes());
+    let [kind, first] = start.to_be_bytes();
+    let [last_kind, last] = end.to_be_bytes();
     let has_whole_types = (first, last) == (0, last_code(protocol));
     if has_whole_types && kind == last_kind {
         write!(f, "/{kind}")

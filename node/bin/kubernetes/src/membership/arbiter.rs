@@ -104,10 +104,8 @@ async fn is_needed(api: &ApiServer) -> Result<bool, ApiError> {
 
 /// Whether the members are neither stopped, nor two that are ready and up to date.
 fn is_in_flux(set: StatefulSet) -> bool {
-    let (replicas, status) = (
-        set.spec.and_then(|spec| spec.replicas),
-        set.status.unwrap_or_default(),
-    );
+    let replicas = set.spec.and_then(|spec| spec.replicas);
+    let status = set.status.unwrap_or_default();
     let counts = [replicas, status.ready_replicas, status.updated_replicas];
     let is_settled = status.observed_generation == set.metadata.generation
         && counts == [Some(PAIR.cast_signed()); 3];

@@ -91,7 +91,8 @@ impl Volume<'_> {
     /// Sets aside the state of an earlier membership, with which the member would be refused. State
     /// that stems from this token stays.
     fn clear_for(&self, token: &str) -> anyhow::Result<()> {
-        let (file, former) = (self.0.join("joined-with"), self.0.join("former-state"));
+        let file = self.0.join("joined-with");
+        let former = self.0.join("former-state");
         let hash = digest(&SHA256, token.as_bytes());
         if fs::read(&file).is_ok_and(|known| known == hash.as_ref()) {
             return Ok(());
@@ -113,7 +114,8 @@ impl Volume<'_> {
 /// Waits until the member may start, and writes its configuration.
 pub(crate) async fn run(arguments: MemberSetup) -> anyhow::Result<()> {
     let api = ApiServer::new(arguments.release.clone()).await?;
-    let (release, name) = (&arguments.release, &arguments.pod.name);
+    let release = &arguments.release;
+    let name = &arguments.pod.name;
     let ordinal = release.ordinal(name).filter(|n| *n < MAX_MEMBERS);
     ensure!(
         ordinal.is_some() || arguments.is_arbiter(),
@@ -195,7 +197,8 @@ impl MemberSetup {
             let table = table.with_context(|| format!("{name} in member.toml is not a table"))?;
             table.extend(own);
         }
-        let (path, text) = (self.directory.configuration(), document.to_string());
+        let path = self.directory.configuration();
+        let text = document.to_string();
         write_private(&path, text.as_bytes())?;
         let invalid =
             |problems: Vec<_>| anyhow!(evergate_config::render("evergate.toml", &problems));
@@ -247,7 +250,8 @@ impl MemberSetup {
     }
 
     fn cluster_table(&self, start: &Start<'_>, roster: &Roster) -> Table {
-        let (release, own) = (&self.release, &self.pod.name);
+        let release = &self.release;
+        let own = &self.pod.name;
         let listen = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), release.cluster_port);
         let listen = self.pod.listener(listen).to_string();
         let public = self.mounts.join("members");

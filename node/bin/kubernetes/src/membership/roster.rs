@@ -31,7 +31,8 @@ pub(super) struct RosterSecret(Secret);
 
 impl RosterSecret {
     pub(super) async fn read(api: &ApiServer) -> Result<Self, ApiError> {
-        let (secrets, name) = (api.objects(), api.release.object("membership"));
+        let secrets = api.objects();
+        let name = api.release.object("membership");
         let read = api.call("read the roster", secrets.get(&name));
         read.await.map(Self)
     }
@@ -46,7 +47,9 @@ impl RosterSecret {
     /// Replaces this version.
     pub(super) async fn replace(mut self, api: &ApiServer, roster: &Roster) -> anyhow::Result<()> {
         self.0.data = Some([(KEY.to_owned(), ByteString(serde_json::to_vec(roster)?))].into());
-        let (secrets, name, options) = (api.objects(), self.0.name_any(), PostParams::default());
+        let secrets = api.objects();
+        let name = self.0.name_any();
+        let options = PostParams::default();
         let replaced = secrets.replace(&name, &options, &self.0);
         api.call("write the roster", replaced).await?;
         Ok(())

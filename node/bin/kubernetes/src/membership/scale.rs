@@ -102,7 +102,8 @@ impl Scaler {
             return Ok(());
         }
         let secret = RosterSecret::read(&self.api).await?;
-        let (before, members) = (secret.roster(), self.member.members().await?);
+        let before = secret.roster();
+        let members = self.member.members().await?;
         let admitted = members.iter().filter(|m| m.stage() != MemberStage::Invited);
         let mut roster = Roster {
             members: admitted.map(|member| member.name.clone()).collect(),

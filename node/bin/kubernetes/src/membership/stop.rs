@@ -127,7 +127,8 @@ impl Departure {
     /// Has a surplus arbiter removed, and then this member. In the other order, the last member
     /// would lose its majority with the arbiter's pod.
     async fn try_to_leave(&self, replicas: u32) -> Result<(), Status> {
-        let (release, members) = (&self.api.release, self.member.members().await?);
+        let release = &self.api.release;
+        let members = self.member.members().await?;
         let arbiter = release.arbiter();
         if release.is_surplus(&arbiter, replicas)
             && members.iter().any(|member| member.name == arbiter)
@@ -177,7 +178,8 @@ impl Departure {
         if members.is_ok_and(|all| !all.iter().any(is_other)) {
             return Ok(());
         }
-        let (started, mut said) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut said = false;
         while started.elapsed() < LEAVE_DEADLINE && self.is_indispensable().await.unwrap_or(false) {
             if !std::mem::replace(&mut said, true) {
                 log!(

@@ -87,7 +87,9 @@ pub(super) struct Document {
 
 impl Document {
     fn new(fragments: &[(usize, &Fragment)]) -> Self {
-        let (mut text, mut places, mut line) = (String::new(), Vec::new(), 1);
+        let mut text = String::new();
+        let mut places = Vec::new();
+        let mut line = 1;
         let named = fragments.iter().flat_map(|(_, f)| f.named_groups());
         let named: BTreeSet<&str> = named.collect();
         for table in tables() {
@@ -97,7 +99,8 @@ impl Document {
             line += 1;
             for &(source, fragment) in fragments {
                 for entry in fragment.entries.iter().filter(|e| e.table == table) {
-                    let (name, value) = (entry.name.clone(), fragment.value_of(entry, &named));
+                    let name = entry.name.clone();
+                    let value = fragment.value_of(entry, &named);
                     let rendered = format!("{} = {value}\n", Value::from(name.as_str()));
                     places.push(Place {
                         line: header.take().unwrap_or(line),
@@ -256,7 +259,9 @@ fn attempt(
     chosen: &[usize],
     validation_context: &ValidationContext<'_>,
 ) -> Result<(Document, Policy), Problems> {
-    let (mut fragments, mut problems, mut names) = (Vec::new(), Problems::new(), BTreeSet::new());
+    let mut fragments = Vec::new();
+    let mut problems = Problems::new();
+    let mut names = BTreeSet::new();
     for (source, offer) in offers.iter().enumerate() {
         let problem = match offer.versions.get(chosen[source]) {
             None => None,

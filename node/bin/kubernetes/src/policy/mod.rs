@@ -116,7 +116,8 @@ impl PolicyReconciler {
 
     /// Runs for ever.
     pub(crate) async fn run(self, custom_resources: bool) {
-        let (api, changed) = (&self.api, &Notify::new());
+        let api = &self.api;
+        let changed = &Notify::new();
         let ours = || watcher::Config::default().labels(&api.release.selector());
         let resources = async {
             if custom_resources {
@@ -265,7 +266,8 @@ impl PolicyReconciler {
             }
         };
         if applied.changed {
-            let (version, changes) = (applied.version, applied.changes.len());
+            let version = applied.version;
+            let changes = applied.changes.len();
             log!(
                 ObjectsApplied,
                 version,

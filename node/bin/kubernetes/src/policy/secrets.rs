@@ -24,10 +24,13 @@ impl Secrets {
         api: &ApiServer,
         wanted: &BTreeSet<&SecretFile>,
     ) -> Result<(), ApiError> {
-        let (secrets, all) = (api.objects::<Secret>(), ListParams::default());
+        let secrets = api.objects::<Secret>();
+        let all = ListParams::default();
         let listed = api.call("list Secrets", secrets.list_metadata(&all));
         let wanted: BTreeSet<&String> = wanted.iter().map(|file| &file.secret).collect();
-        let mut versions: BTreeMap<String, Option<String>> = (listed.await?.iter())
+        let mut versions: BTreeMap<String, Option<String>> = listed
+            .await?
+            .iter()
             .map(|secret| (secret.name_any(), secret.resource_version()))
             .collect();
         versions.retain(|name, _| wanted.contains(name) && !api.release.is_own_secret(name));

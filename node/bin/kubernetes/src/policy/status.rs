@@ -164,7 +164,8 @@ pub(super) async fn update(
 
 async fn write<K: Namespaced>(api: &ApiServer, name: &str, patch: Value) -> Result<(), ApiError> {
     let objects = api.objects::<PartialObjectMeta<K>>();
-    let (options, patch) = (PatchParams::default(), Patch::Merge(patch));
+    let options = PatchParams::default();
+    let patch = Patch::Merge(patch);
     let patched = async {
         match objects.patch_status(name, &options, &patch).await {
             // An object that was deleted meanwhile is no fault of the API server.

@@ -44,7 +44,8 @@ impl Tunnels {
             .admin()
             .list_sas(within(LIST_DEADLINE, request))
             .await;
-        let (mut sas, mut tunnels) = (listed?.into_inner(), Self::default());
+        let mut sas = listed?.into_inner();
+        let mut tunnels = Self::default();
         while let Some(sa) = sas.message().await? {
             for usage in [
                 tunnels.by_connection.entry(sa.connection.clone()),

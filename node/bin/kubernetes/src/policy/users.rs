@@ -66,7 +66,10 @@ impl<'a> Sites<'a> {
         let peers = peers.filter(|c| c.remote_eap().is_none());
         let secrets = policy.secrets.iter();
         let secrets = secrets.filter(|secret| !of_users.contains(secret.name.as_str()));
-        let ids = (peers.clone().map(|c| &c.remote_id)).chain(secrets.flat_map(|s| &s.ids));
+        let ids = peers
+            .clone()
+            .map(|c| &c.remote_id)
+            .chain(secrets.flat_map(|s| &s.ids));
         let exact = ids.filter_map(|id| match id {
             IdPattern::Exact(id) => Some(names_in(id)),
             _ => None,

@@ -207,7 +207,8 @@ fn until_refused(body: Body, refusal: impl Future<Output = AdminError> + Send + 
     Body::new(StreamBody::new(stream::poll_fn(move |cx| {
         let frame = ready!(frames.poll_next_unpin(cx));
         Poll::Ready(frame.or_else(|| {
-            let (status, mut trailers) = (Status::from(frames.take_result()?), HeaderMap::new());
+            let status = Status::from(frames.take_result()?);
+            let mut trailers = HeaderMap::new();
             let added = status.add_header(&mut trailers);
             Some(added.map(|()| Frame::trailers(trailers)))
         }))
@@ -238,7 +239,8 @@ mod tests {
         let calls = ConsoleCalls::new();
         let all =
             |path| Vec::from_iter((0..).map_while(|_| calls.take(path, ApiRole::Reader).ok()));
-        let (sign_ins, reads) = (all(SIGN_IN), all("/other"));
+        let sign_ins = all(SIGN_IN);
+        let reads = all("/other");
         assert_eq!(sign_ins.len(), MAX_ANONYMOUS_CALLS);
         assert_eq!(reads.len(), MAX_CONSOLE_CALLS);
         assert!(calls.take("/other", ApiRole::Administrator).is_ok());

@@ -154,7 +154,8 @@ impl Access {
     ) -> Result<(Call, Option<OwnedSemaphorePermit>), AdminError> {
         let client = request.extensions().get::<Arc<ApiClient>>();
         let client = client.ok_or_else(|| AdminError::Internal("the client is unknown".into()))?;
-        let (path, headers) = (request.uri().path(), request.headers());
+        let path = request.uri().path();
+        let headers = request.headers();
         let from = match client.is_console() {
             true => Some(console::client_address(headers)),
             false => client.from,
@@ -194,7 +195,8 @@ impl Access {
 
 /// The reason why an authenticated caller may not make a call.
 fn denial(call: &Call, path: &str, is_console: bool) -> Option<AdminError> {
-    let (Caller { name, role, .. }, method) = (&call.caller, &call.method);
+    let Caller { name, role, .. } = &call.caller;
+    let method = &call.method;
     if path == console::WATCH_CERTIFICATE {
         let elsewhere = format!("{method} is served on the console socket only");
         return (!is_console).then_some(AdminError::Denied(elsewhere));
@@ -263,7 +265,8 @@ impl Service<Request<Body>> for Guarded {
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let (this, request_id) = (self.clone(), request_id(request.headers()));
+        let this = self.clone();
+        let request_id = request_id(request.headers());
         let span = info_span!("call", request_id);
         let answered = async move {
             let mut response = this.answer(request, &request_id).await;

@@ -116,12 +116,14 @@ impl Access {
         call: &Call,
         request: &FinishProviderSignInRequest,
     ) -> Result<(String, ConsoleSession), AdminError> {
-        let (node, policy) = (&*self.node, self.node.policy());
+        let node = &*self.node;
+        let policy = self.node.policy();
         let times = Times {
             cluster: sessions::now(node),
             calendar: node.gateways.parts.local.clock.calendar(),
         };
-        let (access, transaction) = (&policy.access, &request.transaction);
+        let access = &policy.access;
+        let transaction = &request.transaction;
         let finished =
             self.providers
                 .finish(access, Purpose::Console, transaction, &request.query, times);

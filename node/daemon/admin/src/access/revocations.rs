@@ -71,7 +71,8 @@ impl CrlFile {
 
     /// Proposes the entries that the cluster lacks, as many as it has room for.
     pub(super) fn share(&self, node: &RunningMember) {
-        let (shared, listed) = (shared(node), self.listed.load());
+        let shared = shared(node);
+        let listed = self.listed.load();
         let room = MAX_API_REVOCATIONS.saturating_sub(shared.len());
         let new: Vec<_> = listed
             .tags

@@ -70,7 +70,8 @@ impl Restricted {
         if self.spent.contains_key(&code) {
             return Err(Refusal::ConsoleSessionEnded);
         }
-        let (session, source) = (new.token.digest, None);
+        let session = new.token.digest;
+        let source = None;
         self.sessions
             .apply(&ConsoleSessionCommand::Add { new, source }, now)?;
         self.spent.insert(code, session);
@@ -213,7 +214,8 @@ fn check_name(name: &str) -> Result<(), AdminError> {
 impl Access {
     /// Reads the committed sessions, and reads or changes the restricted ones.
     fn with_sessions<R>(&self, work: impl FnOnce(&ConsoleSessions, &mut Restricted) -> R) -> R {
-        let (now, mut restricted) = (now(&self.node), self.restricted.lock());
+        let now = now(&self.node);
+        let mut restricted = self.restricted.lock();
         self.node.replica.read(|state| {
             restricted.follow(state.console_sessions(), now);
             work(state.console_sessions(), &mut restricted)
@@ -299,11 +301,13 @@ impl Access {
         let wanted = (ConsoleSessionKind::Code, request.name.as_str(), role);
         let mut code = derived(node, &creator, wanted);
         let mut secret = issue(&mut code, now(node), lifetime);
-        let (new, source) = (code.clone(), creator.session_digest());
+        let new = code.clone();
+        let source = creator.session_digest();
         let mut restricted = String::new();
         if !try_commit(node, ConsoleSessionCommand::Add { new, source }).await? {
             secret = issue_restricted(&mut code, now(node), lifetime);
-            let (new, source) = (code.clone(), None);
+            let new = code.clone();
+            let source = None;
             self.order_restricted(&ConsoleSessionCommand::Add { new, source })?;
             restricted = restriction(node);
         }
@@ -400,7 +404,8 @@ impl Access {
     pub(crate) async fn sign_out(&self, call: &Call) -> Result<SignOutResponse, AdminError> {
         let none = || AdminError::Refused("the caller has no session".into());
         let found = call.caller.session.as_ref().ok_or_else(none)?;
-        let (node, digest) = (&*self.node, found.session.token.digest);
+        let node = &*self.node;
+        let digest = found.session.token.digest;
         if found.is_restricted {
             self.order_restricted(&ConsoleSessionCommand::End(digest))?;
         } else if !try_commit(node, ConsoleSessionCommand::End(digest)).await? {
@@ -449,7 +454,8 @@ impl Access {
             let none = format!("{name} has no session and no sign-in code");
             return Err(AdminError::NotFound(none));
         }
-        let (node, order) = (&*self.node, ConsoleSessionCommand::Revoke(name.clone()));
+        let node = &*self.node;
+        let order = ConsoleSessionCommand::Revoke(name.clone());
         self.order_restricted(&order)?;
         let now = now(node);
         if self.with_sessions(|committed, _| committed.valid(now).any(ending)) {
@@ -494,9 +500,12 @@ mod tests {
 
     #[test]
     fn without_a_commit_a_code_gives_one_reader_until_the_code_is_gone() {
-        let (mut committed, mut restricted) = (ConsoleSessions::default(), Restricted::default());
-        let (new, source) = (session(ConsoleSessionKind::Code), None);
-        let (code, order) = (new.token.digest, ConsoleSessionCommand::Add { new, source });
+        let mut committed = ConsoleSessions::default();
+        let mut restricted = Restricted::default();
+        let new = session(ConsoleSessionKind::Code);
+        let source = None;
+        let code = new.token.digest;
+        let order = ConsoleSessionCommand::Add { new, source };
         committed.apply(&order, NOW).unwrap();
         let mut new = session(ConsoleSessionKind::Person);
         let digest = tokens::digest_of(&issue_restricted(&mut new, NOW, SESSION_LIFETIME));

@@ -229,7 +229,9 @@ impl ApiTls {
         }
         Ok(Caller {
             // Only what the path needs is kept with a token; the last is in the `ca` file.
-            chain: (path.iter().take(path.len().max(2) - 1))
+            chain: path
+                .iter()
+                .take(path.len().max(2) - 1)
                 .map(|c| c.der.clone())
                 .collect(),
             ..certified(certificate, &self.config.roles)?

@@ -242,7 +242,8 @@ fn find_scope(
             records.push(Arc::clone(next));
         }
         let newest = records.last()?;
-        let (gateway, is_there) = (newest.gateway, !matches!(newest.phase, Phase::Closed(_)));
+        let gateway = newest.gateway;
+        let is_there = !matches!(newest.phase, Phase::Closed(_));
         is_there.then_some(CaptureScope {
             gateway,
             records,

@@ -209,7 +209,8 @@ impl PolicyCall<'_> {
         terms: ApplyOptions,
         mut warnings: Vec<String>,
     ) -> Result<ApplyConfigResponse, AdminError> {
-        let (node, author) = (self.node, &self.call.caller.name);
+        let node = self.node;
+        let author = &self.call.caller.name;
         let before = node.policy();
         let dry_run = ApplyOptions {
             dry_run: true,
@@ -351,7 +352,8 @@ fn invalid_fields(errors: &[FieldError]) -> Status {
 
 /// The policy that is in force, with its version.
 pub(crate) fn versioned(node: &RunningMember) -> (u64, Arc<Policy>) {
-    (node.replica).read(|state| (state.policy_version(), Arc::clone(state.policy())))
+    node.replica
+        .read(|state| (state.policy_version(), Arc::clone(state.policy())))
 }
 
 /// The versions that were applied and are kept, newest first.
@@ -462,10 +464,8 @@ mod tests {
         );
         let status = invalid(problems, false);
         let details = status.get_error_details();
-        let (facts, fields) = (
-            details.error_info().unwrap(),
-            details.bad_request().unwrap(),
-        );
+        let facts = details.error_info().unwrap();
+        let fields = details.bad_request().unwrap();
         assert_eq!(
             [&facts.metadata["line"], &facts.metadata["errors"]],
             ["1", "200"]

@@ -88,7 +88,8 @@ pub(crate) async fn list(
         "" => PolicyTable::ALL.to_vec(),
         kind => vec![table_of(kind)?],
     };
-    let (search, after) = (Search::new(&request.search)?, request.after);
+    let search = Search::new(&request.search)?;
+    let after = request.after;
     let page = walk::page(request.page_size);
     let select = move |names: &[&str]| -> Result<Vec<usize>, AdminError> {
         let mut positions = search.positions(names, after.as_deref())?;
@@ -207,7 +208,9 @@ impl From<DeleteResourceRequest> for ResourceChange {
             options,
         }: DeleteResourceRequest,
     ) -> Self {
-        let (edit, files, before) = (Ok(Edit::Delete), Vec::new(), String::new());
+        let edit = Ok(Edit::Delete);
+        let files = Vec::new();
+        let before = String::new();
         Self {
             kind,
             name,

@@ -62,7 +62,8 @@ pub(crate) async fn confirm(
 
 /// Rolls back each version whose deadline passes. Ends with the log.
 pub(crate) async fn enforce_deadlines(node: Arc<RunningMember>) {
-    let (parts, mut applied) = (&node.gateways.parts, node.replica.applied());
+    let parts = &node.gateways.parts;
+    let mut applied = node.replica.applied();
     // A rollback that the state has refused would be refused again.
     let mut given_up = None;
     loop {

@@ -73,7 +73,9 @@ pub(crate) async fn remember(doctor: Arc<Doctor>, node: Arc<RunningMember>) {
         doctor.dropped.note(counts(&totals.drops));
         let received = node.gateways.relay_counts().received;
         doctor.relayed.note(received, &totals);
-        (doctor.history).sample(&node, totals.bytes_in, totals.bytes_out);
+        doctor
+            .history
+            .sample(&node, totals.bytes_in, totals.bytes_out);
         doctor.history.exchange(&node).await;
     }
 }

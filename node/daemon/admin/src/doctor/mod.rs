@@ -153,7 +153,8 @@ pub(crate) async fn diagnose(
             },
         )
     });
-    let (commit, upgrade) = (progress::test_commit(node), Upgrade::survey(node));
+    let commit = progress::test_commit(node);
+    let upgrade = Upgrade::survey(node);
     let view = ClusterView::gather(node, &doctor.monitor);
     let (seen, shared, commit, upgrade, view) = join5(
         join_all(asked),

@@ -77,7 +77,9 @@ fn check_state(directory: &Path) -> anyhow::Result<()> {
         access(path.as_path(), AccessFlags::R_OK | AccessFlags::W_OK) == Err(Errno::EACCES)
     };
     if let Some(denied) = all.iter().find(is_denied) {
-        let (denied, user, directory) = (denied.display(), geteuid(), directory.display());
+        let denied = denied.display();
+        let user = geteuid();
+        let directory = directory.display();
         bail!("the member's user may not change {denied}: run `chown -R {user} {directory}`");
     }
     Ok(())

@@ -193,7 +193,9 @@ fn without_child(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String
             && policy.connection(name).is_some_and(|c| !has_known_peer(c))
     });
     let said = lately.map(|(name, last)| {
-        let (seconds, peer, why) = (last.at.elapsed().as_secs(), last.peer.ip(), last.text);
+        let seconds = last.at.elapsed().as_secs();
+        let peer = last.peer.ip();
+        let why = last.text;
         let text = format!(
             "the peer at {peer} authenticated for connection {name:?}, and was refused a Child SA {seconds} s ago: {why}"
         );
@@ -207,7 +209,9 @@ fn without_address(node: &RunningMember, policy: &Policy) -> Vec<(Severity, Stri
     let mut found = Vec::new();
     for pool in policy.pools.iter().filter(|pool| pool.dhcp.is_some()) {
         let is_overdue = |lease: &&DhcpLease| lease.pool == pool.name && lease.is_overdue;
-        let count = (node.replica).read(|state| state.dhcp_leases().filter(is_overdue).count());
+        let count = node
+            .replica
+            .read(|state| state.dhcp_leases().filter(is_overdue).count());
         let failures = node.gateways.parts.events.failures.connections.all();
         let is_refused = failures.into_iter().any(|(name, last)| {
             let uses_pool = policy
@@ -244,7 +248,7 @@ fn holdovers(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
             "gateway {} is in holdover: established tunnels go on without a lease until their lifetimes or holdover_time end; do not restart this member before the majority is back",
             gateway.name
         );
-        (node.coordinator.is_in_holdover(&service)).then_some((Severity::Error, text))
+        node.coordinator.is_in_holdover(&service).then_some((Severity::Error, text))
     });
     found.collect()
 }
@@ -313,7 +317,9 @@ fn refused(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
             && node.replica.read(is_down)
     });
     let said = lasting.map(|(name, last)| {
-        let (seconds, peer, why) = (last.at.elapsed().as_secs(), last.peer.ip(), last.text);
+        let seconds = last.at.elapsed().as_secs();
+        let peer = last.peer.ip();
+        let why = last.text;
         let text =
             format!("connection {name:?} is down, and failed with {peer} {seconds} s ago: {why}");
         (Severity::Warning, text)
@@ -325,7 +331,8 @@ fn refused(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
 fn fast_path_failures(node: &RunningMember) -> Vec<(Severity, String)> {
     let all = node.gateways.parts.plane.fast_path().into_iter();
     let failures = all.filter_map(|status| {
-        let (name, why) = (status.interface, status.failure?);
+        let name = status.interface;
+        let why = status.failure?;
         let text = format!("packets on {name} do not take the fast path: {why}");
         Some((Severity::Warning, text))
     });

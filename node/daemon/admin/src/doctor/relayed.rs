@@ -115,7 +115,8 @@ mod tests {
     /// The counters after periods of 1000 packets in each direction, of which so many were relayed.
     fn after(periods: &[(u64, u64)]) -> Relayed {
         let relayed = Relayed::default();
-        let (mut received, mut totals) = (RelayedPackets::default(), Totals::default());
+        let mut received = RelayedPackets::default();
+        let mut totals = Totals::default();
         for (esp, protected) in periods {
             received.esp += esp;
             received.protected += protected;

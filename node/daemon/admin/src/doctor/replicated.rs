@@ -43,10 +43,8 @@ fn unchecked(state: &State) -> Vec<String> {
 
 /// Describes the rollback that is pending.
 fn unconfirmed(state: &State) -> Option<String> {
-    let (version, fallback) = (
-        state.policy_version(),
-        state.policy_trial()?.fallback.version,
-    );
+    let version = state.policy_version();
+    let fallback = state.policy_trial()?.fallback.version;
     Some(format!(
         "version {version} of the policy will be rolled back to version {fallback} unless \
          `ctl config confirm` is run; `ctl config history` shows the deadline"
@@ -55,7 +53,9 @@ fn unconfirmed(state: &State) -> Option<String> {
 
 /// Describes a pool of which less than a tenth is left.
 fn scarce(pool: &Pool) -> Option<String> {
-    let (name, size, left) = (&pool.name, pool.size, pool.size.saturating_sub(pool.leased));
+    let name = &pool.name;
+    let size = pool.size;
+    let left = pool.size.saturating_sub(pool.leased);
     (left < size.div_ceil(10)).then(|| {
         format!(
             "pool {name:?} has {left} of {size} addresses left: when it is exhausted, new peers get no response until an address is free"

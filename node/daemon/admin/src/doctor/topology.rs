@@ -25,7 +25,8 @@ pub(crate) async fn get(node: &RunningMember) -> GetTopologyResponse {
     let names: BTreeSet<&str> = serving.map(|m| m.name.as_str()).collect();
     let surveys = join_all(names.iter().map(|name| ask(node, name))).await;
     let mut seen: BTreeMap<String, MemberReport> = silent_arbiters(node).collect();
-    let (mut paths, local_ms) = (Vec::new(), unix_ms(node));
+    let mut paths = Vec::new();
+    let local_ms = unix_ms(node);
     for (name, survey) in names.iter().zip(surveys) {
         let report = match survey {
             Some(survey) => {

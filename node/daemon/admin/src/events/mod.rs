@@ -103,7 +103,8 @@ fn advance(
     after: &mut Option<u64>,
     kinds: &[EventKind],
 ) -> (u64, Vec<(u64, Event)>) {
-    let (mut missed, mut wanted) = (0, Vec::new());
+    let mut missed = 0;
+    let mut wanted = Vec::new();
     for (number, event) in state.events_after(after.unwrap_or(0)).take(PIECE) {
         missed += after.replace(number).map_or(0, |seen| number - seen - 1);
         if kinds.contains(&event.kind()) {
@@ -128,7 +129,8 @@ struct Reader {
 impl Reader {
     /// Waits until there is an event that the reader has not passed.
     async fn wait(&self) -> Result<(), AdminError> {
-        let (node, after) = (&self.node, self.after.unwrap_or(0));
+        let node = &self.node;
+        let after = self.after.unwrap_or(0);
         let mut applied = node.replica.applied();
         loop {
             sleep(PAUSE).await;
@@ -246,7 +248,8 @@ mod tests {
 
     #[test]
     fn a_slow_reader_is_told_how_much_it_has_missed() {
-        let (mut state, at) = (State::new(), UnixMillis(1));
+        let mut state = State::new();
+        let at = UnixMillis(1);
         let event = Arc::new(Event::new(at, EventKind::IkeUp, "m", String::new()));
         let commands = vec![Command::ReportEvents(vec![event; MAX_EVENTS + 10])];
         state.apply(&Entry { at, commands });

@@ -37,8 +37,10 @@ struct Reporter {
 /// Subscribes at once, and returns the task that reports until the member stops.
 pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
     let bus = &node.gateways.parts.events;
-    let (mut events, mut notices) = (bus.subscribe(), bus.notices());
-    let (stop, before) = (node.stopping.clone(), node.gateways.all());
+    let mut events = bus.subscribe();
+    let mut notices = bus.notices();
+    let stop = node.stopping.clone();
+    let before = node.gateways.all();
     let mut reporter = Reporter {
         node,
         batch: Vec::new(),
@@ -57,7 +59,8 @@ pub(crate) fn start(node: Arc<RunningMember>) -> impl Future<Output = ()> {
         let mut period = interval(REPORT_INTERVAL);
         period.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let node = Arc::clone(&reporter.node);
-        let (mut applied, mut served) = (node.replica.applied(), node.gateways.served());
+        let mut applied = node.replica.applied();
+        let mut served = node.gateways.served();
         let mut leader = node.replica.cluster().leader();
         // A holdover changes this value, but not the served gateways.
         let mut can_commit = node.coordinator.can_commit();
@@ -209,10 +212,8 @@ impl Reporter {
     fn look(&mut self) {
         for service in self.node.gateways.all() {
             let holds_over = self.node.coordinator.is_in_holdover(&service);
-            let (at, leased) = (
-                (service.gateway, service.epoch),
-                service.may_send() && !holds_over,
-            );
+            let at = (service.gateway, service.epoch);
+            let leased = service.may_send() && !holds_over;
             let known = self.served.get_mut(&service.gateway);
             let Some((_, had)) = known.filter(|known| **known == (service.epoch, !leased)) else {
                 continue;

@@ -88,9 +88,12 @@ impl Destination {
         }
         let port = |s: &TrafficSelector| {
             // A selector for any protocol names ports, and no types.
-            (self.port).filter(|_| s.protocol != 0 || has_port_numbers(self.protocol))
+            self.port
+                .filter(|_| s.protocol != 0 || has_port_numbers(self.protocol))
         };
-        (selectors.iter()).any(|s| s.matches(self.address, self.protocol, port(s)))
+        selectors
+            .iter()
+            .any(|s| s.matches(self.address, self.protocol, port(s)))
     }
 }
 

@@ -127,7 +127,9 @@ fn principal(
     let source = match (request.source.as_str(), connected) {
         ("", _) if state.user(&user.name).is_some() => Source::Local,
         ("", Some(connected)) => return Ok(connected.clone()),
-        ("", None) => (connections.clone().find(|c| c.access_rules))
+        ("", None) => connections
+            .clone()
+            .find(|c| c.access_rules)
             .map_or(Source::Local, |ruled| ruled.source()),
         (text, _) => text.parse().map_err(|e| AdminError::field("source", e))?,
     };
@@ -185,8 +187,10 @@ impl<'a> Verdict<'a> {
         to: Destination,
         now: UnixMillis,
     ) -> Self {
-        let (connection, applicant) = (admission.connection, &admission.applicant);
-        let (user, access) = (&applicant.principal, &state.policy().access);
+        let connection = admission.connection;
+        let applicant = &admission.applicant;
+        let user = &applicant.principal;
+        let access = &state.policy().access;
         let mut rules = Vec::from_iter(access.rules_for(user, &applicant.groups));
         rules.retain(|_| connection.access_rules);
         let (covering, others): (Vec<_>, Vec<_>) = rules.into_iter().partition(|r| covers(r, to));
@@ -251,10 +255,8 @@ impl<'a> Verdict<'a> {
     }
 
     fn as_remark(&self) -> String {
-        let (who, name) = (
-            &self.admission.applicant.principal,
-            &self.admission.connection.name,
-        );
+        let who = &self.admission.applicant.principal;
+        let name = &self.admission.connection.name;
         let place = match self.admission.tunnels.first() {
             Some(record) => format!("in the tunnel from {} on", record.path.remote.ip()),
             None => "on a device that gets".to_owned(),

@@ -59,7 +59,8 @@ fn with_eap(name: &str, change: impl FnOnce(&mut RemoteEap)) -> Connection {
 }
 
 fn with_tls(name: &str) -> Connection {
-    let (methods, trust) = (vec![EapMethod::Tls], None);
+    let methods = vec![EapMethod::Tls];
+    let trust = None;
     with_eap(name, |eap| eap.server = EapServer::Local { methods, trust })
 }
 
@@ -129,7 +130,8 @@ fn connect(state: &mut State, connections: &[&str]) {
             ..samples::record(id, Phase::Established(Box::new(established)))
         })
     });
-    let (member, incarnation) = ("m1", 1);
+    let member = "m1";
+    let incarnation = 1;
     let commands = vec![
         Command::RegisterMember {
             member: member.into(),
@@ -177,7 +179,8 @@ fn assert_says(answer: &str, start: &str, part: &str) {
 const CAROL: (&str, &str) = ("carol", "");
 
 fn destinations(state: &State) -> Vec<String> {
-    let (carol, records) = (state.principal_of_user("carol"), state.sas_after(None));
+    let carol = state.principal_of_user("carol");
+    let records = state.sas_after(None);
     let admissions = Admissions::of(state, &carol, records.map(|record| &**record), NOW);
     let all = crate::people::destinations(state, &admissions.current, NOW);
     all.iter().map(ToString::to_string).collect()
@@ -271,10 +274,8 @@ fn a_namesake_is_told_apart_and_shares_a_bar() {
     assert_says(&ask(&state, CAROL, LAB), "denied", remark);
     connect(&mut state, &["partners"]);
     assert_eq!(destinations(&state), ["10.1.0.0/24"]);
-    let (partner, remark) = (
-        ("carol", "connection:partners"),
-        "allowed for carol of connection:partners in the tunnel",
-    );
+    let partner = ("carol", "connection:partners");
+    let remark = "allowed for carol of connection:partners in the tunnel";
     assert_says(&ask(&state, CAROL, LAB), "denied", remark);
     assert_says(&ask(&state, partner, LAB), "allowed", "\"partners\"");
     apply(&mut state, vec![Command::SuspendUser("carol".into())]);

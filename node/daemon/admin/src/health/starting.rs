@@ -86,7 +86,8 @@ impl NotYet {
     /// because programs use that call to wait for a member.
     fn refusal(&self) -> Status {
         let name = self.config.member.as_ref().map_or("", |m| &m.name);
-        let (version, seconds) = (env!("CARGO_PKG_VERSION"), self.since.elapsed().as_secs());
+        let version = env!("CARGO_PKG_VERSION");
+        let seconds = self.since.elapsed().as_secs();
         let why = match self.reason.borrow().as_str() {
             "" => "may be waiting for the other members".to_owned(),
             reason => format!("is {reason}"),

@@ -219,7 +219,8 @@ mod tests {
 
     #[test]
     fn traffic_outlives_its_process_and_is_sent_once() {
-        let (mut dying, mut survivor) = (carrying(1), carrying(2));
+        let mut dying = carrying(1);
+        let mut survivor = carrying(2);
         exchange((&mut dying, 1), (&mut survivor, 2));
         let mut restarted = LocalCopy::default();
         assert_eq!(exchange((&mut restarted, 3), (&mut survivor, 2)), 2);

@@ -132,7 +132,8 @@ pub(super) fn logged(state: &State, after: u64) -> Vec<TakeoverRecord> {
 /// The parts of records that this process has measured since the last call.
 pub(super) fn measured(node: &RunningMember) -> Vec<TakeoverRecord> {
     let entries = node.coordinator.timeline.take_entries();
-    let (now, clock) = (Instant::now(), node.gateways.parts.local.clock.now());
+    let now = Instant::now();
+    let clock = node.gateways.parts.local.clock.now();
     let time_us = |at: Instant| {
         let ago = micros(now.duration_since(at));
         clock.0.saturating_mul(1000).saturating_sub(ago)

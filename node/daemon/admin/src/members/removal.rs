@@ -46,7 +46,8 @@ impl MembershipEditor<'_> {
         let has_answered = |m: &MemberStatus| {
             !m.voter || m.name == *name || m.acknowledged.is_some_and(|ago| ago <= asked.elapsed())
         };
-        (self.wait(DEAD, || self.members().iter().all(has_answered))).await;
+        self.wait(DEAD, || self.members().iter().all(has_answered))
+            .await;
         let voters = check_majority(&self.members(), name)?;
         let moved = self.drain(name, *force).await?;
         let cluster = &self.node.coordinator.cluster;
@@ -122,7 +123,8 @@ impl MembershipEditor<'_> {
         let bound = self.node.replica.read(|state| state.bound_key(name));
         let had_secrets = bound.is_some_and(|key| !key.is_arbiter);
         let known_secrets = self.give_up_secrets(had_secrets).await?;
-        let (member, node) = (name.to_owned(), None);
+        let member = name.to_owned();
+        let node = None;
         self.commit(Command::EndEnrolment { member, node }).await?;
         Ok(RemoveMemberResponse {
             withdrawn: true,

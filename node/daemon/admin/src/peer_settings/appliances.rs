@@ -45,9 +45,15 @@ fn fortios_network(network: IpNet) -> (&'static str, String) {
 }
 
 fn fortigate(t: &Tunnel) -> Written {
-    let ((ike, esp), (_, their_id), pairs) = (t.suite()?, t.plain_ids()?, t.pairs()?);
-    let (name, address, (ike_time, esp_time)) = (t.short_name(), t.address, t.lifetimes());
-    let (bits, hash, group) = (ike.bits, ike.hash, ike.group.1);
+    let (ike, esp) = t.suite()?;
+    let (_, their_id) = t.plain_ids()?;
+    let pairs = t.pairs()?;
+    let name = t.short_name();
+    let address = t.address;
+    let (ike_time, esp_time) = t.lifetimes();
+    let bits = ike.bits;
+    let hash = ike.hash;
+    let group = ike.group.1;
     let (version, six) = if address.is_ipv4() { (4, "") } else { (6, "6") };
     let kind = match their_id {
         Identity::Address(_) => "address",
@@ -82,7 +88,8 @@ config vpn ipsec phase2-interface
         .group
         .map_or("pfs disable".into(), |(_, n)| format!("dhgrp {n}"));
     for (index, (theirs, ours)) in pairs.iter().enumerate() {
-        let ((six, theirs), (_, ours)) = (fortios_network(*theirs), fortios_network(*ours));
+        let (six, theirs) = fortios_network(*theirs);
+        let (_, ours) = fortios_network(*ours);
         text += &format!(
             r#"    edit "{name}-{index}"
         set phase1name "{name}"
@@ -115,14 +122,21 @@ end
 }
 
 fn cisco(t: &Tunnel) -> Written {
-    let ((ike, esp), (our_id, their_id), pairs) = (t.suite()?, t.plain_ids()?, t.pairs()?);
-    let (name, address, (ike_time, esp_time)) = (t.short_name(), t.address, t.lifetimes());
-    let (bits, hash, group) = (ike.bits, ike.hash, ike.group.1);
+    let (ike, esp) = t.suite()?;
+    let (our_id, their_id) = t.plain_ids()?;
+    let pairs = t.pairs()?;
+    let name = t.short_name();
+    let address = t.address;
+    let (ike_time, esp_time) = t.lifetimes();
+    let bits = ike.bits;
+    let hash = ike.hash;
+    let group = ike.group.1;
     let mut rules = String::new();
     for (theirs, ours) in pairs {
         rules += &match (address.is_ipv4(), theirs) {
             (true, IpNet::V4(_)) => {
-                let (from, to) = (theirs.hostmask(), ours.hostmask());
+                let from = theirs.hostmask();
+                let to = ours.hostmask();
                 format!(" permit ip {} {from} {} {to}\n", theirs.addr(), ours.addr())
             }
             (false, IpNet::V6(_)) => format!(" permit ipv6 {theirs} {ours}\n"),
@@ -138,7 +152,8 @@ fn cisco(t: &Tunnel) -> Written {
         Identity::Email(_) => "email",
         _ => "fqdn",
     };
-    let (our_kind, their_kind) = (kind(our_id), kind(their_id));
+    let our_kind = kind(our_id);
+    let their_kind = kind(their_id);
     let mask = match our_id {
         Identity::Address(own) if own.is_ipv4() => " 255.255.255.255",
         Identity::Address(_) => "/128",
@@ -185,10 +200,14 @@ interface GigabitEthernet1
 }
 
 fn mikrotik(t: &Tunnel) -> Written {
-    let ((ike, esp), (_, their_id)) = (t.suite()?, t.plain_ids()?);
-    let (name, host, (ike_time, esp_time)) =
-        (t.short_name(), IpNet::from(t.address), t.lifetimes());
-    let (bits, hash, group) = (ike.bits, ike.hash, ike.group.0);
+    let (ike, esp) = t.suite()?;
+    let (_, their_id) = t.plain_ids()?;
+    let name = t.short_name();
+    let host = IpNet::from(t.address);
+    let (ike_time, esp_time) = t.lifetimes();
+    let bits = ike.bits;
+    let hash = ike.hash;
+    let group = ike.group.0;
     let kind = match their_id {
         Identity::Address(_) => "address",
         Identity::Email(_) => "user-fqdn",
@@ -199,7 +218,8 @@ fn mikrotik(t: &Tunnel) -> Written {
     } else {
         ("cbc", "sha256")
     };
-    let (esp_bits, pfs) = (esp.bits, esp.group.map_or("none", |(name, _)| name));
+    let esp_bits = esp.bits;
+    let pfs = esp.group.map_or("none", |(name, _)| name);
     let mut text = format!(
         r#"/ip ipsec profile add name={name} enc-algorithm=aes-{bits} hash-algorithm=sha{hash} dh-group={group} lifetime={ike_time}s
 /ip ipsec proposal add name={name} enc-algorithms=aes-{esp_bits}-{mode} auth-algorithms="{integrity}" pfs-group={pfs} lifetime={esp_time}s

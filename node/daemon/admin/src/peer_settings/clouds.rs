@@ -74,7 +74,9 @@ fn routed(t: &Tunnel) -> String {
 }
 
 fn aws(t: &Tunnel) -> Written {
-    let (peer, address, link) = (cloud_address(t)?, t.address, bgp_link(t));
+    let peer = cloud_address(t)?;
+    let address = t.address;
+    let link = bgp_link(t);
     let inside = link.map_or(String::new(), |(ours, _)| {
         format!(",TunnelInsideCidr={}", ours.trunc())
     });
@@ -106,8 +108,13 @@ done
 
 fn azure(t: &Tunnel) -> Written {
     cloud_address(t)?;
-    let ((ike, esp), name, address, networks) = (t.suite()?, t.name(), t.address, routed(t));
-    let (bits, hash, (_, esp_time)) = (ike.bits, ike.hash, t.lifetimes());
+    let (ike, esp) = t.suite()?;
+    let name = t.name();
+    let address = t.address;
+    let networks = routed(t);
+    let bits = ike.bits;
+    let hash = ike.hash;
+    let (_, esp_time) = t.lifetimes();
     let group = match ike.group {
         (_, 14) => "DHGroup14".into(),
         (name, _) => name.to_uppercase(),
@@ -140,7 +147,9 @@ fn google(t: &Tunnel) -> Written {
         return Err("it needs a key exchange in esp_proposals".into());
     }
     let (ours, theirs) = bgp_link(t).ok_or("HA VPN needs BGP, and so a /30 on the interface")?;
-    let (name, address, ours) = (t.name(), t.address, ours.addr());
+    let name = t.name();
+    let address = t.address;
+    let ours = ours.addr();
     Ok(format!(
         r#"gcloud compute external-vpn-gateways create {name} --interfaces 0={address}
 gcloud compute vpn-tunnels create {name} --vpn-gateway "$GATEWAY" --interface 0 \

@@ -69,11 +69,14 @@ fn summary(t: &Tunnel) -> String {
 #   identities  its own {their_id}, remote {our_id}\n"
     );
     for child in &t.children {
-        let (theirs, ours) = (joined(&child.theirs, ","), joined(&child.ours, ","));
+        let theirs = joined(&child.theirs, ",");
+        let ours = joined(&child.ours, ",");
         text += &format!("#   networks    its own {theirs}, remote {ours}\n");
     }
     if let Ok((ike, esp)) = t.suite() {
-        let (bits, hash, group) = (ike.bits, ike.hash, ike.group.1);
+        let bits = ike.bits;
+        let hash = ike.hash;
+        let group = ike.group.1;
         text += &format!("#   phase 1     AES-{bits}-CBC, SHA-{hash}, DH group {group}\n");
         let mode = if esp.is_gcm { "GCM" } else { "CBC, SHA-256" };
         let pfs = esp
@@ -93,8 +96,11 @@ fn suffix(index: usize) -> String {
 }
 
 fn strongswan(t: &Tunnel) -> Written {
-    let (name, address, (ike, esp)) = (t.name(), t.address, proposals(t));
-    let (ike, esp) = (ike.join(","), esp.join(","));
+    let name = t.name();
+    let address = t.address;
+    let (ike, esp) = proposals(t);
+    let ike = ike.join(",");
+    let esp = esp.join(",");
     let hybrid = super::HYBRID_PROPOSAL;
     let hybrid = match hybrid
         .parse()
@@ -110,10 +116,8 @@ fn strongswan(t: &Tunnel) -> Written {
         Identity::Address(address) => address.to_string(),
         other => format!("\"{}\"", escaped(&other.to_string())),
     };
-    let (ike_time, esp_time) = (
-        t.connection.rekey_time.as_secs(),
-        t.child.rekey_time.as_secs(),
-    );
+    let ike_time = t.connection.rekey_time.as_secs();
+    let esp_time = t.child.rekey_time.as_secs();
     // strongSwan never repeats a failed login. If we cannot call it, its next packet must.
     let start_action = match t.connection.can_call_peer() {
         true => "start",
@@ -121,11 +125,9 @@ fn strongswan(t: &Tunnel) -> Written {
     };
     let mut children = String::new();
     for (index, child) in t.children.iter().enumerate() {
-        let (n, theirs, ours) = (
-            suffix(index),
-            joined(&child.theirs, ","),
-            joined(&child.ours, ","),
-        );
+        let n = suffix(index);
+        let theirs = joined(&child.theirs, ",");
+        let ours = joined(&child.ours, ",");
         children += &format!(
             "            net{n} {{
                 local_ts = {theirs}
@@ -171,16 +173,14 @@ secrets {{
 }
 
 fn evergate(t: &Tunnel) -> Written {
-    let (name, address, (_, esp)) = (t.name(), t.address, proposals(t));
+    let name = t.name();
+    let address = t.address;
+    let (_, esp) = proposals(t);
     let ike = Vec::from_iter(t.connection.proposals.iter().map(ToString::to_string));
-    let (our_id, their_id) = (
-        escaped(&t.our_id.to_string()),
-        escaped(&t.their_id.to_string()),
-    );
-    let (ike_time, esp_time) = (
-        t.connection.rekey_time.as_secs(),
-        t.child.rekey_time.as_secs(),
-    );
+    let our_id = escaped(&t.our_id.to_string());
+    let their_id = escaped(&t.their_id.to_string());
+    let ike_time = t.connection.rekey_time.as_secs();
+    let esp_time = t.child.rekey_time.as_secs();
     let mut text = format!(
         r#"[secrets.{name}]
 ids = ["{our_id}"]
@@ -197,10 +197,8 @@ remote.id = "{our_id}"
 "#
     );
     for (index, child) in t.children.iter().enumerate() {
-        let (theirs, ours) = (
-            joined(&child.theirs, "\", \""),
-            joined(&child.ours, "\", \""),
-        );
+        let theirs = joined(&child.theirs, "\", \"");
+        let ours = joined(&child.ours, "\", \"");
         let n = suffix(index);
         text += &format!(
             r#"
@@ -222,10 +220,16 @@ fn libreswan(t: &Tunnel) -> Written {
         Identity::Fqdn(_) => format!("@{id}"),
         _ => id.to_string(),
     };
-    let ((ike, esp), (our_id, their_id)) = (t.suite()?, t.plain_ids()?);
-    let (name, address, our_id, their_id) = (t.name(), t.address, id(our_id), id(their_id));
-    let (bits, hash, group, (ike_time, esp_time)) =
-        (ike.bits, ike.hash, ike.group.1, t.lifetimes());
+    let (ike, esp) = t.suite()?;
+    let (our_id, their_id) = t.plain_ids()?;
+    let name = t.name();
+    let address = t.address;
+    let our_id = id(our_id);
+    let their_id = id(their_id);
+    let bits = ike.bits;
+    let hash = ike.hash;
+    let group = ike.group.1;
+    let (ike_time, esp_time) = t.lifetimes();
     let cipher = match esp.is_gcm {
         true => format!("aes_gcm{}", esp.bits),
         false => format!("aes{}-sha2_256", esp.bits),
@@ -257,9 +261,14 @@ conn {name}-{index}
 }
 
 fn openiked(t: &Tunnel) -> Written {
-    let ((ike, esp), (our_id, their_id)) = (t.suite()?, t.plain_ids()?);
-    let (name, address, (ike_time, esp_time)) = (t.name(), t.address, t.lifetimes());
-    let (bits, hash, group) = (ike.bits, ike.hash, ike.group.0);
+    let (ike, esp) = t.suite()?;
+    let (our_id, their_id) = t.plain_ids()?;
+    let name = t.name();
+    let address = t.address;
+    let (ike_time, esp_time) = t.lifetimes();
+    let bits = ike.bits;
+    let hash = ike.hash;
+    let group = ike.group.0;
     let mut flows = String::new();
     for (theirs, ours) in t.pairs()? {
         flows += &format!("    from {theirs} to {ours} \\\n");

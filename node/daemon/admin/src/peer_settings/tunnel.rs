@@ -88,13 +88,12 @@ impl Tunnel {
                     "its children are not all in tunnel mode, or differ in interface".into(),
                 );
             }
-            let (ours, theirs) = (
-                whole_networks(&one.local_ts)?,
-                whole_networks(&one.remote_ts)?,
-            );
+            let ours = whole_networks(&one.local_ts)?;
+            let theirs = whole_networks(&one.remote_ts)?;
             children.push(Networks { ours, theirs });
         }
-        let (peer, gateway) = (single(&connection.remote_addrs), policy.gateways.first());
+        let peer = single(&connection.remote_addrs);
+        let gateway = policy.gateways.first();
         let mut outer = gateway.into_iter().flat_map(|g| &g.outer).map(IpNet::addr);
         let address = match &connection.local_id {
             // Behind a NAT, only the identity has the public address.

@@ -30,7 +30,8 @@ pub(super) fn base32(key: &Secret) -> String {
 /// A key as apps read it from a QR code.
 pub(super) fn uri(key: &Secret, issuer: &str, user: &str) -> String {
     // Apps split the label at the first colon, even at an encoded one.
-    let (issuer, user) = (escaped(&issuer.replace(':', " ")), escaped(user));
+    let issuer = escaped(&issuer.replace(':', " "));
+    let user = escaped(user);
     let key = base32(key);
     format!("otpauth://totp/{issuer}:{user}?secret={key}&issuer={issuer}")
 }

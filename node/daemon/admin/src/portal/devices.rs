@@ -86,9 +86,11 @@ impl PortalApi {
         device: NewDevice,
         from: SocketAddr,
     ) -> Result<DeviceCredential, AdminError> {
-        let (user, now) = (by.user.as_str(), self.clock().now());
+        let user = by.user.as_str();
+        let now = self.clock().now();
         self.new_devices.pass(user, now)?;
-        let (login, password) = (new_login(), new_password());
+        let login = new_login();
+        let password = new_password();
         let order = PeopleCommand::AddDevice {
             by: by.digest,
             login: login.clone(),
@@ -117,7 +119,8 @@ impl PortalApi {
     ) -> Result<portal::DeviceLink, AdminError> {
         let _slot = self.authenticate(session).await?;
         check(&device)?;
-        let (user, now) = (session.user.as_str(), self.clock().now());
+        let user = session.user.as_str();
+        let now = self.clock().now();
         self.new_devices.pass(user, now)?;
         let (token, digest) = TokenKind::DeviceLink.issue(user);
         let link = DeviceLink {
@@ -175,7 +178,8 @@ impl PortalApi {
         &self,
         credential: &DeviceCredential,
     ) -> Result<ProfileSettings, AdminError> {
-        let (settings, hash) = (self.settings()?, nt_hash(&credential.password));
+        let settings = self.settings()?;
+        let hash = nt_hash(&credential.password);
         let found = self.find(|state, now| {
             let device = state.enrolled_device(&credential.login)?;
             let is_admitted =
@@ -226,7 +230,8 @@ mod tests {
     #[test]
     fn a_device_needs_a_printable_name_and_a_known_format() {
         let fits = |label: &str, format: &str| {
-            let (label, format) = (label.to_owned(), format.to_owned());
+            let label = label.to_owned();
+            let format = format.to_owned();
             check(&NewDevice { label, format }).is_ok()
         };
         assert!(fits("Zoë's phone", "apple") && !fits("phone", "other"));

@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn a_person_in_a_loop_is_slowed_and_nobody_else() {
-        let (limits, now) = (RateLimits::default(), UnixMillis(1_000_000));
+        let limits = RateLimits::default();
+        let now = UnixMillis(1_000_000);
         let passed = |user, at| (0..100).filter(|_| limits.pass(user, at).is_ok()).count();
         assert_eq!(passed("alice", now), MAX_CHANGES_AT_ONCE as usize);
         assert_eq!(passed("alice", now + CHANGE_INTERVAL), 1);
@@ -104,7 +105,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_failures_of_a_source_count() {
-        let (limits, now) = (RateLimits::default(), UnixMillis(1_000_000));
+        let limits = RateLimits::default();
+        let now = UnixMillis(1_000_000);
         let made = async |from: &str, succeeds: bool| {
             let mut made = 0;
             for _ in 0..100 {

@@ -111,7 +111,8 @@ impl PortalApi {
         code: &str,
         from: SocketAddr,
     ) -> Option<u64> {
-        let (replica, clock) = (&self.node.replica, self.clock());
+        let replica = &self.node.replica;
+        let clock = self.clock();
         let account = replica.read(|state| state.account(user).cloned())?;
         let (key, last_step) = match &account.credential {
             Some(Credential::Local {
@@ -150,7 +151,8 @@ impl PortalApi {
 
     /// Counts an attempt as a failure. An attempt that is known to be too early costs no commit.
     async fn charge(&self, user: &str, from: SocketAddr) -> Result<(), AdminError> {
-        let (attempt, now) = (self.attempt(user, from), self.clock().now());
+        let attempt = self.attempt(user, from);
+        let now = self.clock().now();
         if self.node.replica.read(|s| s.is_throttled(&attempt, now)) {
             return Err(refused(&Refusal::Throttled));
         }
@@ -159,8 +161,12 @@ impl PortalApi {
     }
 
     fn refund(&self, user: &str, from: SocketAddr) {
-        let (attempt, count) = (self.attempt(user, from), 1);
+        let attempt = self.attempt(user, from);
+        let count = 1;
         // If this is lost, the failure drains like any other.
-        let _ = (self.node.replica).propose_lazy(vec![Command::RefundLogin { attempt, count }]);
+        let _ = self
+            .node
+            .replica
+            .propose_lazy(vec![Command::RefundLogin { attempt, count }]);
     }
 }

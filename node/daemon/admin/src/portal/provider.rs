@@ -35,12 +35,14 @@ impl PortalApi {
         &self,
         name: &str,
     ) -> Result<BeginProviderSignInResponse, AdminError> {
-        let (uri, policy) = (redirect_uri(&self.settings()?), self.node.policy());
+        let uri = redirect_uri(&self.settings()?);
+        let policy = self.node.policy();
         let provider = policy.access.provider(name).filter(|p| serves_portal(p));
         let unknown = || AdminError::NotFound("there is no such provider".into());
         let provider = provider.ok_or_else(unknown)?;
         let _slot = self.at_provider.take()?;
-        let (providers, now) = (&self.access.providers, self.clock().now());
+        let providers = &self.access.providers;
+        let now = self.clock().now();
         let begun = providers.begin(provider, &uri, now).await;
         // Anybody can get here. The doctor tells the operator the cause.
         let begun = begun.map_err(|_| {
@@ -59,7 +61,8 @@ impl PortalApi {
         &self,
         request: &FinishProviderSignInRequest,
     ) -> Result<Verified, AdminError> {
-        let (uri, policy) = (redirect_uri(&self.settings()?), self.node.policy());
+        let uri = redirect_uri(&self.settings()?);
+        let policy = self.node.policy();
         let _slot = self.at_provider.take()?;
         let finished = self.access.providers.finish(
             &policy.access,
@@ -122,7 +125,8 @@ impl PortalApi {
     pub(super) async fn log_out(&self, token: &str) -> Result<(), AdminError> {
         self.settings()?;
         let _slot = self.logging_out.take()?;
-        let (policy, providers) = (self.node.policy(), &self.access.providers);
+        let policy = self.node.policy();
+        let providers = &self.access.providers;
         let invalid = |error| match error {
             OidcError::Refused(why) => AdminError::Invalid(why),
             OidcError::Unavailable(why) => AdminError::Unavailable(why),

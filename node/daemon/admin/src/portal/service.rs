@@ -127,7 +127,8 @@ impl PortalApi {
         {
             // An unknown name may be a password in the wrong field.
             let is_known = self.node.replica.read(|s| s.account(user).is_some());
-            let (user, why) = (if is_known { user } else { "" }, clipped(error));
+            let user = if is_known { user } else { "" };
+            let why = clipped(error);
             log!(PortalRefused, user, %from, suppressed, "refused a caller of the portal: {why}");
         }
         Ok(Response::new(result?))
@@ -187,8 +188,12 @@ impl Portal for PortalApi {
             Ok(person) => person,
             Err(error) => return self.answer("", from, Err(error)),
         };
-        let known = (self.node.replica).read(|s| s.user_of_subject(&person.subject).cloned());
-        let (subject, groups) = (person.subject.id.clone(), person.groups.clone());
+        let known = self
+            .node
+            .replica
+            .read(|s| s.user_of_subject(&person.subject).cloned());
+        let subject = person.subject.id.clone();
+        let groups = person.groups.clone();
         let user = clipped(&known.or(person.name.clone().ok()).unwrap_or_default());
         let admitted = self.admit(person, from).await;
         if let Err(error) = &admitted
@@ -201,10 +206,8 @@ impl Portal for PortalApi {
     }
 
     async fn log_out_by_provider(&self, request: Request<LogOutByProviderRequest>) -> Reply<Done> {
-        let (from, ending) = (
-            client(&request),
-            self.log_out(&request.get_ref().logout_token),
-        );
+        let from = client(&request);
+        let ending = self.log_out(&request.get_ref().logout_token);
         let ended = self
             .logouts
             .attempt(self.source(from), self.clock().now(), ending)
@@ -222,45 +225,53 @@ impl Portal for PortalApi {
         &self,
         request: Request<AcceptInvitationRequest>,
     ) -> Reply<SignInResponse> {
-        let (from, request) = (client(&request), request.into_inner());
+        let from = client(&request);
+        let request = request.into_inner();
         let link = TokenKind::Invitation.read(&request.token);
         let accepted = self.set_up(&link, request, from).await;
         self.answer(&link.user, from, accepted)
     }
 
     async fn sign_in(&self, request: Request<SignInRequest>) -> Reply<SignInResponse> {
-        let (from, request) = (client(&request), request.into_inner());
+        let from = client(&request);
+        let request = request.into_inner();
         let user = request.user.trim().to_lowercase();
         let signed_in = self.sign_in_locally(request, from).await;
         self.answer(&user, from, signed_in)
     }
 
     async fn get_person(&self, request: Request<GetPersonRequest>) -> Reply<Person> {
-        let (from, session) = (client(&request), session(&request));
+        let from = client(&request);
+        let session = session(&request);
         let person = self.person(&session).await;
         self.answer(&session.user, from, person)
     }
 
     async fn sign_out(&self, request: Request<SignOutRequest>) -> Reply<Done> {
-        let (from, session) = (client(&request), session(&request));
+        let from = client(&request);
+        let session = session(&request);
         let ended = self.end_session(&session, from).await;
         self.answer(&session.user, from, ended.map(|()| Done {}))
     }
 
     async fn add_device(&self, request: Request<NewDevice>) -> Reply<DeviceCredential> {
-        let (from, session, device) = (client(&request), session(&request), request.into_inner());
+        let from = client(&request);
+        let session = session(&request);
+        let device = request.into_inner();
         let added = self.add_by_session(&session, device, from).await;
         self.answer(&session.user, from, added)
     }
 
     async fn create_device_link(&self, request: Request<NewDevice>) -> Reply<DeviceLink> {
-        let (from, session) = (client(&request), session(&request));
+        let from = client(&request);
+        let session = session(&request);
         let link = self.create_link(&session, request.into_inner()).await;
         self.answer(&session.user, from, link)
     }
 
     async fn remove_device(&self, request: Request<RemoveDeviceRequest>) -> Reply<Done> {
-        let (from, session) = (client(&request), session(&request));
+        let from = client(&request);
+        let session = session(&request);
         let removed = self.remove(&session, &request.get_ref().login, from).await;
         self.answer(&session.user, from, removed.map(|()| Done {}))
     }
@@ -272,7 +283,8 @@ impl Portal for PortalApi {
     }
 
     async fn use_device_link(&self, request: Request<DeviceLink>) -> Reply<DeviceCredential> {
-        let (from, request) = (client(&request), request.into_inner());
+        let from = client(&request);
+        let request = request.into_inner();
         let link = TokenKind::DeviceLink.read(&request.token);
         let added = self.add_by_link(&link, from).await;
         self.answer(&link.user, from, added)

@@ -74,10 +74,8 @@ impl PortalApi {
         from: SocketAddr,
     ) -> Result<(), AdminError> {
         let _slot = self.authenticate(session).await?;
-        let (user, order) = (
-            session.user.as_str(),
-            PeopleCommand::SignOut(session.digest),
-        );
+        let user = session.user.as_str();
+        let order = PeopleCommand::SignOut(session.digest);
         self.order(user, order).await?;
         log!(PersonSignedOut, user, %from, "a person has signed out");
         Ok(())

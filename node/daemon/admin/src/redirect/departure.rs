@@ -126,7 +126,9 @@ impl Departure {
             if now.is_ok() && now == before {
                 return RedirectOutcome::Left;
             }
-            self.so_far = (now.as_ref()).map_or(RedirectOutcome::Lost, |_| RedirectOutcome::Left);
+            self.so_far = now
+                .as_ref()
+                .map_or(RedirectOutcome::Lost, |_| RedirectOutcome::Left);
             before = now;
             sleep(POLL_INTERVAL).await;
         }

@@ -181,7 +181,8 @@ fn permitted_target(
     to: Option<&str>,
     role: ApiRole,
 ) -> Result<RedirectPolicy, AdminError> {
-    let (to, policy) = (redirect_target(node, to)?, node.policy());
+    let to = redirect_target(node, to)?;
+    let policy = node.policy();
     let RedirectPolicy::Outside(host) = &to else {
         return Ok(to);
     };

@@ -19,14 +19,18 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The groups and NAS addresses for which this gateway must send Accounting-On: the configured
 /// ones, and those of sessions whose Start has not been sent yet.
 pub(super) fn owed(service: &GatewayService, state: &State) -> BTreeSet<(String, IpAddr)> {
-    let (policy, mut all) = (state.policy(), BTreeSet::new());
+    let policy = state.policy();
+    let mut all = BTreeSet::new();
     for group in policy.radius.iter().filter(|g| accounts(policy, g)) {
         let addresses = configured(service, policy, group).into_iter();
         all.extend(addresses.map(|nas| (group.name.clone(), nas)));
     }
     let sessions = state.sessions_of(service.gateway).map(|(_, s)| s);
     for session in sessions.filter(|session| session.accounted_at.is_none()) {
-        let group = (session.accounted_by.as_ref()).and_then(|name| policy.radius_group(name));
+        let group = session
+            .accounted_by
+            .as_ref()
+            .and_then(|name| policy.radius_group(name));
         all.extend(group.map(|group| {
             (
                 group.name.clone(),

@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn child_sas_add_to_what_was_reported_and_keep_their_part_when_they_go() {
-        let (meter, id) = (Meter::<SaId>::default(), SaId(1));
+        let meter = Meter::<SaId>::default();
+        let id = SaId(1);
         let total = |now: [Option<u64>; 2]| meter.count(&id, |spi, _| now[spi as usize].map(bytes));
         assert_eq!(total([None, None]), None);
         meter.watch((id, bytes(1000)), 0, bytes(0));

@@ -186,7 +186,9 @@ impl Outbox<'_> {
         for (group, queue) in &mut self.queues {
             if let Some((nas, is_sent @ false)) = &mut queue.first {
                 *is_sent = true;
-                let (group, nas, leased) = (group.clone(), *nas, self.leased.clone());
+                let group = group.clone();
+                let nas = *nas;
+                let leased = self.leased.clone();
                 let sent = async move {
                     let sent = accounting_on::send(service, &group, nas);
                     let is_done = leased.run_until_cancelled(sent).await == Some(true);
@@ -200,7 +202,8 @@ impl Outbox<'_> {
                 && let Some(id) = queue.waiting.pop_front()
             {
                 queue.under_way += 1;
-                let (group, sent) = (group.clone(), send(service, id, self.leased.clone()));
+                let group = group.clone();
+                let sent = send(service, id, self.leased.clone());
                 let sent = sent.map(move |is_done| (group, Some(id), is_done));
                 self.under_way.push(sent.boxed());
             }

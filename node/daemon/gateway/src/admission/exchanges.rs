@@ -186,7 +186,8 @@ mod tests {
     #[test]
     fn each_job_wakes_a_thread_and_the_threads_end_with_the_pool() {
         let pool = KeyExchangePool(Arc::default());
-        let (queue, (done, results)) = (Arc::clone(&pool.0), mpsc::channel());
+        let queue = Arc::clone(&pool.0);
+        let (done, results) = mpsc::channel();
         let thread =
             thread::spawn(move || std::iter::from_fn(|| queue.pop()).for_each(|job| job()));
         for n in 0..100 {

@@ -194,7 +194,8 @@ impl HalfOpenLimits {
     /// Whether a request from this address must return a cookie (RFC 7296 §2.6), because there are
     /// many half-open IKE SAs in total or from its source.
     pub(crate) fn wants_cookie(&self, remote: IpAddr) -> bool {
-        let (counts, limits) = (self.counts(), &self.limits);
+        let counts = self.counts();
+        let limits = &self.limits;
         let of_source = |limit| counts.with(remote, limit).next().is_some();
         reached(limits.cookie_threshold, counts.total)
             || counts.total >= limits.half_open
@@ -455,7 +456,8 @@ mod tests {
     #[test]
     fn zero_switches_thresholds_off() {
         let limits = limits(0, 0, 100);
-        let (remote, now) = (at("192.0.2.1"), Instant::now());
+        let remote = at("192.0.2.1");
+        let now = Instant::now();
         let admit = || limits.admit(remote, Duration::ZERO, stays(), now).unwrap();
         let mut permits: Vec<Permit> = (0..99).map(|_| admit()).collect();
         assert!(!limits.wants_cookie(remote.ip()));
@@ -467,7 +469,8 @@ mod tests {
     #[test]
     fn a_source_that_has_enough_gets_one_after_the_other() {
         let limits = limits(0, 2, 100);
-        let (began, mut permits) = (Instant::now(), Vec::new());
+        let began = Instant::now();
+        let mut permits = Vec::new();
         let mut admit = |port: u16, waited: Duration, after: u64| {
             let remote = SocketAddr::new([192, 0, 2, 1].into(), port);
             let now = began + Duration::from_millis(after);

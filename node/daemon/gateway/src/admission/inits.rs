@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_first_message_has_one_sa_for_as_long_as_that_is_there() {
-        let (inits, now) = (Arc::new(InitTable::default()), Instant::now());
+        let inits = Arc::new(InitTable::default());
+        let now = Instant::now();
         let key = ("192.0.2.1:500".parse().unwrap(), 7);
         assert_eq!(inits.find(key, now), None);
         let claim = inits.claim(key, SaId(1));

@@ -130,9 +130,13 @@ pub(crate) fn install(
 ) -> Result<(), PlaneError> {
     if let Some(so_far) = service.parts.plane.stats(child.spi_in) {
         accounting::watch(service, child.spi_in, Some(&so_far));
-        return (service.parts.plane).set_outbound(child.spi_in, child.state == ChildState::Live);
+        return service
+            .parts
+            .plane
+            .set_outbound(child.spi_in, child.state == ChildState::Live);
     }
-    let (policy, now) = (service.parts.policy.load(), service.parts.local.clock.now());
+    let policy = service.parts.policy.load();
+    let now = service.parts.local.clock.now();
     let (settings, activation) = service.parts.log.read(|state| {
         let is_client = state.sa(ike).is_none_or(|sa| !sa.peer_vips().is_empty());
         let settings = ChildSettings::of(
@@ -145,7 +149,8 @@ pub(crate) fn install(
         (settings, activation(state, service, child, now))
     });
     let sa = settings.child_sa(child, &service.gate, &service.replay.activity);
-    let (parts, source_hint) = (&service.parts, protect(service, child));
+    let parts = &service.parts;
+    let source_hint = protect(service, child);
     parts.rights.with(parts, child.spi_in, |rights| {
         parts.plane.install(ChildSa {
             source_hint,
@@ -173,7 +178,10 @@ fn protect(service: &GatewayService, child: &ChildRecord) -> Option<IpAddr> {
     if child.interface.is_some() {
         return None;
     }
-    (service.parts.protection).hold(&service.parts.plane, child.spi_in, &child.remote_ts);
+    service
+        .parts
+        .protection
+        .hold(&service.parts.plane, child.spi_in, &child.remote_ts);
     source_hint(&child.local_ts)
 }
 

@@ -300,7 +300,8 @@ impl TrackerState {
 
     /// Applies IKE SA changes. Returns the newly protected and the released prefixes.
     fn update(&mut self, news: Needs) -> (Vec<ProtectedPrefix>, Released) {
-        let (mut more, mut released) = (Vec::new(), Released::default());
+        let mut more = Vec::new();
+        let mut released = Released::default();
         for (id, needed) in news {
             // Such prefixes are rare: they come from a peer at an address outside the policy, or
             // from selectors that an earlier policy allowed.
@@ -487,7 +488,8 @@ mod tests {
             policy: ProtectedPrefixes::of(&p),
             ..TrackerState::default()
         };
-        let (dave, site) = ("192.0.2.9/32", "10.2.0.0/16");
+        let dave = "192.0.2.9/32";
+        let site = "10.2.0.0/16";
         let (more, _) = inner.update(needs_of(&[(1, &[dave]), (2, &[site])]));
         assert_eq!(text(&more), [dave], "the policy covers the other");
         let (more, released) = inner.update(needs_of(&[(1, &[dave])]));
@@ -511,7 +513,8 @@ mod tests {
 
     #[test]
     fn a_fixed_address_is_protected_until_it_is_neither_kept_nor_in_use() {
-        let (mut inner, carol) = (TrackerState::default(), "10.8.0.1/32");
+        let mut inner = TrackerState::default();
+        let carol = "10.8.0.1/32";
         let (more, _) = inner.update_fixed((1, [carol.parse().unwrap()].into()));
         assert_eq!(text(&more), [carol]);
         inner.update(needs_of(&[(1, &[carol])]));

@@ -45,9 +45,11 @@ pub(crate) async fn acquire(
         .inspect_err(|error| {
             log!(DhcpFailed, pool, "{peer} gets no address by DHCP: {error}");
         });
-    let (lease, policy) = (lease.ok()?, service.parts.policy.load());
+    let lease = lease.ok()?;
+    let policy = service.parts.policy.load();
     if let Some(other) = policy.pool_of(lease.address.into()) {
-        let (address, other) = (lease.address, &other.name);
+        let address = lease.address;
+        let other = &other.name;
         log!(
             DhcpFailed,
             pool,
@@ -55,7 +57,9 @@ pub(crate) async fn acquire(
         );
         return None;
     }
-    (service.may_assign(&policy, peer, lease.address.into())).then_some(lease)
+    service
+        .may_assign(&policy, peer, lease.address.into())
+        .then_some(lease)
 }
 
 async fn ask(
@@ -104,7 +108,8 @@ async fn ask(
 /// service stops.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let keep = async {
-        let (mut applied, mut renewals) = (service.applied(), FuturesUnordered::new());
+        let mut applied = service.applied();
+        let mut renewals = FuturesUnordered::new();
         let mut under_way = BTreeSet::new();
         loop {
             applied.mark_unchanged();
@@ -172,8 +177,13 @@ impl Work {
 
 /// Makes one attempt to extend a lease, and commits the result. Returns the address.
 async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4Addr {
-    let (address, pool) = (old.address, &old.pool);
-    let left = || (old.expires_at.since(service.parts.local.clock.now())).saturating_sub(MARGIN);
+    let address = old.address;
+    let pool = &old.pool;
+    let left = || {
+        old.expires_at
+            .since(service.parts.local.clock.now())
+            .saturating_sub(MARGIN)
+    };
     let asked = ask(
         service,
         (pool, old.slot),
@@ -206,7 +216,8 @@ async fn renew(service: &GatewayService, peer: Identity, old: DhcpLease) -> Ipv4
             }
         }
     };
-    let (identity, lease) = (peer, Box::new(lease));
+    let identity = peer;
+    let lease = Box::new(lease);
     service
         .report(Command::UpdateDhcpLease { identity, lease })
         .await;

@@ -127,7 +127,8 @@ impl ConnectionFailures {
 
     /// Updates the entry of a connection, if the table has room for it.
     fn update<R>(&self, connection: &str, change: impl FnOnce(&mut Trouble) -> R) -> Option<R> {
-        let (mut all, updated) = (self.0.lock(), Instant::now());
+        let mut all = self.0.lock();
+        let updated = Instant::now();
         if all.len() >= MAX_CONNECTIONS && !all.contains_key(connection) {
             all.retain(|_, trouble| is_recent(trouble.updated));
             if all.len() >= MAX_CONNECTIONS {

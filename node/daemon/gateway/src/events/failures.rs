@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn a_cause_is_logged_once_and_later_with_the_number_of_its_repetitions() {
-        let (log, now) = (FailureLog::default(), Instant::now());
+        let log = FailureLog::default();
+        let now = Instant::now();
         let repeats = |cause, at| log.admit(cause, None, at).map(|omitted| omitted.repeats);
         assert_eq!(repeats((peer(1), 7), now), Some(None));
         assert_eq!(repeats((peer(1), 7), now), None);
@@ -290,7 +291,8 @@ mod tests {
 
     #[test]
     fn a_cause_that_the_limit_held_back_is_logged_at_the_next_try() {
-        let (log, limit) = (FailureLog::default(), RateLimit::per_second(1));
+        let log = FailureLog::default();
+        let limit = RateLimit::per_second(1);
         let now = Instant::now();
         assert!(log.admit((peer(1), 1), Some(&limit), now).is_some());
         assert!(log.admit((peer(2), 1), Some(&limit), now).is_none());
@@ -300,7 +302,8 @@ mod tests {
 
     #[test]
     fn causes_are_bounded() {
-        let (log, now) = (FailureLog::default(), Instant::now());
+        let log = FailureLog::default();
+        let now = Instant::now();
         for digest in 0..100 {
             assert!(log.admit((peer(1), digest), None, now).is_some());
         }

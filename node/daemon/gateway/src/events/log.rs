@@ -13,7 +13,9 @@ use tracing::{Level, enabled};
 /// unauthenticated peers are rate-limited.
 pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
     let record = &event.record;
-    let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
+    let sa = record.id;
+    let connection = record.connection.as_str();
+    let peer = record.path.remote;
     match &event.what {
         IkeEvent::IkeEstablished {
             connection,
@@ -80,7 +82,9 @@ pub(super) fn write(event: &SaEvent, is_unauthenticated: bool, bus: &EventBus) {
 /// Logs that the peer is reached in another way: at other addresses, by TCP, or with a ticket.
 fn other_way(event: &SaEvent) {
     let record = &event.record;
-    let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
+    let sa = record.id;
+    let connection = record.connection.as_str();
+    let peer = record.path.remote;
     match &event.what {
         IkeEvent::RedirectSent { to, place } => {
             log!(RedirectSent, %sa, connection, %peer, %to, place = place.label(), "redirecting the peer to {to}")
@@ -119,7 +123,9 @@ fn other_way(event: &SaEvent) {
 /// fails like the one before it adds no information.
 fn ike_closed(event: &SaEvent, reason: CloseReason, bus: &EventBus) {
     let record = &event.record;
-    let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
+    let sa = record.id;
+    let connection = record.connection.as_str();
+    let peer = record.path.remote;
     let was_up = event
         .ended
         .as_ref()
@@ -140,8 +146,11 @@ fn child_established(
     replaces: Option<u32>,
 ) {
     let record = &event.record;
-    let (sa, connection, peer) = (record.id, record.connection.as_str(), record.path.remote);
-    let (spi_in, spi_out) = (format_args!("{spi_in:08x}"), format_args!("{spi_out:08x}"));
+    let sa = record.id;
+    let connection = record.connection.as_str();
+    let peer = record.path.remote;
+    let spi_in = format_args!("{spi_in:08x}");
+    let spi_out = format_args!("{spi_out:08x}");
     match replaces {
         None => {
             log!(ChildEstablished, %sa, connection, %peer, child = name, spi_in, spi_out, "Child SA established")

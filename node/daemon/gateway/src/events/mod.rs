@@ -311,7 +311,8 @@ mod tests {
 
     #[test]
     fn a_gateway_is_released_once_and_only_if_it_was_served() {
-        let (events, gateway) = (events(), GatewayId(7));
+        let events = events();
+        let gateway = GatewayId(7);
         let mut all = events.subscribe();
         events.release(gateway);
         events.serve(gateway, 3, Vec::new());

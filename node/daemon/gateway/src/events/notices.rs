@@ -155,7 +155,8 @@ mod tests {
 
     #[test]
     fn after_a_burst_refusals_are_told_rarely_and_counted() {
-        let (budget, now) = (RateLimit::new(REFUSALS), Instant::now());
+        let budget = RateLimit::new(REFUSALS);
+        let now = Instant::now();
         assert_eq!((0..25).filter_map(|_| budget.pass(now)).count(), 20);
         assert_eq!(budget.pass(now + REFUSAL_INTERVAL), Some(5));
         assert_eq!(budget.pass(now + REFUSAL_INTERVAL), None);

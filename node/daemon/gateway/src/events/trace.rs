@@ -159,7 +159,8 @@ impl HandshakeTrace {
     /// them, if the handshake is traced.
     pub(crate) fn performing(&mut self, effects: &[Effect]) -> Option<&'static str> {
         let spans = self.0.as_mut()?;
-        let (mut next, mut sends) = ("wait_for_peer", false);
+        let mut next = "wait_for_peer";
+        let mut sends = false;
         for effect in effects {
             match effect {
                 Effect::Ask(question) => next = phase_of(question),

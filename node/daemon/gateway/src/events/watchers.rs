@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn an_outcome_is_known_as_soon_as_it_happens_also_of_the_next_ike_sa() {
-        let (watchers, (watcher, mut outcome)) = (Watchers::default(), end());
+        let watchers = Watchers::default();
+        let (watcher, mut outcome) = end();
         assert!(watchers.watch(OLD, watcher));
         watchers.notify(OLD, &IkeEvent::IkeRekeyed { by: NEW });
         watchers.notify(OLD, &closed());
@@ -159,7 +160,8 @@ mod tests {
 
     #[test]
     fn who_waits_for_what_is_served_no_longer_learns_that() {
-        let (watchers, (watcher, mut outcome)) = (Watchers::default(), end());
+        let watchers = Watchers::default();
+        let (watcher, mut outcome) = end();
         assert!(watchers.watch(OLD, watcher));
         watchers.forget(OLD);
         let over = oneshot::error::TryRecvError::Closed;

@@ -138,7 +138,10 @@ impl HookContext {
             remote: path.remote,
             local_id: ike.local_id.to_string(),
             remote_id: ike.remote_id.to_string(),
-            login: (ike.login.as_ref()).map(|l| (l.user.clone(), l.grant.groups.join(","))),
+            login: ike
+                .login
+                .as_ref()
+                .map(|l| (l.user.clone(), l.grant.groups.join(","))),
             our_vips: ike.our_vips.clone(),
             our_dns: ike.our_dns.clone(),
             peer_vips: ike.peer_vips.clone(),

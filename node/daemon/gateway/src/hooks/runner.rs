@@ -129,7 +129,9 @@ fn verb(job: &Job) -> &str {
 
 /// Runs a program until it exits or is killed, and logs its output and any failure.
 async fn run(launcher: &HookLauncher, job: Job, longest: Duration) {
-    let (program, subject, verb) = (job.program.as_str(), job.subject.as_str(), verb(&job));
+    let program = job.program.as_str();
+    let subject = job.subject.as_str();
+    let verb = verb(&job);
     let failed = |why: &dyn std::fmt::Display| {
         log!(
             UpdownFailed,

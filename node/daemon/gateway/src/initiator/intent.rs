@@ -297,10 +297,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_child_restarts_if_no_sibling_says_why_it_has_ended() {
-        let (mut intent, now) = (
-            ChildIntent::new(actions(Nothing, Nothing, Start)),
-            Instant::now(),
-        );
+        let mut intent = ChildIntent::new(actions(Nothing, Nothing, Start));
+        let now = Instant::now();
         intent.await_reason(now, true);
         for (at, expected) in [(now + PERIOD, false), (now + REPORT_WAIT, true)] {
             intent.give_up_on_reason(at);

@@ -99,7 +99,8 @@ impl MeshInitiator {
             // The worker logs a failure.
             reply: oneshot::channel().0,
         };
-        let (service, name) = (Arc::clone(service), connection.name.clone());
+        let service = Arc::clone(service);
+        let name = connection.name.clone();
         Task::contained("mesh-call").spawn_in(&mut self.calls, async move {
             if let Some(worker) = service.workers.of_connection(&name) {
                 let _ = worker.send(message).await;
@@ -116,7 +117,8 @@ fn need(service: &GatewayService, connection: &str, flow: &TriggerFlow) -> Need 
         )
     };
     service.parts.log.read(|state| {
-        let (mut need, mut calls) = (Need::Ike, 0);
+        let mut need = Need::Ike;
+        let mut calls = 0;
         for record in state.sas_for(connection) {
             calls += usize::from(is_call(record));
             if record.path.remote.ip() != flow.remote.start {

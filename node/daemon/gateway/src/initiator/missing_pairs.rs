@@ -86,7 +86,9 @@ impl MissingPairRequests {
         }
         self.checked = Some(now);
         let mut before = std::mem::take(&mut self.known);
-        let connections: HashMap<&str, _> = (policy.connections.iter())
+        let connections: HashMap<&str, _> = policy
+            .connections
+            .iter()
             .map(|c| (&c.name[..], c))
             .collect();
         for target in wanted {
@@ -97,7 +99,8 @@ impl MissingPairRequests {
                 continue;
             };
             let records = with_child(service, target);
-            let sas: Vec<&Established> = (records.iter())
+            let sas: Vec<&Established> = records
+                .iter()
                 .filter_map(|r| r.phase.established())
                 .collect();
             let Some(missing) = MissingPairs::of(config, &sas) else {
@@ -121,7 +124,10 @@ impl MissingPairRequests {
 /// The IKE SAs that have Child SAs of a child.
 fn with_child(service: &GatewayService, (connection, child): &Target) -> Vec<Arc<Record>> {
     let has_it = |r: &&Arc<Record>| is_usable(r) && r.children().iter().any(|c| c.name == *child);
-    (service.parts.log).read(|state| state.sas_for(connection).filter(has_it).cloned().collect())
+    service
+        .parts
+        .log
+        .read(|state| state.sas_for(connection).filter(has_it).cloned().collect())
 }
 
 #[cfg(test)]

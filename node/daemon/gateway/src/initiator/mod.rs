@@ -97,7 +97,8 @@ pub(crate) async fn run(
         last_event: None,
         rng: SystemEntropy,
     };
-    let (mut is_idle, mut woken) = (false, Instant::now());
+    let mut is_idle = false;
+    let mut woken = Instant::now();
     let mut applied = service.applied();
     loop {
         let has_intents = !initiator.intents.is_empty();
@@ -141,7 +142,9 @@ pub(crate) async fn run(
             is_idle = intents.is_empty()
                 || (intents.values().all(ChildIntent::is_at_rest)
                     && initiator.missing_pairs.found_none_since(woken));
-            (service.initiator.down)
+            service
+                .initiator
+                .down
                 .retried(|target| intents.get(target).map(ChildIntent::retries));
         }
     }
@@ -184,13 +187,15 @@ impl ChildInitiator {
         self.follow(&policy);
         let mut child_events = std::mem::take(&mut self.child_events);
         child_events.traffic = self.service.initiator.acquires.take();
-        (self.mesh).call_hosts(&self.service, &policy, &child_events.traffic);
+        self.mesh
+            .call_hosts(&self.service, &policy, &child_events.traffic);
         if self.intents.is_empty() {
             self.last_event = None;
             return self.service.initiator.down.note(Vec::new(), |_| false);
         }
         let mut newly_missing = Vec::new();
-        let (gateway, log) = (self.service.gateway, self.service.parts.log.clone());
+        let gateway = self.service.gateway;
+        let log = self.service.parts.log.clone();
         let statuses = log.read(|state| self.observe(&policy, state, &mut child_events));
         let is_up = |target: &Target| statuses.get(target) == Some(&ChildStatus::Up);
         let unmatched = match child_events.traffic.keys().any(is_up) {
@@ -314,8 +319,10 @@ impl ChildInitiator {
     fn complete(&mut self) {
         let wanted = self.intents.iter();
         let wanted = wanted.filter(|(_, i)| i.mode == IntentMode::Wanted && i.was_up && i.acts);
-        let (service, policy) = (&self.service, self.service.parts.policy.load_full());
-        (self.missing_pairs).complete(service, &policy, wanted.map(|(target, _)| target));
+        let service = &self.service;
+        let policy = self.service.parts.policy.load_full();
+        self.missing_pairs
+            .complete(service, &policy, wanted.map(|(target, _)| target));
     }
 
     /// Updates the intents from the policy. Children with unchanged configuration keep their state.
@@ -412,7 +419,8 @@ fn begin(
     sa: Option<SaId>,
     flow: Option<TriggerFlow>,
 ) -> impl Future<Output = Target> + Send + use<> {
-    let (service, target) = (Arc::clone(service), target.clone());
+    let service = Arc::clone(service);
+    let target = target.clone();
     async move {
         let (connection, child) = &target;
         let command = match flow {

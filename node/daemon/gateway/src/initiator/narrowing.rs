@@ -186,7 +186,8 @@ mod tests {
     #[test]
     fn all_have_a_pause_while_nothing_comes_of_it() {
         let mut asked = AcquireBackoff::default();
-        let (start, mut times) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut times = 0;
         for second in 0..3600 {
             let now = start + Duration::from_secs(second);
             let [high, low] = u16::try_from(second).unwrap().to_be_bytes();

@@ -106,7 +106,8 @@ mod tests {
                 records: vec![Arc::new(record)],
             },
         ];
-        let (mut state, at) = (State::new(), UnixMillis(0));
+        let mut state = State::new();
+        let at = UnixMillis(0);
         state.apply(&Entry { at, commands });
         state
     }

@@ -96,7 +96,9 @@ fn has_remedy(state: &State, connection: Option<&Connection>, record: &Record) -
         child.is_some_and(|c| c.dpd_action != StartAction::None)
     };
     established.children.iter().any(|child| acts(&child.name))
-        || (state.between(&established.local_id, &established.remote_id)).any(|id| id != record.id)
+        || state
+            .between(&established.local_id, &established.remote_id)
+            .any(|id| id != record.id)
 }
 
 #[cfg(test)]

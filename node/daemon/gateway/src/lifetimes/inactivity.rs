@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn packets_restart_the_time_and_rekeys_do_not() {
-        let (mut times, start) = (IdleTimes::default(), Instant::now());
+        let mut times = IdleTimes::default();
+        let start = Instant::now();
         let mut idle = |packet: Option<u64>, second: u64| {
             let last = packet.map(|at| SystemTime::UNIX_EPOCH + Duration::from_secs(at));
             let now = start + Duration::from_secs(second);

@@ -92,7 +92,8 @@ impl<'a> Reauthorizer<'a> {
 
     async fn run(mut self) {
         let service = self.service;
-        let (mut applied, mut loaded) = (service.applied(), self.fetched.clone());
+        let mut applied = service.applied();
+        let mut loaded = self.fetched.clone();
         let mut cursor = 0;
         loop {
             self.update().await;
@@ -140,7 +141,9 @@ impl<'a> Reauthorizer<'a> {
     }
 
     async fn judge_all(&mut self) {
-        let (began, mut after, mut sas) = (Instant::now(), None, 0);
+        let began = Instant::now();
+        let mut after = None;
+        let mut sas = 0;
         self.is_stale = false;
         self.crls.clear();
         loop {
@@ -156,7 +159,8 @@ impl<'a> Reauthorizer<'a> {
         let exists = |(sa, _): &(SaId, Option<u32>)| log.read(|state| state.sa(*sa).is_some());
         self.told.retain(exists);
         if sas > 0 {
-            let (gateway, micros) = (self.service.name(), began.elapsed().as_micros());
+            let gateway = self.service.name();
+            let micros = began.elapsed().as_micros();
             log!(
                 SasRechecked,
                 gateway,
@@ -188,7 +192,8 @@ impl<'a> Reauthorizer<'a> {
         piece.retain(|record| record.gateway == service.gateway && record.identities().is_some());
         // A record must not be checked against an older policy than the one that admitted it.
         self.update().await;
-        let (now, mut lost) = (service.parts.local.clock.calendar(), Vec::new());
+        let now = service.parts.local.clock.calendar();
+        let mut lost = Vec::new();
         for record in &piece {
             self.note_crls(record);
             let users = |name: &str| service.parts.log.read(|state| state.user(name).cloned());
@@ -234,7 +239,8 @@ impl<'a> Reauthorizer<'a> {
 
 /// Sends an SA the command to end. Returns whether the SA's worker knows the SA.
 async fn end(service: &GatewayService, record: &Record, Loss { child, reason }: &Loss) -> bool {
-    let (sa, (reply, is_known)) = (record.id, oneshot::channel());
+    let sa = record.id;
+    let (reply, is_known) = oneshot::channel();
     let end = Deadline::after_delete(service.parts.local.clock.now(), CloseReason::Withdrawn);
     let message = WorkerMessage::Command {
         sa,

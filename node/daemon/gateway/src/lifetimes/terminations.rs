@@ -20,7 +20,8 @@ const PERIOD: Duration = Duration::from_millis(250);
 /// Runs until the service stops. The command is repeated until the SA's record has the deadline.
 pub(crate) async fn run(service: Arc<GatewayService>, stop: CancellationToken) {
     let tell = async {
-        let (mut told, mut applied) = (BTreeSet::new(), service.applied());
+        let mut told = BTreeSet::new();
+        let mut applied = service.applied();
         let mut asked = BTreeSet::new();
         loop {
             applied.mark_unchanged();
@@ -60,8 +61,10 @@ async fn ask_contested(
     service: &GatewayService,
     asked: &BTreeSet<(SaId, UnixMillis)>,
 ) -> BTreeSet<(SaId, UnixMillis)> {
-    let contests: BTreeSet<_> =
-        (service.parts.log).read(|s| s.contested(service.gateway).collect());
+    let contests: BTreeSet<_> = service
+        .parts
+        .log
+        .read(|s| s.contested(service.gateway).collect());
     let now = service.parts.local.clock.now();
     for (sa, _) in contests.difference(asked).filter(|(_, until)| *until > now) {
         service.workers.command(*sa, SaCommand::ProveAlive).await;
@@ -78,7 +81,9 @@ fn untold(service: &GatewayService, state: &State) -> Vec<(SaKey, SaId, Deadline
             SaKey::Child(spi) => e.children.iter().find(|c| c.spi_in == spi)?.deadline,
         }
     };
-    let own = (state.endings()).filter(|(_, _, gateway, _)| *gateway == service.gateway);
+    let own = state
+        .endings()
+        .filter(|(_, _, gateway, _)| *gateway == service.gateway);
     own.map(|(key, sa, _, deadline)| (key, sa, deadline))
         .filter(|(key, sa, deadline)| recorded(*key, *sa).is_none_or(|r| r.at > deadline.at))
         .collect()
@@ -131,7 +136,10 @@ pub(crate) fn is_overdue(
 /// The time at which a Child SA's packets stop, by its record or by a decision that the record does
 /// not have yet.
 fn deadline_of(state: &State, record: &Record, child: &ChildRecord) -> Option<UnixMillis> {
-    let recorded = (record.phase.established()).and_then(|e| e.last_packet_of(child));
+    let recorded = record
+        .phase
+        .established()
+        .and_then(|e| e.last_packet_of(child));
     let keys = [SaKey::Ike(record.id), SaKey::Child(child.spi_in)];
     let decided = keys.into_iter().filter_map(|key| state.ending(key));
     decided.map(|deadline| deadline.at).chain(recorded).min()

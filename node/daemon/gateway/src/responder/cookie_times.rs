@@ -42,7 +42,8 @@ mod tests {
     fn who_asks_again_was_asked_before_until_many_others_were() {
         let mut asked = CookieTimes::default();
         let key = |spi: u64| -> InitKey { ("192.0.2.1:500".parse().unwrap(), spi) };
-        let (first, later) = (UnixMillis(5), UnixMillis(9));
+        let first = UnixMillis(5);
+        let later = UnixMillis(9);
         assert_eq!(asked.at(key(0), first), first);
         assert_eq!(asked.at(key(0), later), first);
         for spi in (1..).take(REMEMBERED) {

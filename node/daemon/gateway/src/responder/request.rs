@@ -98,7 +98,8 @@ impl IncomingInit {
         {
             return self.send(&redirect);
         }
-        let (now, admission) = (service.parts.local.clock.now(), &service.parts.admission);
+        let now = service.parts.local.clock.now();
+        let admission = &service.parts.admission;
         let under_load = admission.half_open.wants_cookie(self.ends.remote.ip());
         let asked = match under_load {
             true => asked.at(key, now),
@@ -124,7 +125,9 @@ impl IncomingInit {
         }
         let sa = random_spi();
         let evict = service.evictor(sa);
-        let permit = (admission.half_open).admit(self.ends.remote, waited, evict, Instant::now());
+        let permit = admission
+            .half_open
+            .admit(self.ends.remote, waited, evict, Instant::now());
         let Some(permit) = permit else {
             let why = "too many half-open IKE SAs or failures from this source";
             return self.dropped(IkeDrop::HalfOpenLimit, &why);

@@ -297,7 +297,9 @@ impl GatewayService {
         }
         let mut members = self.parts.protection.members();
         members.extend(self.parts.local.addresses.load().iter());
-        (self.parts.log).read(|state| members.extend(state.member_addresses().map(|(_, a)| a)));
+        self.parts
+            .log
+            .read(|state| members.extend(state.member_addresses().map(|(_, a)| a)));
         let is_in_pool = |address: &IpAddr| policy.pool_of(*address).is_some();
         terms.excluded = members.into_iter().filter(is_in_pool).collect();
     }

@@ -67,11 +67,15 @@ impl<'a> Reporter<'a> {
     /// Begins with the edges that a predecessor has left uncommitted.
     fn new(service: &'a GatewayService) -> Self {
         let parts = &service.parts;
-        let records = (parts.log).read(|s| Vec::from_iter(s.sas_of(service.gateway).cloned()));
+        let records = parts
+            .log
+            .read(|s| Vec::from_iter(s.sas_of(service.gateway).cloned()));
         let children = records.iter().flat_map(|record| record.children());
         let recent = |child| super::recent_edge(service, child).map(|edge| (child.spi_in, edge));
         let mut edges: Edges = children.filter_map(recent).collect();
-        (parts.log).read(|state| edges.retain(|&(spi, edge)| state.replay_edge(spi) < Some(edge)));
+        parts
+            .log
+            .read(|state| edges.retain(|&(spi, edge)| state.replay_edge(spi) < Some(edge)));
         Self {
             service,
             reported: BTreeMap::new(),
@@ -83,7 +87,8 @@ impl<'a> Reporter<'a> {
     /// Never returns. Edges are shared also while a commit waits for a majority.
     async fn run(&mut self) {
         let activity = &self.service.replay.activity;
-        let (mut committing, mut next_round) = (Fuse::terminated(), Instant::now());
+        let mut committing = Fuse::terminated();
+        let mut next_round = Instant::now();
         loop {
             let is_idle = self.reported.is_empty();
             let round = async {
@@ -109,7 +114,8 @@ impl<'a> Reporter<'a> {
 
     /// Returns the edges that have moved since the last time.
     fn read(&mut self) -> Vec<(u32, Option<RecentEdge>)> {
-        let (service, parts) = (self.service, &self.service.parts);
+        let service = self.service;
+        let parts = &self.service.parts;
         let active = service.replay.activity.take();
         let changed = changes(&mut self.reported, &active, |s| parts.plane.replay_edges(s));
         let recent = |state: &State, (spi_in, number): (u32, u64)| {
@@ -118,9 +124,11 @@ impl<'a> Reporter<'a> {
             let created = (record.children().iter().find(|c| c.spi_in == spi_in))?.created;
             Some((spi_in, RecentEdge { created, number }))
         };
-        let edges = (parts.log)
+        let edges = parts
+            .log
             .read(|state| Vec::from_iter(changed.iter().filter_map(|edge| recent(state, *edge))));
-        (self.uncommitted).extend(edges.iter().map(|(spi, edge)| (*spi, edge.number)));
+        self.uncommitted
+            .extend(edges.iter().map(|(spi, edge)| (*spi, edge.number)));
         edges.into_iter().map(|(spi, e)| (spi, Some(e))).collect()
     }
 
@@ -129,7 +137,11 @@ impl<'a> Reporter<'a> {
         if edges.is_empty() {
             return;
         }
-        let shared = (self.service.parts.process).share_edges(self.service.gateway, edges);
+        let shared = self
+            .service
+            .parts
+            .process
+            .share_edges(self.service.gateway, edges);
         let delay = match timeout(PERIOD, shared).await {
             Ok(true) => COMMIT_DELAY,
             Ok(false) | Err(_) => Duration::ZERO,
@@ -141,7 +153,8 @@ impl<'a> Reporter<'a> {
     /// Commits the uncommitted edges, and returns them. If the log fails, the service is passive.
     fn commit(&mut self) -> BoxFuture<'a, Edges> {
         self.commit_at = None;
-        let (service, all) = (self.service, Vec::from_iter(self.uncommitted.clone()));
+        let service = self.service;
+        let all = Vec::from_iter(self.uncommitted.clone());
         Box::pin(async move {
             for edges in all.chunks(AT_ONCE) {
                 let command = Command::ReportReplayEdges {
@@ -164,7 +177,12 @@ impl<'a> Reporter<'a> {
             self.uncommitted.remove(spi);
         }
         let gone = committed.into_iter().map(|(spi, _)| (spi, None)).collect();
-        drop((self.service.parts.process).share_edges(self.service.gateway, gone));
+        drop(
+            self.service
+                .parts
+                .process
+                .share_edges(self.service.gateway, gone),
+        );
     }
 }
 

@@ -76,7 +76,11 @@ fn needs_rules(policy: &Policy, before: &Record, after: &Record) -> bool {
 /// the new one.
 async fn confirm_child(service: Arc<GatewayService>, sa: SaId) {
     tokio::time::sleep(Duration::from_millis(500)).await;
-    if (service.parts.log).read(|state| state.sa(sa).is_some_and(|new| state.has_older_twin(new))) {
+    if service
+        .parts
+        .log
+        .read(|state| state.sa(sa).is_some_and(|new| state.has_older_twin(new)))
+    {
         service.workers.command(sa, SaCommand::ConfirmChild).await;
     }
 }
@@ -105,7 +109,8 @@ impl Worker {
         let mut proposal = match skip {
             None => self.service.parts.log.propose(command),
             Some(delta) => {
-                let (service, record) = (Arc::clone(&self.service), slot.sa.shared_record());
+                let service = Arc::clone(&self.service);
+                let record = slot.sa.shared_record();
                 let skip_first = async move {
                     for child in record.children() {
                         reservations::skip(&service, child.spi_in, delta).await;
@@ -116,7 +121,10 @@ impl Worker {
             }
         };
         let policy = self.service.parts.policy.load();
-        if (records.first()).is_some_and(|new| needs_rules(&policy, slot.sa.record(), new)) {
+        if records
+            .first()
+            .is_some_and(|new| needs_rules(&policy, slot.sa.record(), new))
+        {
             let service = Arc::clone(&self.service);
             let after_rules = |outcome| async move {
                 service.rules_are_current().await;
@@ -125,7 +133,10 @@ impl Worker {
             proposal = proposal.then(after_rules).boxed();
         }
         slot.trace.phase("commit");
-        let before = (slot.sa.may_answer_beside(&records)).then(|| slot.sa.shared_record());
+        let before = slot
+            .sa
+            .may_answer_beside(&records)
+            .then(|| slot.sa.shared_record());
         slot.committing = Some(Box::new(Committing {
             records,
             effects,
@@ -138,7 +149,8 @@ impl Worker {
     /// Builds the command that writes these records. For an SA that stays half-open, the command
     /// contains only the change.
     fn put(&self, records: &[Arc<Record>]) -> Command {
-        let (epoch, log) = (self.service.epoch, &self.service.parts.log);
+        let epoch = self.service.epoch;
+        let log = &self.service.parts.log;
         if let [after] = records
             && matches!(after.phase, Phase::HalfOpen(_))
             && let Some(before) = log.read(|state| state.sa(after.id).cloned())
@@ -278,8 +290,11 @@ impl Worker {
             }
             WorkerCompletion::Leased { sa, outcome } => match self.decided(outcome) {
                 Some(Ok(Outcome::Leased(addresses))) => {
-                    let dhcp =
-                        (self.service.parts.log).read(|state| state.dns_from_dhcp(&addresses));
+                    let dhcp = self
+                        .service
+                        .parts
+                        .log
+                        .read(|state| state.dns_from_dhcp(&addresses));
                     let assigned = Assignment { addresses, dhcp };
                     self.feed(sa, QueuedInput::Addresses(Ok(assigned)))
                 }
@@ -329,7 +344,11 @@ impl Worker {
         }
         if matches!(slot.sa.record().phase, Phase::Established(_))
             && slot.permit.take().is_some()
-            && (self.service.parts.log).read(|state| state.has_older_twin(slot.sa.record()))
+            && self
+                .service
+                .parts
+                .log
+                .read(|state| state.has_older_twin(slot.sa.record()))
         {
             Task::contained("child-confirmation")
                 .spawn(confirm_child(Arc::clone(&self.service), id));
@@ -406,7 +425,11 @@ impl Worker {
     /// Notifies SAs, through their workers, that their peer has authenticated again.
     fn displace(&self, sas: &[SaId]) {
         for &sa in sas {
-            let deadline = (self.service.parts.log).read(|state| state.ending(SaKey::Ike(sa)));
+            let deadline = self
+                .service
+                .parts
+                .log
+                .read(|state| state.ending(SaKey::Ike(sa)));
             let (Some(deadline), Some(worker)) = (deadline, self.service.workers.of(sa)) else {
                 continue;
             };

@@ -280,7 +280,8 @@ impl Worker {
 
     /// Reports a failure to the failure log, or a success that clears a peer's failures.
     fn note_outcome(&self, slot: &SaSlot, what: &IkeEvent) {
-        let (record, failures) = (slot.sa.record(), &self.service.parts.events.failures);
+        let record = slot.sa.record();
+        let failures = &self.service.parts.events.failures;
         match what {
             IkeEvent::Failed { what } => {
                 let policy = self.service.parts.policy.load();
@@ -300,8 +301,9 @@ impl Worker {
     fn send_command(&mut self, commands: Vec<(SaId, SaCommand)>) {
         // The SAs of this worker get their commands at once, so that no later command overtakes
         // them.
-        let (here, commands): (Vec<_>, Vec<_>) =
-            (commands.into_iter()).partition(|(sa, _)| self.slots.contains_key(sa));
+        let (here, commands): (Vec<_>, Vec<_>) = commands
+            .into_iter()
+            .partition(|(sa, _)| self.slots.contains_key(sa));
         for (sa, command) in here {
             self.feed(sa, QueuedInput::Command(command));
         }
@@ -339,7 +341,10 @@ impl Worker {
         let mut missing = 0;
         let now = self.service.parts.local.clock.now();
         for child in record.children() {
-            if (self.service.parts.log)
+            if self
+                .service
+                .parts
+                .log
                 .read(|state| terminations::is_overdue(state, record, child, now))
             {
                 self.remove_child(record.id, child.spi_in, Duration::ZERO);

@@ -45,7 +45,8 @@ impl Worker {
         if !self.spis.admit(record.id) {
             return;
         }
-        let (ends, record) = (record.path.ends(), Arc::new(record));
+        let ends = record.path.ends();
+        let record = Arc::new(record);
         let response = record.inbound.response(0).cloned();
         let datagrams = response.into_iter().flatten();
         let effects = datagrams.map(|datagram| Effect::Send { datagram, ends });

@@ -98,7 +98,9 @@ async fn relay(
 /// its accounting.
 fn accounted(policy: &Policy, request: &RelayRequest) -> Option<AcceptedLogin> {
     let group = policy.radius_group(&request.group)?;
-    let named = (policy.connection(&request.connection)).and_then(|c| c.accounting.as_ref());
+    let named = policy
+        .connection(&request.connection)
+        .and_then(|c| c.accounting.as_ref());
     let is_accounted = named.map_or(group.accounting, |name| *name == group.name);
     is_accounted.then(|| AcceptedLogin {
         sa: SaId(request.session),

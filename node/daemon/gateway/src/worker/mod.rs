@@ -285,7 +285,8 @@ impl Worker {
 
     /// The SAs whose peers answer no request, and send no ESP either.
     fn unresponsive(&mut self) -> Vec<UnresponsivePeer> {
-        let (service, now) = (&self.service, self.service.parts.local.clock.now());
+        let service = &self.service;
+        let now = self.service.parts.local.clock.now();
         let found = self.slots.values_mut().filter_map(|slot| {
             slot.sa.unresponsive_since(now)?;
             if let Some(at) = effects::last_inbound(service, slot.sa.record()) {
@@ -447,7 +448,8 @@ impl Worker {
             slot.sa.heard(at);
         }
         let last_packets = |spi_in| self.service.parts.plane.last_packets(spi_in);
-        (slot.sa).note_used_children(|spi| last_packets(spi).and_then(|l| l.inbound).is_some());
+        slot.sa
+            .note_used_children(|spi| last_packets(spi).and_then(|l| l.inbound).is_some());
         let due = slot
             .sa
             .next_timeout(&policy)

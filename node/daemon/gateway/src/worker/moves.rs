@@ -78,7 +78,8 @@ impl Worker {
     /// Forgets SAs that have moved, and passes their queued messages on. The new owner learns of
     /// deadlines from the replicated state, and callers that wait for a command get an error.
     fn depart(&mut self, sas: &[SaId]) {
-        let (mut records, mut messages) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut messages = Vec::new();
         for &id in sas {
             if let Some(slot) = self.slots.get_mut(&id) {
                 records.push(slot.sa.shared_record());

@@ -28,14 +28,10 @@ type RequestedAddresses = ([Option<IpAddr>; 2], bool);
 impl Worker {
     /// Starts answering a question. The answer becomes an input of the SA.
     pub(super) fn ask(&mut self, id: SaId, question: Question) {
-        let (service, policy) = (
-            Arc::clone(&self.service),
-            self.service.parts.policy.load_full(),
-        );
-        let (authenticator, clock) = (
-            &self.service.parts.authenticator,
-            &self.service.parts.local.clock,
-        );
+        let service = Arc::clone(&self.service);
+        let policy = self.service.parts.policy.load_full();
+        let authenticator = &self.service.parts.authenticator;
+        let clock = &self.service.parts.local.clock;
         let answer = match question {
             Question::Addresses {
                 connection,
@@ -109,7 +105,9 @@ impl Worker {
     ) {
         let service = &self.service;
         service.restrict(&service.parts.policy.load(), &identity, &mut terms);
-        let (epoch, gateway, peer) = (service.epoch, service.gateway, identity.clone());
+        let epoch = service.epoch;
+        let gateway = service.gateway;
+        let peer = identity.clone();
         let command = move |terms| Command::LeaseAddresses {
             epoch,
             sa,
@@ -199,7 +197,9 @@ impl Worker {
 }
 
 fn is_open(state: &State, sa: SaId) -> bool {
-    (state.sa(sa)).is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
+    state
+        .sa(sa)
+        .is_some_and(|r| !matches!(r.phase, Phase::Closed(_)))
 }
 
 /// Waits until these SAs have ended, or the log has stopped.

@@ -257,7 +257,8 @@ impl SaSlot {
 
     /// Removes the earlier transmissions of a request that has been answered.
     pub(super) fn discard_copies_of(&mut self, request: WaitingRequest) {
-        (self.queue).retain(|queued| queued.request.is_none_or(|other| other.id != request.id));
+        self.queue
+            .retain(|queued| queued.request.is_none_or(|other| other.id != request.id));
         self.last_request = Some(Box::new(request));
     }
 
@@ -272,7 +273,7 @@ impl SaSlot {
     /// the change that is being committed, or by a command that waits.
     pub(super) fn child_deadlines(&self) -> impl Iterator<Item = (u32, UnixMillis)> {
         let current = self.sa.record().phase.established();
-        let next = (self.committing.as_ref()).and_then(|c| c.records.first());
+        let next = self.committing.as_ref().and_then(|c| c.records.first());
         self.sa.record().children().iter().filter_map(move |child| {
             let proposed = next.and_then(|next| {
                 let same = next.children().iter().find(|c| c.spi_in == child.spi_in)?;

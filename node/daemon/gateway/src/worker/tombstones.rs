@@ -54,7 +54,8 @@ mod tests {
     #[test]
     fn a_peer_displaces_only_its_own_oldest_and_nothing_is_left_behind() {
         let [looping, other] = ["a", "b"].map(|name| Identity::Fqdn(name.into()));
-        let (mut all, full) = (Tombstones::default(), MAX_TOMBSTONES as u64);
+        let mut all = Tombstones::default();
+        let full = MAX_TOMBSTONES as u64;
         assert_eq!(all.add(&other, SaId(0)), None);
         assert!((1..=full).all(|n| all.add(&looping, SaId(n)).is_none()));
         assert_eq!(all.add(&looping, SaId(full + 1)), Some(SaId(1)));

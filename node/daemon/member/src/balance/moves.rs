@@ -129,7 +129,10 @@ pub(crate) async fn run(gateways: Arc<Gateways>, masquerades: bool) {
         let (batches, next) = plan(&gateways, directory, masquerades, &mut due);
         // Many detours that cannot end must not keep a CPU busy.
         let policy = gateways.parts.policy.load_full();
-        let is_urgent = (policy.gateways.iter()).any(|g| g.shared && g.forwarded.is_some());
+        let is_urgent = policy
+            .gateways
+            .iter()
+            .any(|g| g.shared && g.forwarded.is_some());
         let least = if is_urgent { SHORT_PAUSE } else { PAUSE };
         let pause = least.max(began.elapsed() * 20);
         let before = gateways.moved_sas();
@@ -157,7 +160,8 @@ fn plan(
     due: &mut Due,
 ) -> (BTreeMap<Route, Batch>, Option<Duration>) {
     let was_due = std::mem::take(due);
-    let (log, policy) = (&gateways.parts.log, gateways.parts.policy.load_full());
+    let log = &gateways.parts.log;
+    let policy = gateways.parts.policy.load_full();
     let (mut batches, mut next) = (BTreeMap::<Route, Batch>::new(), None);
     if !policy.gateways.iter().any(|gateway| gateway.shared) {
         return (batches, next);
@@ -210,9 +214,13 @@ fn plan(
 
 /// Whether the peer of an SA has only just authenticated.
 fn is_new(gateways: &Gateways, record: &Record) -> bool {
-    let (now, established) = (gateways.parts.local.clock.now(), record.phase.established());
+    let now = gateways.parts.local.clock.now();
+    let established = record.phase.established();
     established.is_some_and(|e| now.since(e.authenticated) < NEW)
-        && (gateways.parts.log).read(|state| state.last_move(record.id).is_none())
+        && gateways
+            .parts
+            .log
+            .read(|state| state.last_move(record.id).is_none())
 }
 
 /// Whether the Child SAs of an IKE SA have carried no packet here.
@@ -222,7 +230,8 @@ fn is_unused(gateways: &Gateways, record: &Record) -> bool {
 }
 
 fn decide(gateways: &Gateways, directory: &Directory, record: &Record) -> Option<Decision> {
-    let (parts, now) = (&gateways.parts, SystemTime::now());
+    let parts = &gateways.parts;
+    let now = SystemTime::now();
     let children = record.children().iter().filter_map(|child| {
         let last = parts.plane.last_packets(child.spi_in)?.inbound?;
         let detour = directory.detour_of(child.spi_in);
@@ -246,8 +255,10 @@ async fn move_batch(gateways: Arc<Gateways>, ((from, epoch), to): Route, batch: 
     if sas.records().is_empty() || !service.may_send() {
         return sas.stay();
     }
-    let (plane, slot) = (&gateways.parts.plane, &gateways.moves.departure);
-    let (scope, hold) = (HoldScope::of_children(sas.spis()), plane.queue());
+    let plane = &gateways.parts.plane;
+    let slot = &gateways.moves.departure;
+    let scope = HoldScope::of_children(sas.spis());
+    let hold = plane.queue();
     block_in_place(|| plane.hold(&scope, &hold));
     let was_used = |r: &Arc<Record>| batch.unused.contains(&r.id) && !is_unused(&gateways, r);
     if sas.records().iter().any(was_used) {
@@ -300,7 +311,8 @@ impl Departure {
             scope,
             hold,
         } = self;
-        let (plane, queue) = (Arc::clone(&gateways.parts.plane), gateways.relays.queue(to));
+        let plane = Arc::clone(&gateways.parts.plane);
+        let queue = gateways.relays.queue(to);
         let count = sas.records().len();
         let pass_on = || hold.iter().for_each(|hold| hold.pass_to(&queue));
         block_in_place(|| {

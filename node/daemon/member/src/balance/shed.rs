@@ -130,7 +130,8 @@ impl Shedder<'_> {
     /// The next peers to move, with their destinations.
     fn next_batch(&self) -> Vec<(&GatewayService, SaId, IpAddr)> {
         let parts = &self.gateways.parts;
-        let (now, policy) = (parts.local.clock.now(), parts.policy.load());
+        let now = parts.local.clock.now();
+        let policy = parts.policy.load();
         let mut peers: Vec<(&GatewayService, Arc<Record>)> = Vec::new();
         for service in self.services {
             parts.log.read(|state| {

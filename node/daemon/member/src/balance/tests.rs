@@ -33,7 +33,8 @@ fn policy() -> Policy {
 fn an_address_fits_the_peers_family_and_connection() {
     let policy = policy();
     let addresses = |from: &str| {
-        let (connection, peer) = (&policy.connections[0], from.parse().unwrap());
+        let connection = &policy.connections[0];
+        let peer = from.parse().unwrap();
         let all = policy
             .gateways
             .iter()
@@ -97,7 +98,8 @@ fn a_gateway_may_have_its_own_copy_of_the_connection() {
         copy.local_addrs = vec!["198.51.100.4/32".parse().unwrap()];
         copy.remote_id = remote_id.parse().unwrap();
         policy.connections.push(copy);
-        let (connection, peer) = (&policy.connections[0], "203.0.113.1".parse().unwrap());
+        let connection = &policy.connections[0];
+        let peer = "203.0.113.1".parse().unwrap();
         assert_eq!(
             policy.address_for(GatewayId(2), connection, peer).is_some(),
             fits

@@ -117,7 +117,8 @@ mod tests {
     #[test]
     fn a_proof_counts_once_and_for_no_other_process_of_its_member() {
         let deaths = Deaths::default();
-        let (first, second) = ([process(1)].into(), [process(2)].into());
+        let first = [process(1)].into();
+        let second = [process(2)].into();
         assert_eq!(deaths.note(9, &first), None, "forged");
         assert!(!deaths.is_recent());
         assert_eq!(deaths.note(1, &first), Some(process(1)));

@@ -106,7 +106,8 @@ impl HandedOver {
 
     /// Ends the lingering, and logs how many packets were relayed.
     pub(super) fn end(self) {
-        let (name, epoch) = (self.service.name(), self.service.epoch + 1);
+        let name = self.service.name();
+        let epoch = self.service.epoch + 1;
         let packets = self.held.relays.sent_for(self.service.gateway) - self.relayed;
         log!(
             PacketsRelayed,

@@ -163,7 +163,9 @@ fn grant(
         && leading.leadership.has_report(owner, &uplink_health);
     let owned = coordinator.owners.of(owner);
     let epoch_of = |gateway| owned.iter().find(|(g, _)| *g == gateway).map(|(_, e)| *e);
-    let renewal = (leading.leadership).renew((request, uplink_health), now(), until, epoch_of)?;
+    let renewal = leading
+        .leadership
+        .renew((request, uplink_health), now(), until, epoch_of)?;
     let renewed = renewal.grant.gateways.iter();
     let renewed = renewed.map(|(gateway, _)| (*gateway, Instant::now()));
     leading.renewed.extend(renewed);
@@ -225,7 +227,8 @@ pub(super) async fn run(context: MemberContext, rebalance: bool, stop: Cancellat
     // Time of the next check.
     let mut next = None;
     // Time of the next check if no entry is applied until then.
-    let (mut idle_until, mut applied) = (None, replica.applied());
+    let mut idle_until = None;
+    let mut applied = replica.applied();
     // The term that waits for its first commit, and since when.
     let mut waiting = None;
     loop {
@@ -314,10 +317,8 @@ async fn elected(
         former = former.as_ref().map(|f| f.member.as_str()),
         "this member is now the leader"
     );
-    let (me, owners) = (
-        coordinator.me.clone(),
-        replica.read(State::longest_lease_terms),
-    );
+    let me = coordinator.me.clone();
+    let owners = replica.read(State::longest_lease_terms);
     let former_name = former.as_ref().map(|f| f.member.clone());
     let grantor = Grantor::new(coordinator.timing, term, me, former, owners, since);
     let settings = LeaderSettings {
@@ -342,14 +343,19 @@ async fn elected(
 fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<Assigned> {
     let quorum_until = coordinator.quorum_until().filter(|until| now() < *until)?;
     let members = coordinator.cluster.serving_members().len();
-    let returned = (coordinator.quorum.returned()).filter(|_| coordinator.holds_over());
+    let returned = coordinator
+        .quorum
+        .returned()
+        .filter(|_| coordinator.holds_over());
     let (term, chosen, former_owners, assignments) = replica.read(|state| {
         let mut leading = coordinator.leader.state();
         let leading = leading.as_mut()?;
         if let Some(returned) = returned {
             leading.leadership.await_owners(returned);
         }
-        (leading.leadership).set_promised(coordinator.cluster.promised_members());
+        leading
+            .leadership
+            .set_promised(coordinator.cluster.promised_members());
         // Promises that were made after the vote holds take effect only once those vote holds have
         // ended.
         let at = Some(now()).filter(|at| *at < quorum_until)?;
@@ -382,7 +388,8 @@ fn plan_placement(replica: &Replica, coordinator: &Arc<Coordinator>) -> Option<A
         .map(command)
         .chain(former_owners)
         .collect();
-    let (replica, coordinator) = (replica.clone(), Arc::clone(coordinator));
+    let replica = replica.clone();
+    let coordinator = Arc::clone(coordinator);
     let done = async move {
         let outcomes = replica.propose(commands).await;
         match &outcomes {
@@ -449,7 +456,8 @@ impl LeaderState {
         fenced: &BTreeSet<Owner>,
         (gateway, epoch, to): &(GatewayId, u32, Owner),
     ) -> Assignment {
-        let (elected, heard) = (self.elected.0.into_std(), self.elected.1);
+        let elected = self.elected.0.into_std();
+        let heard = self.elected.1;
         // Without a renewal in this term, the last one came from the former leader.
         let renewed = self.renewed.get(gateway).map(|at| at.into_std());
         let renewed = renewed.or(heard).unwrap_or(elected);

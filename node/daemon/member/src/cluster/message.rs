@@ -108,7 +108,8 @@ mod tests {
             }],
             contested: wire::Added(Some([GatewayId(8)].into())),
         };
-        let (gateway, member) = (GatewayId(5), "m3".to_owned());
+        let gateway = GatewayId(5);
+        let member = "m3".to_owned();
         let samples = [
             sample("request", request()),
             sample("renewal", renewal),

@@ -391,7 +391,10 @@ pub(crate) fn serve(
     let switch = switch.map(|switch| decorator.switch(switch));
     let realtime = context.coordinator.realtime.clone();
     realtime.lock_memory();
-    (context.coordinator.cluster).on_lease_heartbeat_thread(move || realtime.raise_thread());
+    context
+        .coordinator
+        .cluster
+        .on_lease_heartbeat_thread(move || realtime.raise_thread());
     leader::answer(context);
     deaths::answer(context);
     // Leases are renewed and granted until all gateways are released.

@@ -209,7 +209,8 @@ pub(super) struct Assignment {
 impl Assignment {
     /// Records the leader's phases.
     pub(super) fn committed(&self, timeline: &Timeline) {
-        let (of, to) = (self.transition, self.to.as_str());
+        let of = self.transition;
+        let to = self.to.as_str();
         timeline.phase(of, TakeoverPhase::Assign, self.proposed..Instant::now());
         let Some((from, renewed)) = &self.from else {
             return timeline.root(

@@ -200,7 +200,8 @@ mod tests {
 
     #[tokio::test]
     async fn handshakes_share_a_lookup_until_its_result_is_old() {
-        let ((cache, count), [lasting, brief]) = (cache(), ["a", "brief"].map(|n| query(n, true)));
+        let (cache, count) = cache();
+        let [lasting, brief] = ["a", "brief"].map(|n| query(n, true));
         let answers = join_all((0..100).map(|_| cache.get(&lasting))).await;
         assert!(answers.iter().all(Result::is_ok));
         let kept = cache.lookup(&lasting).unwrap().await.until;
@@ -215,7 +216,8 @@ mod tests {
 
     #[tokio::test]
     async fn made_up_names_are_limited_in_rate() {
-        let ((cache, _), began) = (cache(), Instant::now());
+        let (cache, _) = cache();
+        let began = Instant::now();
         for n in 0..=2 * MAX_LOOKUPS {
             cache.get(&query(&n.to_string(), false)).await.unwrap();
         }

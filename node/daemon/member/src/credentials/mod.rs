@@ -105,12 +105,15 @@ impl Authenticator for MemberAuthenticator {
         question: Verification,
     ) -> BoxFuture<'static, Result<Box<VerifiedIdentity>, CertificateError>> {
         let threads = Arc::clone(&self.threads);
-        let (revocations, responders) =
-            (Arc::clone(&self.revocations), Arc::clone(&self.responders));
-        let (dns_keys, key_queries) = (Arc::clone(&self.dns_keys), question.key_queries(&policy));
-        let (question, shared) = (Arc::new(question), Arc::clone(&threads));
+        let revocations = Arc::clone(&self.revocations);
+        let responders = Arc::clone(&self.responders);
+        let dns_keys = Arc::clone(&self.dns_keys);
+        let key_queries = question.key_queries(&policy);
+        let question = Arc::new(question);
+        let shared = Arc::clone(&threads);
         let run = move |keys: Vec<(KeyQuery, KeyAnswer)>, fetched: Option<FetchedRevocations>| {
-            let (policy, question) = (Arc::clone(&policy), Arc::clone(&question));
+            let policy = Arc::clone(&policy);
+            let question = Arc::clone(&question);
             let work = move || -> Result<(Box<VerifiedIdentity>, Option<RevocationSources>), CertificateError> {
                 let verified = match &fetched {
                     Some(fetched) => fetched.with(|known| question.run_with_keys(&policy, now, Some(known), &keys))?,
@@ -155,8 +158,8 @@ impl Authenticator for MemberAuthenticator {
         question: Revalidation,
     ) -> BoxFuture<'static, Result<(), CertificateError>> {
         let threads = Arc::clone(&self.threads);
-        let (revocations, responders) =
-            (Arc::clone(&self.revocations), Arc::clone(&self.responders));
+        let revocations = Arc::clone(&self.revocations);
+        let responders = Arc::clone(&self.responders);
         let checked = async move {
             let check = question.prepare(&policy)?;
             let fetched =
@@ -169,7 +172,8 @@ impl Authenticator for MemberAuthenticator {
     }
 
     fn held_crls(&self, policy: &Policy) -> BoxFuture<'static, Vec<Arc<Crl>>> {
-        let (revocations, crls) = (Arc::clone(&self.revocations), policy.held_crls());
+        let revocations = Arc::clone(&self.revocations);
+        let crls = policy.held_crls();
         async move { revocations.held(&crls).await }.boxed()
     }
 

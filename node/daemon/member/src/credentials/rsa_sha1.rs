@@ -40,7 +40,8 @@ impl RsaSha1Signer {
     /// Signs with RSASSA-PKCS1-v1_5.
     pub(super) fn sign(&self, octets: &[u8]) -> Option<Vec<u8>> {
         let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, octets);
-        let (hash, key) = (hash.as_ref(), self.0.as_ptr());
+        let hash = hash.as_ref();
+        let key = self.0.as_ptr();
         // SAFETY: the key is live.
         let mut len = unsafe { RSA_size(key) };
         let mut signature = vec![0; usize::try_from(len).ok()?];

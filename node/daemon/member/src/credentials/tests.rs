@@ -22,7 +22,8 @@ fn key(algorithm: &'static SignatureAlgorithm) -> PrivateKey {
 fn signatures_verify_under_their_public_key() {
     let store = KeyStore::default();
     let all = [Hash::Sha256, Hash::Sha384, Hash::Sha512];
-    let (rsa, p521) = (key(&PKCS_RSA_SHA256), key(&PKCS_ECDSA_P521_SHA512));
+    let rsa = key(&PKCS_RSA_SHA256);
+    let p521 = key(&PKCS_ECDSA_P521_SHA512);
     let of_rsa = all
         .iter()
         .flat_map(|h| [Scheme::RsaPkcs1(*h), Scheme::RsaPss(*h)]);

@@ -96,15 +96,20 @@ impl Dispatcher {
         let may_wait = self.foreign.strays.len() < MAX_STRAY_MESSAGES && Instant::now() < until;
         let gateways = &self.gateways;
         let not_served = || {
-            let (admission, why) = (&gateways.parts.admission, "this process does not serve it");
+            let admission = &gateways.parts.admission;
+            let why = "this process does not serve it";
             admission.dropped(IkeDrop::NotServed, ends.local, ends.remote, &why);
         };
         let gateway = match self.choose(ends, &bytes, may_wait) {
             Choice::Gateway(gateway) => gateway,
             Choice::Later => return self.foreign.strays.push_back((until, ends, bytes)),
             Choice::TooMany => {
-                let (reason, why) = (IkeDrop::UnauthenticatedBusy, "too many to relay");
-                return (gateways.parts.admission).dropped(reason, ends.local, ends.remote, &why);
+                let reason = IkeDrop::UnauthenticatedBusy;
+                let why = "too many to relay";
+                return gateways
+                    .parts
+                    .admission
+                    .dropped(reason, ends.local, ends.remote, &why);
             }
             Choice::None => return not_served(),
         };
@@ -117,7 +122,8 @@ impl Dispatcher {
     }
 
     fn choose(&self, ends: Endpoints, bytes: &[u8], may_wait: bool) -> Choice {
-        let (policy, relays) = (self.gateways.parts.policy.load(), &self.gateways.relays);
+        let policy = self.gateways.parts.policy.load();
+        let relays = &self.gateways.relays;
         let all = self.gateways.at(ends.local.ip());
         match all[..] {
             [only] if relays.stage(only) != Stage::Elsewhere => return Choice::Gateway(only),
@@ -150,7 +156,7 @@ impl Dispatcher {
     /// Returns the gateway of an SA, and whether this process has carried out all moves of SAs.
     fn gateway_of(&self, sa: SaId) -> (Option<GatewayId>, bool) {
         let followed = *self.gateways.relays.followed().borrow();
-        (self.gateways.parts.log).read(|state| {
+        self.gateways.parts.log.read(|state| {
             let gateway = state.sa(sa).map(|record| record.gateway);
             (gateway, state.moves() == followed)
         })

@@ -61,8 +61,11 @@ impl DhcpAnswer {
         address: Ipv4Addr,
         asked: Ipv4Addr,
     ) -> Option<Result<DhcpGrant, DhcpError>> {
-        let (server, mut dns, mut text) = (self.server()?, Vec::new(), "");
-        let (mut lifetime, mut renewal) = (None, None);
+        let server = self.server()?;
+        let mut dns = Vec::new();
+        let mut text = "";
+        let mut lifetime = None;
+        let mut renewal = None;
         for (_, option) in self.0.opts().iter() {
             match option {
                 DhcpOption::DomainNameServer(all) => dns.extend(all.iter().take(MAX_DNS)),

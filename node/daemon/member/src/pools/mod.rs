@@ -25,7 +25,8 @@ const RETRY: Duration = Duration::from_secs(10);
 
 /// Starts both services. Each has its sockets only while a pool needs it.
 pub(crate) fn serve(member: &RunningMember, tun: &str) {
-    let (gateways, replica) = (Arc::clone(&member.gateways), member.replica.clone());
+    let gateways = Arc::clone(&member.gateways);
+    let replica = member.replica.clone();
     let proxy = async move {
         let run = || neighbours::run(&gateways, &replica);
         restarting("neighbour-proxy", || {
@@ -33,7 +34,8 @@ pub(crate) fn serve(member: &RunningMember, tun: &str) {
         })
         .await;
     };
-    let (gateways, tun) = (Arc::clone(&member.gateways), tun.to_owned());
+    let gateways = Arc::clone(&member.gateways);
+    let tun = tun.to_owned();
     let dhcp = async move {
         let run = || inform::run(&gateways, &tun);
         restarting("dhcp-inform", || {
@@ -41,7 +43,8 @@ pub(crate) fn serve(member: &RunningMember, tun: &str) {
         })
         .await;
     };
-    let (stop, tasks) = (&member.stopping, &member.tasks);
+    let stop = &member.stopping;
+    let tasks = &member.tasks;
     Task::essential("neighbour-proxy").spawn_until(tasks, stop, proxy);
     Task::essential("dhcp").spawn_until(tasks, stop, dhcp);
 }

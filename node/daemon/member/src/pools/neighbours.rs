@@ -88,7 +88,8 @@ pub(super) async fn run(gateways: &Gateways, replica: &Replica) -> anyhow::Resul
         due: BTreeMap::new(),
         paused_until: Instant::now(),
     };
-    let (mut applied, mut served) = (replica.applied(), gateways.served());
+    let mut applied = replica.applied();
+    let mut served = gateways.served();
     let mut refresh = interval(REFRESH);
     refresh.set_missed_tick_behavior(MissedTickBehavior::Delay);
     this.start_over();
@@ -181,7 +182,8 @@ impl Neighbours<'_> {
         self.policy = self.gateways.parts.policy.load_full();
         self.links = attachments();
         self.follow_all();
-        let (now, all) = (Instant::now(), self.proxied.values().flatten());
+        let now = Instant::now();
+        let all = self.proxied.values().flatten();
         self.due = all.map(|(address, _)| ((now, *address), 0)).collect();
     }
 

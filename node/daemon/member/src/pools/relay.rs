@@ -69,12 +69,18 @@ impl DhcpRelay {
             }
             None => {
                 let (address, server) = port.offer(&mut request, &query).await?;
-                (request.opts_mut()).insert(DhcpOption::RequestedIpAddress(address));
-                (request.opts_mut()).insert(DhcpOption::ServerIdentifier(server));
+                request
+                    .opts_mut()
+                    .insert(DhcpOption::RequestedIpAddress(address));
+                request
+                    .opts_mut()
+                    .insert(DhcpOption::ServerIdentifier(server));
                 (address, server)
             }
         };
-        (request.opts_mut()).insert(DhcpOption::MessageType(MessageType::Request));
+        request
+            .opts_mut()
+            .insert(DhcpOption::MessageType(MessageType::Request));
         let verdict = |answer: &DhcpAnswer| answer.verdict(address, server);
         port.exchange(&request, servers, verdict).await?
     }
@@ -94,7 +100,8 @@ impl DhcpRelay {
 impl Port {
     fn open(relay: Ipv4Addr) -> io::Result<Self> {
         let socket = Arc::new(RelaySocket::open(relay)?);
-        let (own, answers) = (Arc::clone(&socket), broadcast::Sender::new(BACKLOG));
+        let own = Arc::clone(&socket);
+        let answers = broadcast::Sender::new(BACKLOG);
         let to_exchanges = answers.clone();
         let reader = Task::contained("dhcp-answers").spawn(async move {
             let mut buffer = [0; 1500];
@@ -199,7 +206,8 @@ fn request(client: &str, relay: Ipv4Addr) -> Message {
         true => client.as_bytes(),
         false => digest.as_ref(),
     };
-    let (mut xid, none) = ([0; 4], Ipv4Addr::UNSPECIFIED);
+    let mut xid = [0; 4];
+    let none = Ipv4Addr::UNSPECIFIED;
     let _ = rand::fill(&mut xid);
     let mut message =
         Message::new_with_id(u32::from_ne_bytes(xid), none, none, none, relay, &hardware);

@@ -189,7 +189,8 @@ impl DaeServer {
     }
 
     async fn answer(&self, datagram: &Datagram) -> Result<DaeResult, Ignored> {
-        let (packet, from) = (Packet::parse(&datagram.bytes)?, datagram.from);
+        let packet = Packet::parse(&datagram.bytes)?;
+        let from = datagram.from;
         let kind = match packet.code() {
             Code::DisconnectRequest => "Disconnect-Request",
             Code::CoaRequest => "CoA-Request",
@@ -226,7 +227,8 @@ impl DaeServer {
         packet: &Packet,
         from: SocketAddr,
     ) -> Result<(Vec<Arc<Group>>, Secret), Ignored> {
-        let (mut groups, mut result) = (Vec::new(), Err(Ignored::from(PacketError::Forged)));
+        let mut groups = Vec::new();
+        let mut result = Err(Ignored::from(PacketError::Forged));
         for config in &policy.radius {
             let Some(dae) = config.dae.as_ref().filter(|dae| dae.port == self.port) else {
                 continue;
@@ -342,7 +344,9 @@ fn matching(state: &State, groups: &[Arc<Group>], criteria: &[Criterion<'_>]) ->
             known_to
                 .iter()
                 .any(|name| name.as_ref() == Some(&group.name))
-                && (criteria.iter()).all(|c| port.meets(*c, group, &session.addresses))
+                && criteria
+                    .iter()
+                    .all(|c| port.meets(*c, group, &session.addresses))
         });
         is_meant && session.is_open()
     });

@@ -75,7 +75,10 @@ fn client_config(
     let server = |server: &RadiusServer| ServerConfig {
         host: server.host.clone(),
         port: port(server),
-        secret: (server.secret.clone().filter(|_| config.tls.is_none()))
+        secret: server
+            .secret
+            .clone()
+            .filter(|_| config.tls.is_none())
             .unwrap_or_else(|| Secret::new(TLS_SECRET.to_vec())),
     };
     let tls = config.tls.as_ref().map(|tls| TlsConfig {
@@ -113,7 +116,8 @@ impl Group {
 
     /// Whether a member needs a gateway's tunnel or address to reach the servers.
     fn needs_gateway(&self, policy: &Policy) -> bool {
-        let (servers, sources) = (&self.config.servers, &self.config.source_addrs);
+        let servers = &self.config.servers;
+        let sources = &self.config.source_addrs;
         let is_routed = |server: &RadiusServer| {
             let interfaces = policy.interfaces.iter();
             let mut networks = interfaces
@@ -171,7 +175,8 @@ impl Radius {
     /// the servers do not know is found before it has to take over. Servers that only a gateway's
     /// owner can reach are probed only if this member `serves` a gateway.
     pub async fn failures(&self, policy: &Policy, serves: bool, within: Duration) -> Vec<String> {
-        let (mut groups, mut silent) = (self.groups(policy), BTreeMap::new());
+        let mut groups = self.groups(policy);
+        let mut silent = BTreeMap::new();
         groups.retain(|group| serves || !group.needs_gateway(policy));
         let probed = join_all(groups.iter().map(|group| group.probe(policy, within))).await;
         for (group, found) in groups.iter().zip(probed) {
@@ -196,7 +201,8 @@ impl Radius {
     /// The clients of a group. Requests that are under way when the group changes keep the old
     /// clients.
     fn group(&self, config: &RadiusGroup, policy: &Policy) -> Arc<Group> {
-        let (mut groups, key) = (self.groups.lock(), key_of(config, policy));
+        let mut groups = self.groups.lock();
+        let key = key_of(config, policy);
         match groups.get(&config.name) {
             Some(group) if group.config == *config && group.key.as_ref() == key => {
                 Arc::clone(group)
@@ -243,7 +249,8 @@ impl Radius {
     /// Replicates which servers are unresponsive, for the leader's alerts. Returns whether the
     /// replicated list differed.
     async fn report_silent(&self, policy: &Policy, log: &ReplicatedLog) -> bool {
-        let (me, mut servers) = (&self.me, self.servers(policy));
+        let me = &self.me;
+        let mut servers = self.servers(policy);
         servers.retain(|(_, server)| server.silence.is_some());
         servers.truncate(MAX_ALERTS);
         let servers: Vec<String> = servers.into_iter().map(|(_, s)| s.name).collect();

@@ -134,7 +134,10 @@ fn accept(answer: &Answer, group: &RadiusGroup) -> Result<RelayAnswer, BadAccept
     let attributes = answer.packet.attributes();
     let user = attributes.first(Attribute::USER_NAME);
     // One of the user names would be the outer identity.
-    if (attributes.all(Attribute::USER_NAME)).any(|other| Some(other) != user) {
+    if attributes
+        .all(Attribute::USER_NAME)
+        .any(|other| Some(other) != user)
+    {
         return Err(BadAccept::TwoUsers);
     }
     Ok(RelayAnswer::Accept {

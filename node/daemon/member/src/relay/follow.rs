@@ -38,7 +38,8 @@ struct Follower {
 
 /// Follows the state for as long as the future is polled. Nothing is listed unless `lists`.
 pub(super) async fn run(context: MemberContext, lists: bool) {
-    let (gateways, mut applied) = (&*context.gateways, context.replica.applied());
+    let gateways = &*context.gateways;
+    let mut applied = context.replica.applied();
     let mut follower = Follower::default();
     loop {
         applied.mark_unchanged();
@@ -56,7 +57,8 @@ pub(super) async fn run(context: MemberContext, lists: bool) {
 
 impl Follower {
     async fn follow(&mut self, gateways: &Gateways, directory: &Directory) {
-        let (before, moves) = (self.seen, self.moves);
+        let before = self.seen;
+        let moves = self.moves;
         let (changes, policy) = gateways.parts.log.read(|state| {
             self.moves = state.moves();
             (self.changes(state), Arc::clone(state.policy()))
@@ -74,7 +76,8 @@ impl Follower {
             moves::adopt(gateways);
         }
         // An IKE rekey passes Child SAs from one record to another, so removals come last.
-        let (mut former, mut present) = (Vec::new(), HashSet::new());
+        let mut former = Vec::new();
+        let mut present = HashSet::new();
         for some in changes.chunks(AT_ONCE) {
             for (id, record) in some {
                 let record = record
@@ -107,7 +110,9 @@ impl Follower {
         let seen = seen.filter(|(_, then)| *then == version);
         let mut ids: Vec<SaId> = match seen.and_then(|(changes, _)| state.changed_since(changes)) {
             Some(changed) => changed.collect(),
-            None => (state.sas().map(|record| record.id))
+            None => state
+                .sas()
+                .map(|record| record.id)
                 .chain(self.listed.keys().copied())
                 .collect(),
         };
@@ -127,8 +132,11 @@ fn claimant(sa: SaId) -> u64 {
 
 /// Lists the SPIs of a record.
 fn list(gateways: &Gateways, directory: &Directory, policy: &Policy, record: &Record) -> Listed {
-    let gateway = (gateways.relays).with(record.gateway, |queue, _| Arc::clone(queue));
-    let (path, now) = (record.children_path(), gateways.parts.local.clock.now());
+    let gateway = gateways
+        .relays
+        .with(record.gateway, |queue, _| Arc::clone(queue));
+    let path = record.children_path();
+    let now = gateways.parts.local.clock.now();
     let connection = policy.connection(&record.connection);
     let children = record.children().iter().map(|child| {
         let config = connection.and_then(|c| c.child(&child.name));

@@ -228,7 +228,9 @@ pub(crate) fn start(
     Task::essential("relay-leader")
         .spawn_tracked(tasks, over.clone().run_until_cancelled_owned(leading));
     let unsent = context.gateways.relays.unsent.lock().take();
-    let (context, over, senders) = (context.clone(), over.clone(), tasks.clone());
+    let context = context.clone();
+    let over = over.clone();
+    let senders = tasks.clone();
     Task::essential("relay-senders").spawn_tracked(tasks, async move {
         let Some(mut unsent) = unsent else { return };
         while let Some(Some((to, queue))) = over.run_until_cancelled(unsent.recv()).await {

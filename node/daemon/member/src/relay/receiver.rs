@@ -57,7 +57,8 @@ async fn receive(
                 );
             }
         };
-        let (relays, plane) = (&gateways.relays, &gateways.parts.plane);
+        let relays = &gateways.relays;
+        let plane = &gateways.parts.plane;
         relays.status.lock().counts.received.add(&packets);
         if header == RelayHeader::REPLIES {
             for packet in &packets {
@@ -94,7 +95,8 @@ async fn catch_up(gateways: &Gateways, header: RelayHeader, moves: u64) -> bool 
 
 /// Feeds packets to the data plane if their gateway is served here, and queues them otherwise.
 async fn deliver(gateways: &Gateways, from: &str, id: GatewayId, mut packets: Vec<HeldPacket>) {
-    let (relays, plane) = (&gateways.relays, &gateways.parts.plane);
+    let relays = &gateways.relays;
+    let plane = &gateways.parts.plane;
     packets.retain(|packet| match packet {
         HeldPacket::Event(event) => {
             match &**event {
@@ -130,8 +132,10 @@ fn note_arrivals(
 ) {
     let policy = gateways.parts.policy.load();
     let is_shared = policy.is_shared(id);
-    let (via, is_forwarded) = (directory.via(from), policy.is_forwarded(id));
-    let (mut last, mut replies) = (None, None);
+    let via = directory.via(from);
+    let is_forwarded = policy.is_forwarded(id);
+    let mut last = None;
+    let mut replies = None;
     for packet in packets {
         let HeldPacket::Outer(datagram) = packet else {
             continue;

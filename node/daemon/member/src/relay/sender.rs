@@ -116,7 +116,8 @@ impl Sender {
             }
         };
         context.replica.read(|state| {
-            let (epoch, me) = (state.epoch(gateway), &context.coordinator.me);
+            let epoch = state.epoch(gateway);
+            let me = &context.coordinator.me;
             let owner = state.gateway(gateway).and_then(|g| g.owner.as_ref());
             let receiver = match owner.filter(|owner| state.is_current(owner)) {
                 Some(owner) if owner == me => Receiver::Own,
@@ -160,7 +161,8 @@ impl Sender {
     /// Sends one message, unless the receiver changes first. If the same receiver takes none for
     /// too long, discards the queued packets.
     async fn send_or_discard(&mut self) {
-        let (context, destination) = (self.context.clone(), self.destination.clone());
+        let context = self.context.clone();
+        let destination = self.destination.clone();
         let (receiver, _) = Self::receiver(&context, &destination);
         if let Some(former) = self.stream.take_if(|stream| stream.to != receiver) {
             // Dropping the stream would discard the messages that are on their way.
@@ -328,7 +330,8 @@ async fn open_detour(context: &MemberContext, owner: &str, header: RelayHeader) 
     }
     let stream = open(context, &leader, header).await.ok()?;
     let to = Receiver::Other(owner.to_owned(), header);
-    let (context, owner) = (context.clone(), owner.to_owned());
+    let context = context.clone();
+    let owner = owner.to_owned();
     let direct = Task::contained("relay-connection").spawn(async move {
         loop {
             sleep(DIRECT_AGAIN).await;

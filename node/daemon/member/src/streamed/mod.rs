@@ -215,7 +215,10 @@ impl Streams {
         let topic = topic.ok_or("it has conntrack_sync = false")?;
         let (answers, mut receiver) = mpsc::channel(1);
         let order = Order::Receive(from, messages, answers);
-        (topic.orders.send(order)).map_err(|_| "it cannot replicate them: see its log")?;
+        topic
+            .orders
+            .send(order)
+            .map_err(|_| "it cannot replicate them: see its log")?;
         Ok(futures::stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
     }
 }

@@ -277,7 +277,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_replaces_a_copy_that_has_missed_changes() {
-        let (mut owner, mut other) = (owner(1, 0..900), Store::new(Stages::default()));
+        let mut owner = owner(1, 0..900);
+        let mut other = Store::new(Stages::default());
         deliver(owner.changes(), &mut other);
         assert_eq!(keys(&other), keys(&owner));
 
@@ -291,7 +292,8 @@ mod tests {
 
     #[test]
     fn the_later_owner_wins_in_either_order() {
-        let (mut former, mut successor) = (owner(1, 0..3), owner(2, 3..5));
+        let mut former = owner(1, 0..3);
+        let mut successor = owner(2, 3..5);
         deliver(former.changes(), &mut successor);
         assert_eq!(keys(&successor), [3, 4]);
 

@@ -274,7 +274,8 @@ impl<T: Topic> Worker<T> {
         let Some(mut progress) = followers.get(member).map(|f| f.progress.clone()) else {
             return;
         };
-        let (kind, member) = (T::KIND.label(), member.to_owned());
+        let kind = T::KIND.label();
+        let member = member.to_owned();
         let has_entries = T::KIND.loss().is_some() && self.store.borrow().count(true) > 0;
         Task::contained("streamed-state").spawn_local(async move {
             tokio::select! {
@@ -331,7 +332,9 @@ impl<T: Topic> Worker<T> {
         let (sender, receiver) = mpsc::channel(1);
         let header = encode(&Header { kind: T::KIND }).unwrap_or_default();
         let cluster = self.replica.cluster();
-        let mut answers = (cluster.state_stream(to, header, receiver, OPEN_TIMEOUT)).await?;
+        let mut answers = cluster
+            .state_stream(to, header, receiver, OPEN_TIMEOUT)
+            .await?;
         progress.send_modify(|progress| progress.refusal = None);
         self.publish();
         let mut snapshot = self.store.borrow().snapshot(|_| true);
@@ -389,8 +392,10 @@ impl<T: Topic> Worker<T> {
 
     /// Updates the status, and logs each problem once.
     fn report(&self) {
-        let (store, kind) = (self.store.borrow(), T::KIND.label());
-        let (owned, copies) = (store.count(true), store.count(false));
+        let store = self.store.borrow();
+        let kind = T::KIND.label();
+        let owned = store.count(true);
+        let copies = store.count(false);
         let mut problems = store.topic.problems();
         for (name, follower) in self.followers.borrow_mut().iter_mut() {
             let refusal = &follower.progress.borrow().refusal;
@@ -429,7 +434,10 @@ async fn readable(descriptor: Option<&OwnedFd>) {
         return pending().await;
     };
     // After a failure, the caller reads once for each batch.
-    if let Ok(watched) = (descriptor.try_clone()).and_then(|d| UdpSocket::from_std(d.into())) {
+    if let Ok(watched) = descriptor
+        .try_clone()
+        .and_then(|d| UdpSocket::from_std(d.into()))
+    {
         let _ = watched.ready(Interest::READABLE | Interest::ERROR).await;
     }
 }

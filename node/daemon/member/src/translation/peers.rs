@@ -52,7 +52,10 @@ impl PeerTracker {
         let (seen, records) = log.read(|state| {
             let ids: BTreeSet<SaId> = match self.seen.and_then(|seen| state.changed_since(seen)) {
                 Some(changed) => changed.collect(),
-                None => (state.sas().filter(|_| is_needed).map(|record| record.id))
+                None => state
+                    .sas()
+                    .filter(|_| is_needed)
+                    .map(|record| record.id)
                     .chain(self.outsiders.keys().copied())
                     .chain(self.masqueraded.keys().copied())
                     .collect(),

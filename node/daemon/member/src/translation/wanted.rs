@@ -61,7 +61,8 @@ pub(super) fn gateway_sources(
         let outer = outer.map(|net| (*net, AddressSide::Outer));
         let inner = gateway.inner.iter().map(|net| (*net, AddressSide::Inner));
         let sources = outer.chain(inner).filter_map(|(net, side)| {
-            let (address, device) = (net.addr(), device_of(net, side)?);
+            let address = net.addr();
+            let device = device_of(net, side)?;
             Some(GatewaySource {
                 address,
                 side,

@@ -36,7 +36,9 @@ impl AddressChecks {
             let Some(gateway) = policy.gateway(service.gateway).filter(|_| has_lease()) else {
                 continue;
             };
-            let (name, member, links) = (&gateway.name, &node.name, host_links());
+            let name = &gateway.name;
+            let member = &node.name;
+            let links = host_links();
             for &address in gateway
                 .outer
                 .iter()

@@ -181,7 +181,8 @@ impl<'a> Explainer<'a> {
     }
 
     fn outside_nftables(&mut self, sample: &Sample) -> (String, &'static str) {
-        let (from, to) = (sample.packet.source.ip(), sample.packet.destination.ip());
+        let from = sample.packet.source.ip();
+        let to = sample.packet.destination.ip();
         let input = sample.input.as_deref().unwrap_or("lo");
         let setting = |path: &str| {
             fs::read_to_string(format!("/proc/sys/net/{path}"))

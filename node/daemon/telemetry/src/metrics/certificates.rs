@@ -52,10 +52,13 @@ impl Certificates {
         let cluster = [("member", own.own), ("cluster_ca", own.authority)].into_iter();
         let cluster =
             cluster.filter_map(|(kind, period)| Some((kind, &member.name[..], Times::of(period?))));
-        let configured = (self.ends.iter()).map(|((kind, name), times)| (*kind, &name[..], *times));
+        let configured = self
+            .ends
+            .iter()
+            .map(|((kind, name), times)| (*kind, &name[..], *times));
         let all: Vec<_> = cluster.chain(configured).collect();
         let series = |time: fn(&Times) -> UnixMillis| {
-            (all.iter()).map(move |(kind, name, times)| {
+            all.iter().map(move |(kind, name, times)| {
                 ([("kind", *kind), ("name", *name)], time(times).0 / 1000)
             })
         };

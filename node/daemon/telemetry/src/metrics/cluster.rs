@@ -48,7 +48,8 @@ pub(super) fn write(
 }
 
 fn raft(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Result {
-    let (coordinator, stats) = (&member.coordinator, member.replica.stats());
+    let coordinator = &member.coordinator;
+    let stats = member.replica.stats();
     let has_majority = u32::from(coordinator.quorum.lost_for().is_none());
     writer.gauge(
         "has_majority",
@@ -124,7 +125,8 @@ fn measured(writer: &mut MetricWriter<'_>, member: &RunningMember) -> fmt::Resul
 }
 
 fn gateways(writer: &mut MetricWriter<'_>, member: &RunningMember, policy: &Policy) -> fmt::Result {
-    let (coordinator, ids) = (&member.coordinator, policy.gateway_ids());
+    let coordinator = &member.coordinator;
+    let ids = policy.gateway_ids();
     let labels = |id: GatewayId| [("gateway", policy.gateway_name(id))];
     let is_served = |id| {
         member

@@ -49,7 +49,8 @@ pub(crate) fn serve(
     exports: Option<Arc<ExportCounts>>,
     dropped_lines: fn() -> u64,
 ) -> io::Result<()> {
-    let (address, listener) = (listener.local_addr()?, listener.try_clone()?);
+    let address = listener.local_addr()?;
+    let listener = listener.try_clone()?;
     listener.set_nonblocking(true)?;
     // Accepted connections inherit the mark.
     marked::mark_management(&listener);
@@ -93,7 +94,8 @@ impl fmt::Debug for MemberCollector {
 
 impl Collector for MemberCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (member, writer) = (&*self.member, &mut MetricWriter(encoder));
+        let member = &*self.member;
+        let writer = &mut MetricWriter(encoder);
         let mut remembered = self.remembered.lock();
         let (certificates, traffic) = &mut *remembered;
         let policy = member.gateways.parts.policy.load_full();

@@ -166,7 +166,8 @@ mod tests {
         let rendered = AtomicU32::new(0);
         let render = || Ok(rendered.fetch_add(1, Ordering::Relaxed).to_string());
         let last = Mutex::default();
-        let (page, began) = (Page { render, last }, Instant::now());
+        let page = Page { render, last };
+        let began = Instant::now();
         for _ in 0..1000 {
             page.text().unwrap();
         }

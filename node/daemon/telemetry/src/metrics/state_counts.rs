@@ -69,7 +69,10 @@ impl<'p> StateCounts<'p> {
         });
         Self {
             connections: connections.collect(),
-            pools: (policy.pools.iter().filter(|pool| pool.dhcp.is_none()))
+            pools: policy
+                .pools
+                .iter()
+                .filter(|pool| pool.dhcp.is_none())
                 .map(|pool| (pool, 0))
                 .collect(),
             connecting: 0,

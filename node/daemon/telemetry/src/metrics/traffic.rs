@@ -184,12 +184,11 @@ fn write_volumes<'a, const N: usize>(
             ways.map(move |(way, n)| ((labels, [("direction", way)]), n))
         })
     };
-    let (name, help) = (
-        format!("{prefix}_packets"),
-        format!("Inner packets of {what}."),
-    );
+    let name = format!("{prefix}_packets");
+    let help = format!("Inner packets of {what}.");
     writer.counters(&name, &help, series(|volume| volume.packets))?;
-    let (name, help) = (format!("{prefix}_bytes"), format!("Inner bytes of {what}."));
+    let name = format!("{prefix}_bytes");
+    let help = format!("Inner bytes of {what}.");
     writer.counters(&name, &help, series(|volume| volume.bytes))
 }
 
@@ -221,7 +220,8 @@ mod tests {
 
     #[test]
     fn the_sum_of_an_identity_outlasts_a_rekey_and_ends_with_its_last_sa() {
-        let (traffic, a) = (&mut limited(9), |n| [("a".to_owned(), n)]);
+        let traffic = &mut limited(9);
+        let a = |n| [("a".to_owned(), n)];
         assert_eq!(scrape(traffic, &[(1, "a", 100)]), a(100));
         assert_eq!(scrape(traffic, &[(1, "a", 150), (2, "a", 5)]), a(155));
         assert_eq!(scrape(traffic, &[(3, "a", 7)]), a(162));

@@ -35,7 +35,9 @@ impl MetricWriter<'_> {
         help: &str,
         series: impl IntoIterator<Item = (impl EncodeLabelSet, impl EncodeGaugeValue)>,
     ) -> fmt::Result {
-        let mut family = (self.0).encode_descriptor(name, help, None, MetricType::Gauge)?;
+        let mut family = self
+            .0
+            .encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (labels, value) in series {
             family.encode_family(&labels)?.encode_gauge(&value)?;
         }
@@ -48,7 +50,9 @@ impl MetricWriter<'_> {
         help: &str,
         series: impl IntoIterator<Item = (impl EncodeLabelSet, u64)>,
     ) -> fmt::Result {
-        let mut family = (self.0).encode_descriptor(name, help, None, MetricType::Counter)?;
+        let mut family = self
+            .0
+            .encode_descriptor(name, help, None, MetricType::Counter)?;
         for (labels, value) in series {
             let mut one = family.encode_family(&labels)?;
             one.encode_counter::<NoLabelSet, u64, u64>(&value, None)?;
@@ -63,9 +67,12 @@ impl MetricWriter<'_> {
         help: &str,
         series: impl IntoIterator<Item = (impl EncodeLabelSet, Latencies)>,
     ) -> fmt::Result {
-        let mut family = (self.0).encode_descriptor(name, help, None, MetricType::Histogram)?;
+        let mut family = self
+            .0
+            .encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (labels, samples) in series {
-            let (sum, count) = (samples.sum().as_secs_f64(), samples.total());
+            let sum = samples.sum().as_secs_f64();
+            let count = samples.total();
             let mut one = family.encode_family(&labels)?;
             one.encode_histogram::<NoLabelSet>(sum, count, &buckets(&samples), None)?;
         }

@@ -29,7 +29,8 @@ pub(super) fn link(span: &mut SpanData) {
 
 /// The IDs of a trace and of its root. They look random, which a collector's samplers rely on.
 fn ids(key: &str) -> (TraceId, SpanId) {
-    let (mut trace, mut root) = ([0; 16], [0; 8]);
+    let mut trace = [0; 16];
+    let mut root = [0; 8];
     let digest = digest(&SHA256, key.as_bytes());
     trace.copy_from_slice(&digest.as_ref()[..16]);
     root.copy_from_slice(&digest.as_ref()[16..24]);

@@ -23,7 +23,8 @@ fn payload(offset: u16, blocks: &[&[u8]]) -> Vec<u8> {
 }
 
 fn encode(packets: &[Vec<u8>], capacity: usize, may_fragment: bool) -> Vec<Vec<u8>> {
-    let (mut encoder, mut payloads) = (Encoder::default(), Vec::new());
+    let mut encoder = Encoder::default();
+    let mut payloads = Vec::new();
     encoder.begin(capacity, may_fragment);
     for packet in packets {
         let mut sent = encoder.push(packet, 0);
@@ -40,7 +41,8 @@ fn encode(packets: &[Vec<u8>], capacity: usize, may_fragment: bool) -> Vec<Vec<u
 
 /// Returns the packets that a payload yields, and how many fragments were given up.
 fn decode(decoder: &mut Decoder, seq: u64, payload: &[u8]) -> (Vec<Vec<u8>>, usize) {
-    let (mut packets, mut lost) = (Vec::new(), 0);
+    let mut packets = Vec::new();
+    let mut lost = 0;
     let result = decoder.decode(seq, &mut payload.to_vec(), |block| match block {
         Block::Whole(packet) => packets.push(packet.to_vec()),
         Block::Joined(packet) => packets.push(packet.to_vec()),
@@ -126,7 +128,8 @@ fn padding_and_congestion_information_may_stand_between_fragments() {
 
 #[test]
 fn an_offset_that_contradicts_the_packet_drops_only_that() {
-    let (cut, whole) = (packet(100, 0), packet(30, 2));
+    let cut = packet(100, 0);
+    let whole = packet(30, 2);
     let mut decoder = Decoder::new(3);
     decode(&mut decoder, 1, &payload(0, &[&cut[..60]]));
     let second = payload(39, &[&cut[60..99], &whole]);

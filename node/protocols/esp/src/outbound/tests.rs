@@ -294,7 +294,9 @@ fn ciphers() -> Vec<Cipher> {
         encryption,
         integrity: Some(integrity),
     };
-    (alone.into_iter().map(Cipher::from))
+    alone
+        .into_iter()
+        .map(Cipher::from)
         .chain(pairs.map(pair))
         .collect()
 }

@@ -53,7 +53,8 @@ proptest! {
 
 /// Returns the number of nodes that a lookup visits.
 fn steps(tree: &Tree, address: IpAddr) -> usize {
-    let (mut count, mut next) = (0, tree.as_deref());
+    let mut count = 0;
+    let mut next = tree.as_deref();
     while let Some(node) = next {
         count += 1;
         let inside = node.at.common(PrefixBits::new(address, 128)) == node.at;

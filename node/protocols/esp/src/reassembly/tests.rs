@@ -13,7 +13,8 @@ fn whole(payload: &[u8], v6: bool) -> Vec<u8> {
         true => ("2001:db8::2", "2001:db8::1"),
         false => ("192.0.2.2", "192.0.2.1"),
     };
-    let (local, remote) = (local.parse().unwrap(), remote.parse().unwrap());
+    let local = local.parse().unwrap();
+    let remote = remote.parse().unwrap();
     let ends = TransportAddresses {
         local,
         remote,
@@ -73,7 +74,8 @@ fn essence(packet: &[u8]) -> Vec<u8> {
 fn a_packet_is_whole_with_its_last_fragment() {
     for v6 in [false, true] {
         let packet = whole(&[7; 2500], v6);
-        let (parts, mut reassembler) = (cut(&packet, 9, 1000), Reassembler::default());
+        let parts = cut(&packet, 9, 1000);
+        let mut reassembler = Reassembler::default();
         let twice = [2, 0, 0, 1].map(|n| parts[n].clone());
         let fragments = all(&mut reassembler, &twice);
         assert_eq!(essence(&fragments.join()), essence(&packet));
@@ -108,7 +110,8 @@ fn headers_before_the_fragment_header_stay() {
 #[test]
 fn packets_are_told_apart_by_identification_and_origin() {
     let packet = whole(&[7; 1500], false);
-    let (a, b) = (cut(&packet, 1, 1000), cut(&packet, 2, 1000));
+    let a = cut(&packet, 1, 1000);
+    let b = cut(&packet, 2, 1000);
     let mut reassembler = Reassembler::default();
     assert_eq!(add(&mut reassembler, &a[0]), ReassemblyOutcome::Waits);
     assert_eq!(add(&mut reassembler, &b[1]), ReassemblyOutcome::Waits);
@@ -121,7 +124,8 @@ fn packets_are_told_apart_by_identification_and_origin() {
 fn an_overlap_ends_a_packet() {
     for v6 in [false, true] {
         let packet = whole(&[7; 2500], v6);
-        let (parts, mut reassembler) = (cut(&packet, 9, 1000), Reassembler::default());
+        let parts = cut(&packet, 9, 1000);
+        let mut reassembler = Reassembler::default();
         assert_eq!(add(&mut reassembler, &parts[0]), ReassemblyOutcome::Waits);
         let across = &cut(&packet, 9, 800)[1];
         assert_eq!(add(&mut reassembler, across), ReassemblyOutcome::Lost);
@@ -131,7 +135,8 @@ fn an_overlap_ends_a_packet() {
 
 #[test]
 fn what_is_never_finished_is_given_up() {
-    let (packet, mut reassembler) = (whole(&[7; 1500], false), Reassembler::default());
+    let packet = whole(&[7; 1500], false);
+    let mut reassembler = Reassembler::default();
     let mut begin =
         |id, now_ms| add_at(&mut reassembler, (1, now_ms), &cut(&packet, id, 1000)[0]).1;
     let given_up: usize = (0..200).map(|id| begin(id, 0)).sum();

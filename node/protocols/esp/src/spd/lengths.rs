@@ -138,7 +138,8 @@ pub(super) struct PrefixPair {
 impl PrefixPair {
     /// `None` if no packet can match both.
     pub(super) fn covering(remote: &TrafficSelector, local: &TrafficSelector) -> Option<Self> {
-        let (remote, local) = (Prefix::covering(remote)?, Prefix::covering(local)?);
+        let remote = Prefix::covering(remote)?;
+        let local = Prefix::covering(local)?;
         Some(Self { remote, local })
     }
 

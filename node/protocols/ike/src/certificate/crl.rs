@@ -58,7 +58,8 @@ impl<'a> Fields<'a> {
         if next(&fields) == Some(Tag::Integer) {
             fields.tlv_bytes()?;
         }
-        let (_algorithm, issuer) = (fields.tlv_bytes()?, fields.tlv_bytes()?);
+        let _algorithm = fields.tlv_bytes()?;
+        let issuer = fields.tlv_bytes()?;
         let this_update = Time::decode(&mut fields)?;
         let has_next = matches!(next(&fields), Some(Tag::UtcTime | Tag::GeneralizedTime));
         let next_update = has_next.then(|| Time::decode(&mut fields)).transpose()?;

@@ -283,7 +283,8 @@ impl Certificate {
     /// The certificate's other names, such as its common name. These names grant no user's groups,
     /// but the certificate is refused if a user with such a name is barred.
     pub(crate) fn aliases(&self) -> Vec<String> {
-        let (users, subject) = (self.users(), self.subject_id());
+        let users = self.users();
+        let subject = self.subject_id();
         let all = self.names.iter().chain(&self.principals).chain(&subject);
         let all = all.flat_map(crate::policy::names_in);
         all.filter(|name| !users.contains(name)).collect()

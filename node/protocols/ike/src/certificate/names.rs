@@ -125,7 +125,7 @@ impl Certificate {
                 .names
                 .iter()
                 .any(|n| matches!(n, Identity::Fqdn(own) if own.eq_ignore_ascii_case(name))),
-            Identity::Email(name) => (self.names.iter().chain(&self.principals)).any(
+            Identity::Email(name) => self.names.iter().chain(&self.principals).any(
                 |n| matches!(n, Identity::Email(own) if own.to_lowercase() == name.to_lowercase()),
             ),
             Identity::Address(_) => self.names.contains(id),

@@ -122,7 +122,8 @@ struct RevocationChecker<'a> {
 
 impl<'a> RevocationChecker<'a> {
     fn of(known: RevocationData<'a>, now: UnixMillis) -> Self {
-        let (mut crls, answers) = (known.crls.to_vec(), known.answers);
+        let mut crls = known.crls.to_vec();
+        let answers = known.answers;
         crls.sort_by_key(|c| std::cmp::Reverse(c.this_update));
         Self { crls, answers, now }
     }

@@ -72,7 +72,8 @@ pub(crate) fn root_of(
     name: &str,
     change: impl FnOnce(&mut CertificateParams),
 ) -> Issued {
-    let (mut params, key) = (authority(name), key(kind));
+    let mut params = authority(name);
+    let key = key(kind);
     change(&mut params);
     let der = params.self_signed(&key).unwrap().der().to_vec();
     Issued { params, key, der }

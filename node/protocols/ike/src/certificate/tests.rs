@@ -138,7 +138,8 @@ fn an_intermediate_may_be_known_here_instead_of_sent() {
 
 #[test]
 fn another_authority_of_the_same_name_is_another() {
-    let (ours, theirs) = (root("root"), root("root"));
+    let ours = root("root");
+    let theirs = root("root");
     let peer = theirs.issue(KeyKind::P256, &["peer.test"]);
     let case = Case::new(peer, "peer.test", &[&theirs], &[&ours]);
     assert!(matches!(

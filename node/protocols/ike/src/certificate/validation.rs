@@ -46,7 +46,9 @@ pub(super) fn validate(path: &[&Certificate]) -> Result<(), CertificateError> {
     // SAFETY: only touches this thread's error queue.
     unsafe { lc::ERR_clear_error() };
     match verdict {
-        Some((lc::X509_V_OK, _)) => (path.iter().skip(1))
+        Some((lc::X509_V_OK, _)) => path
+            .iter()
+            .skip(1)
             .try_for_each(|issuer| super::names::check_principals(path[0], issuer)),
         Some((code, depth)) => Err(error(code, path.get(depth).copied())),
         None => Err(super::malformed("the path cannot be read")),
@@ -62,7 +64,8 @@ thread_local! {
 fn parse(der: &[u8]) -> Option<Owned<lc::X509>> {
     #[cfg(test)]
     PARSED.set(PARSED.get() + 1);
-    let (mut bytes, len) = (der.as_ptr(), der.len().try_into().ok()?);
+    let mut bytes = der.as_ptr();
+    let len = der.len().try_into().ok()?;
     // SAFETY: the input is valid for its length, and the result is ours.
     unsafe {
         Owned::new(
@@ -89,7 +92,8 @@ fn verdict(path: &[Owned<lc::X509>]) -> Option<(i32, usize)> {
         let stack = Owned::new(lc::OPENSSL_sk_new_null(), lc::OPENSSL_sk_free)?;
         let context = Owned::new(lc::X509_STORE_CTX_new(), lc::X509_STORE_CTX_free)?;
         let push = |c: &Owned<lc::X509>| lc::OPENSSL_sk_push(stack.get(), c.get().cast()) != 0;
-        let (context, untrusted) = (context.get(), stack.get().cast());
+        let context = context.get();
+        let untrusted = stack.get().cast();
         (between.iter().all(push)
             && lc::X509_STORE_add_cert(store.get(), anchor.get()) == 1
             && lc::X509_STORE_CTX_init(context, store.get(), leaf.get(), untrusted) == 1)

@@ -465,7 +465,9 @@ pub(super) fn revocation_sources(
             .filter_map(|(certificate, issuer)| ocsp_query(certificate, issuer, all()))
             .collect(),
         crl_uris: crl_uris(&path, all()),
-        held_crls: (policy.crl_holders().chain(authorities))
+        held_crls: policy
+            .crl_holders()
+            .chain(authorities)
             .filter(|a| path.iter().any(|c| c.subject == a.subject))
             .filter_map(|a| a.crl.clone())
             .collect(),

@@ -173,7 +173,9 @@ impl IkeKeys {
         ppk: &Secret,
         exchanged: NoncesAndSpis<'_>,
     ) -> Self {
-        let seed = (suite.prf).expand(ppk.expose(), &[self.d.expose()], self.d.len());
+        let seed = suite
+            .prf
+            .expand(ppk.expose(), &[self.d.expose()], self.d.len());
         Self::expand(suite, &seed, exchanged)
     }
 }

@@ -77,8 +77,9 @@ impl MlKem {
         let context = KemContext::of(&key)?;
         let mut ciphertext = vec![0; self.ciphertext_len()];
         let mut shared = Zeroizing::new([0; SHARED_LEN]);
-        let (mut ciphertext_len, mut shared_len, mut message_len) =
-            (ciphertext.len(), shared.len(), message.len());
+        let mut ciphertext_len = ciphertext.len();
+        let mut shared_len = shared.len();
+        let mut message_len = message.len();
         // SAFETY: all pointers refer to live buffers of the lengths passed; the context's key is
         // alive.
         let ok = unsafe {

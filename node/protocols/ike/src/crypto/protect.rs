@@ -104,7 +104,8 @@ fn seal_content(
     let key =
         Key::new(cipher, key.expose()).expect("the key schedule yields keys of the suite's length");
     pad(&mut content, cipher.block());
-    let (iv_len, icv_len) = (cipher.iv_len(), cipher.icv_len());
+    let iv_len = cipher.iv_len();
+    let icv_len = cipher.icv_len();
     let fields = fragment.map_or(0, |_| FRAGMENT_LEN);
     let payload_len = GENERIC_LEN + fields + iv_len + content.len() + icv_len;
     let mut message = wire::emit(header, &[]);

@@ -123,7 +123,8 @@ pub(crate) fn common_names(der: &[u8]) -> impl Iterator<Item = String> {
 
 /// The common names in a name, as it spells them.
 pub(crate) fn spelt_common_names(der: &[u8]) -> impl Iterator<Item = String> {
-    let (all, common) = (parts(der).into_iter().flatten().flatten(), oid_of("CN"));
+    let all = parts(der).into_iter().flatten().flatten();
+    let common = oid_of("CN");
     all.filter(move |part| Some(&part.kind) == common.as_ref())
         .map(|part| part.value)
 }
@@ -185,7 +186,9 @@ impl DnPattern {
                 && pairs.all(|(wanted, rdn)| wanted.len() == rdn.len() && is_subset(wanted, rdn));
         }
         let mut rest = given.iter();
-        (self.parts.iter()).all(|wanted| rest.any(|rdn| is_subset(wanted, rdn)))
+        self.parts
+            .iter()
+            .all(|wanted| rest.any(|rdn| is_subset(wanted, rdn)))
     }
 }
 
@@ -216,7 +219,10 @@ fn split(text: &str) -> Option<Vec<Vec<String>>> {
         .strip_prefix('/')
         .map_or((text, ','), |rest| (rest, '/'));
     let begins_attribute = |rest: &str| rest.split_once('=').and_then(|(k, _)| oid_of(k)).is_some();
-    let (mut parts, mut start, mut escape, mut quoted) = (Vec::new(), 0, false, false);
+    let mut parts = Vec::new();
+    let mut start = 0;
+    let mut escape = false;
+    let mut quoted = false;
     let mut rdn = Vec::new();
     for (at, c) in text.char_indices() {
         let ends = match c {
@@ -256,7 +262,8 @@ fn oid_of(kind: &str) -> Option<String> {
 /// Type and value of a part; no value for `*`.
 fn pair(part: String) -> Option<(String, Option<String>)> {
     let (kind, value) = part.split_once('=')?;
-    let (kind, value) = (oid_of(kind)?, value.trim());
+    let kind = oid_of(kind)?;
+    let value = value.trim();
     if value == "*" {
         return Some((kind, None));
     }

@@ -93,7 +93,8 @@ fn dns_is_not_asked_about_a_peer_that_has_a_configured_key() {
 
 #[test]
 fn a_name_that_any_connection_spells_out_cannot_be_made_up() {
-    let (mut policy, source) = (testing_policy(), DnsKeySource::default());
+    let mut policy = testing_policy();
+    let source = DnsKeySource::default();
     let connection = &mut policy.connections[0];
     (connection.remote_id, connection.auth.remote) = ("a.test".parse().unwrap(), pubkey());
     if let RemoteAuth::Pubkey { ipseckey, .. } = &mut connection.auth.remote {

@@ -147,11 +147,16 @@ impl Audience {
     pub fn includes(&self, principal: &Principal, groups: &[String]) -> Option<Inclusion<'_>> {
         let specific = || match self.users.contains(&principal.name) {
             true => Some(Inclusion::Name),
-            false => (self.groups.iter().find(|group| groups.contains(group)))
+            false => self
+                .groups
+                .iter()
+                .find(|group| groups.contains(group))
                 .map(|group| Inclusion::Group(group)),
         };
         let specific = self.trusts(&principal.source).then(specific).flatten();
-        specific.or((self.has_all_of(&principal.source)).then_some(Inclusion::Everybody))
+        specific.or(self
+            .has_all_of(&principal.source)
+            .then_some(Inclusion::Everybody))
     }
 }
 

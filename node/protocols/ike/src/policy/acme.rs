@@ -68,7 +68,8 @@ impl Policy {
         let mut checked = BTreeSet::new();
         for connection in &self.connections {
             for round in 0..connection.rounds().0 {
-                let (user, auth) = (&connection.name, connection.local_auth(round));
+                let user = &connection.name;
+                let auth = connection.local_auth(round);
                 if auth.acme() == Some(certificate) {
                     return Some(format!("connection {user:?} uses it"));
                 }

@@ -141,7 +141,8 @@ impl Connection {
 
     /// Whether both connections authenticate their peers with the same trust settings.
     pub fn has_trust_of(&self, other: &Self) -> bool {
-        let (ours, theirs) = (&self.auth.more_remote, &other.auth.more_remote);
+        let ours = &self.auth.more_remote;
+        let theirs = &other.auth.more_remote;
         let mut more = ours.iter().zip(theirs);
         self.auth.remote.has_trust_of(&other.auth.remote)
             && ours.len() == theirs.len()

@@ -90,7 +90,8 @@ pub struct DhcpServers {
 impl Pool {
     /// A pool for all peers, whose addresses come from DHCP servers.
     pub fn from_dhcp(name: &str, servers: DhcpServers) -> Self {
-        let (first, last) = (Ipv4Addr::BROADCAST.into(), Ipv4Addr::UNSPECIFIED.into());
+        let first = Ipv4Addr::BROADCAST.into();
+        let last = Ipv4Addr::UNSPECIFIED.into();
         Self {
             dhcp: Some(servers),
             ..Self::new(name, first, last)
@@ -376,7 +377,9 @@ impl<'a> PoolClient<'a> {
         terms.granted.contains(&address)
             || terms.fixed.contains(&address)
             || pools.iter().any(|pool| pool.spans(address))
-            || (self.dhcp_pool_of(address)).is_some_and(|pool| pools.contains(&pool))
+            || self
+                .dhcp_pool_of(address)
+                .is_some_and(|pool| pools.contains(&pool))
     }
 
     /// The DNS servers for a peer with the settings of these pools. DNS servers from RADIUS take
@@ -399,7 +402,8 @@ impl<'a> PoolClient<'a> {
 
     /// The pools of its connection that lease at its gateway.
     fn listed(&self) -> impl Iterator<Item = &'a Pool> + use<'a> {
-        let (policy, gateway) = (self.policy, self.gateway);
+        let policy = self.policy;
+        let gateway = self.gateway;
         let names = self.connection.pools.iter();
         let pools = names.filter_map(move |name| policy.pool(name));
         pools.filter(move |pool| pool.is_at(gateway, policy))

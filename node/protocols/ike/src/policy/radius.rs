@@ -106,7 +106,9 @@ impl Policy {
             let mut selectors = child.remote_ts.iter().flat_map(|ts| ts.resolve(&[]));
             child.interface.is_none() && selectors.any(|ts| (ts.start..=ts.end).contains(&address))
         };
-        (self.connections.iter()).find_map(|c| Some((c, c.children.iter().find(covers)?)))
+        self.connections
+            .iter()
+            .find_map(|c| Some((c, c.children.iter().find(covers)?)))
     }
 
     /// The RADIUS group of this name. The empty name stands for the only group.

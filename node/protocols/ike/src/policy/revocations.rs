@@ -31,7 +31,8 @@ impl Policy {
     /// supersedes; the names of those authorities are returned. One that this policy lacks is kept
     /// among the [former ones](Self::former_authorities).
     pub fn keep_revocations(&mut self, present: &Self) -> Vec<String> {
-        let (mut kept, mut former) = (Vec::new(), Vec::<Authority>::new());
+        let mut kept = Vec::new();
+        let mut former = Vec::<Authority>::new();
         for earlier in present.crl_holders() {
             let own = self.authorities.iter_mut();
             let mut same = own.filter(|own| own.is_same(earlier)).peekable();

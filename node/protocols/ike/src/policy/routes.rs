@@ -54,7 +54,9 @@ impl Policy {
             name: principal.name.clone(),
         });
         let principals = Vec::from_iter(at_providers.chain([principal.clone()]));
-        let rules = (principals.iter()).flat_map(|one| self.access.rules_for(one, groups));
+        let rules = principals
+            .iter()
+            .flat_map(|one| self.access.rules_for(one, groups));
         let named = rules.flat_map(|rule| rule.to.iter().chain(&rule.from));
         let mut wanted: Vec<IpNet> = named.flat_map(TrafficSelector::networks).collect();
         for pool in connection.pools.iter().filter_map(|name| self.pool(name)) {
@@ -121,7 +123,8 @@ mod tests {
 
     /// The routes of a member of these groups, where a rule gives `to` to the group `staff`.
     fn routes(local: &str, to: &str, dns: &[&str], group: &str) -> Vec<String> {
-        let (mut connection, mut child) = (samples::connection(), samples::child_config());
+        let mut connection = samples::connection();
+        let mut child = samples::child_config();
         child.local_ts = local.split(' ').map(|ts| ts.parse().unwrap()).collect();
         (connection.children, connection.pools) = (vec![child], vec!["p".into()]);
         let mut pool = Pool::new("p", UNUSED[0], UNUSED[0]);
@@ -141,7 +144,8 @@ mod tests {
             ..AccessRule::default()
         };
         policy.access.rules = vec![rule].into();
-        let (carol, groups) = (Principal::new(Source::Local, "carol"), [group.to_owned()]);
+        let carol = Principal::new(Source::Local, "carol");
+        let groups = [group.to_owned()];
         assert_eq!(policy.routes(&connection, &carol, &groups), None);
         connection.access_rules = true;
         let routes = policy.routes(&connection, &carol, &groups).unwrap();

@@ -110,13 +110,15 @@ impl<'a> AccessChange<'a> {
                 let mut all = after.iter().enumerate();
                 let found = all.find(|(n, e)| is_fallback(e) && is_chosen(&after, *n, method));
                 if let Some((_, &(instead, _))) = found {
-                    let (lost, instead) = (lost.0.name.as_str(), instead.name.as_str());
+                    let lost = lost.0.name.as_str();
+                    let instead = instead.name.as_str();
                     return AccessShift::Widened { lost, instead };
                 }
             }
         }
         for bypass in &self.bypasses {
-            let (lost, instead) = (bypass.restricted.0.name.as_str(), bypass.general);
+            let lost = bypass.restricted.0.name.as_str();
+            let instead = bypass.general;
             let gets = |all: &[Entrance<'_>], name| {
                 position(all, name).is_some_and(|at| is_chosen(all, at, bypass.method))
             };
@@ -141,7 +143,10 @@ impl<'a> AccessChange<'a> {
 /// connection or of the order. Removed connections are not considered.
 fn bypasses<'a>(before: &[Entrance<'a>], after: &[Entrance<'a>]) -> Vec<Bypass<'a>> {
     let mut found = Vec::new();
-    let general = (before.iter().enumerate()).filter(|(_, e)| !is_restricted(e.1));
+    let general = before
+        .iter()
+        .enumerate()
+        .filter(|(_, e)| !is_restricted(e.1));
     for (index, &(general, its)) in general {
         let Some(general_at) = position(after, &general.name) else {
             continue;

@@ -27,7 +27,10 @@ pub fn offer_ike(
             number,
             protocol: Protocol::IKE,
             spi: spi.to_vec(),
-            transforms: (ours.encryption.iter().map(|e| encryption_transform(*e)))
+            transforms: ours
+                .encryption
+                .iter()
+                .map(|e| encryption_transform(*e))
                 .chain(ours.integrity.iter().map(|i| integrity_transform(*i)))
                 .chain(ours.prf.iter().map(|p| prf_transform(*p)))
                 .chain(groups.into_iter().map(group_transform))
@@ -47,7 +50,10 @@ pub fn offer_esp(proposals: &[EspProposal], spi: u32, with_groups: bool) -> Vec<
             number,
             protocol: Protocol::ESP,
             spi: spi.to_be_bytes().to_vec(),
-            transforms: (ours.encryption.iter().map(|e| encryption_transform(*e)))
+            transforms: ours
+                .encryption
+                .iter()
+                .map(|e| encryption_transform(*e))
                 .chain(ours.integrity.iter().map(|i| integrity_transform(*i)))
                 .chain(groups.iter().map(|g| group_transform(*g)))
                 .chain(additional_transforms(&ours.additional).filter(|_| with_groups))
@@ -391,7 +397,8 @@ impl ParsedProposal {
 }
 
 fn parse_proposals(offered: &[wire::Proposal], protocol: Protocol) -> Vec<ParsedProposal> {
-    (offered.iter())
+    offered
+        .iter()
         .filter_map(|proposal| ParsedProposal::read(proposal, protocol))
         .collect()
 }
@@ -430,7 +437,8 @@ fn first_in<T: Copy + PartialEq>(ours: &[T], theirs: &[T]) -> Option<T> {
 
 fn choose_group(ours: &[Group], menu: &ParsedProposal, preferred: Option<u16>) -> Option<Group> {
     let common = |group: &&Group| menu.groups.contains(&group.id());
-    (ours.iter().filter(common))
+    ours.iter()
+        .filter(common)
         .find(|group| Some(group.id()) == preferred)
         .or_else(|| ours.iter().find(common))
         .copied()

@@ -15,7 +15,10 @@ impl From<IkeSuite> for IkeProposal {
             integrity: suite.integrity.into_iter().collect(),
             prf: vec![suite.prf],
             groups: vec![suite.group],
-            additional: (suite.additional.0).map(|method| method.map(Some).into_iter().collect()),
+            additional: suite
+                .additional
+                .0
+                .map(|method| method.map(Some).into_iter().collect()),
         }
     }
 }

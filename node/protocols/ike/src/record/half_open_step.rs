@@ -93,7 +93,8 @@ impl HalfOpenStep {
         let (Phase::HalfOpen(old), Phase::HalfOpen(new)) = (&before.phase, &after.phase) else {
             return None;
         };
-        let (had, has) = (&old.negotiated, &new.negotiated);
+        let had = &old.negotiated;
+        let has = &new.negotiated;
         let stage = |half: &HalfOpen| half.rounds.login.as_ref().map(|login| login.stage.clone());
         let mut step = Self {
             sa: after.id,

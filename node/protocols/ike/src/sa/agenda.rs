@@ -391,7 +391,8 @@ impl EstablishedContext<'_, '_> {
                 self.record.outbound.next,
                 self.runtime.commands.waiting.len(),
             );
-            let (now, record) = (self.env.now, &self.record);
+            let now = self.env.now;
+            let record = &self.record;
             let agenda = agenda(&record.phase, record, self.runtime, self.env.policy);
             let Some((_, due)) = agenda.into_iter().find(|(at, _)| *at <= now) else {
                 return;

@@ -51,7 +51,8 @@ fn id_body(id: &Identification) -> Vec<u8> {
 
 /// The octets signed by the initiator (RFC 7296 §2.15).
 pub(super) fn octets_of_initiator(n: &Negotiated, id: &Identification) -> Vec<u8> {
-    let (message, nonce) = (&transcript::signed_by(Role::Initiator, n), &n.nonce_r);
+    let message = &transcript::signed_by(Role::Initiator, n);
+    let nonce = &n.nonce_r;
     crypto::signed_octets(
         n.suite.prf,
         message,
@@ -64,7 +65,8 @@ pub(super) fn octets_of_initiator(n: &Negotiated, id: &Identification) -> Vec<u8
 
 /// The octets signed by the responder.
 pub(super) fn octets_of_responder(n: &Negotiated, id: &Identification) -> Vec<u8> {
-    let (message, nonce) = (&transcript::signed_by(Role::Responder, n), &n.nonce_i);
+    let message = &transcript::signed_by(Role::Responder, n);
+    let nonce = &n.nonce_i;
     crypto::signed_octets(
         n.suite.prf,
         message,
@@ -136,7 +138,8 @@ impl<'e> StepContext<'_, 'e> {
     /// the peer, if that is undecided.
     pub(super) fn proceed(&mut self, verified: VerifiedRequest) {
         let VerifiedRequest { request, peer } = &verified;
-        let (login, proof) = (request.login.as_deref(), &request.rounds.proof);
+        let login = request.login.as_deref();
+        let proof = &request.rounds.proof;
         // A peer that asks for EAP has proved nothing, and must not learn who is barred.
         if !request.asks_for_eap()
             && let Err(failure) = self.env.check_user(&peer.remote_id, login, proof)

@@ -48,7 +48,8 @@ impl<'e> StepContext<'_, 'e> {
         let Some(config) = policy.connection(&self.record.connection) else {
             return;
         };
-        let (path, peer) = (self.record.path, self.record.path.remote.ip());
+        let path = self.record.path;
+        let peer = self.record.path.remote.ip();
         let (local_ts, remote_ts) = match config.child(&child) {
             Some(c) => (
                 offered_selectors(&c.local_ts, &config.vips, path.local.ip()),
@@ -66,7 +67,9 @@ impl<'e> StepContext<'_, 'e> {
                 .runtime
                 .with_trigger_first(&child, (local_ts, remote_ts)),
         };
-        let aggfrag = (config.child(&child)).is_some_and(|c| self.asks_for_aggfrag(c, None));
+        let aggfrag = config
+            .child(&child)
+            .is_some_and(|c| self.asks_for_aggfrag(c, None));
         let child = ChildOffer {
             name: child,
             spi_in: self.env.spis.child(self.env.rng),
@@ -135,7 +138,8 @@ impl<'e> StepContext<'_, 'e> {
             local @ LocalAuth::Pubkey { .. } => {
                 let init = &negotiated.init_response;
                 let payloads = Message::parse(init).map(|m| m.payloads).unwrap_or_default();
-                let (hashes, asked) = (announced_hashes(init), CertRequests::of(&payloads));
+                let hashes = announced_hashes(init);
+                let asked = CertRequests::of(&payloads);
                 let announced = methods::of_peer(negotiated, &payloads);
                 let send = config.auth.send_cert;
                 self.ask_for_signature(
@@ -260,7 +264,8 @@ impl<'e> StepContext<'_, 'e> {
             return self.give_up(Failure::Signing);
         };
         let state = (**state).clone();
-        let (round, first) = (state.rounds.current(), state.rounds.done == 0);
+        let round = state.rounds.current();
+        let first = state.rounds.done == 0;
         let is_full = state.negotiated.resumes.is_none();
         let several = is_full && rounds::announced(&state.negotiated.init_response);
         let ours_follow = !own.is_empty() && several && round + 1 < config.rounds().0;
@@ -371,7 +376,8 @@ impl<'e> StepContext<'_, 'e> {
         match self.identify_responder(config, &state, &payloads) {
             Ok(ResponderAuth::Verified(remote_id)) => {
                 if state.rounds.theirs() && only!(payloads, Auth).is_ok() {
-                    let (round, ids) = (state.rounds.current(), (&state.local_id, &remote_id));
+                    let round = state.rounds.current();
+                    let ids = (&state.local_id, &remote_id);
                     state.rounds.proof.note_psk(round, ids, policy);
                 }
                 self.authenticated_responder(config, state, remote_id, payloads);
@@ -417,7 +423,8 @@ impl<'e> StepContext<'_, 'e> {
         let id = Identity::from_wire(id_r);
         match answer {
             Ok(verified) => {
-                let (round, ids) = (state.rounds.current(), (&state.local_id, &id));
+                let round = state.rounds.current();
+                let ids = (&state.local_id, &id);
                 state.rounds.proof.note_signature(round, ids, &verified);
                 self.authenticated_responder(config, state, id, payloads);
             }

@@ -60,7 +60,8 @@ impl EstablishedContext<'_, '_> {
 
     /// The routes that access rules give the peer now, with the groups that its rights go by.
     pub(super) fn routes(&self) -> Option<Vec<IpNet>> {
-        let (connection, sa) = (self.routing_connection()?, &self.record.phase);
+        let connection = self.routing_connection()?;
+        let sa = &self.record.phase;
         let login = sa.login.as_deref();
         let principal = Principal::of(connection, login, &sa.remote_id);
         let groups = match principal.source {
@@ -174,7 +175,8 @@ impl EstablishedContext<'_, '_> {
     /// Makes a selector rejection temporary while the peer's new address is being verified, so that
     /// the peer retries.
     pub(super) fn until_checked(&self, refused: Refused) -> Refused {
-        let (path, shown) = (self.record.path, self.record.children_path());
+        let path = self.record.path;
+        let shown = self.record.children_path();
         let is_moving = path.remote.ip() != shown.remote.ip();
         match refused.notify.kind {
             NotifyType::TS_UNACCEPTABLE if is_moving => {

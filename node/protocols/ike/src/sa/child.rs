@@ -507,12 +507,10 @@ impl<'e> EstablishedContext<'_, 'e> {
             per_cpu,
             state: origin.state,
         };
-        let (name, spi_in, spi_out, replaces) = (
-            child.name.clone(),
-            child.spi_in,
-            child.spi_out,
-            child.replaces,
-        );
+        let name = child.name.clone();
+        let spi_in = child.spi_in;
+        let spi_out = child.spi_out;
+        let replaces = child.replaces;
         // IKE SAs are numerous and most have only one child, so do not over-allocate.
         self.established().children.reserve_exact(1);
         self.established().children.push(child);

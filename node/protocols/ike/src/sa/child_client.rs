@@ -143,7 +143,9 @@ impl EstablishedContext<'_, '_> {
                 None => self.child_refused(&offer, error),
             };
         }
-        let (spi_in, name, replaces) = (offer.spi_in, offer.name.clone(), offer.replaces);
+        let spi_in = offer.spi_in;
+        let name = offer.name.clone();
+        let replaces = offer.replaces;
         let completed = match only!(payloads, Nonce) {
             Ok(nonce_r) => self.complete_child(offer, payloads, nonce_r, false),
             Err(what) => Err(Failure::Invalid(what)),
@@ -381,12 +383,14 @@ impl EstablishedContext<'_, '_> {
         };
         let now = self.env.now;
         let est = self.established();
-        let made = (est.children.iter())
+        let made = est
+            .children
+            .iter()
             .find(|c| c.replaces == Some(old) && !c.initiated)
             .map(|c| &c.lowest_nonce);
         // The peer's rekey counts even if an additional key exchange is still outstanding.
         let unfinished = || {
-            let mut goals = (est.follow_ups.iter()).filter(|f| f.expires_at > now);
+            let mut goals = est.follow_ups.iter().filter(|f| f.expires_at > now);
             goals.find_map(|f| match &f.goal {
                 AgreedSa::Child(goal) if goal.replaces == Some(old) => {
                     Some((&goal.nonce_i).min(&goal.nonce_r))

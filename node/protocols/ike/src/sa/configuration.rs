@@ -108,7 +108,8 @@ pub(super) fn reply(
     routes: Option<&[IpNet]>,
 ) -> Configuration {
     let asks = |kind| request.attributes.iter().any(|a| a.kind == kind);
-    let (mut all, mut pools) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut pools = Vec::new();
     for &address in addresses {
         let pool = client.home_of(address);
         all.extend(of_address(address, pool.and_then(|pool| pool.prefix_len)));

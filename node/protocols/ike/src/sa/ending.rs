@@ -150,7 +150,8 @@ impl EstablishedContext<'_, '_> {
             return self.close_at(end);
         }
         let children = self.record.phase.children.iter();
-        let overdue: Vec<u32> = (children.filter(|c| c.end().as_ref().is_some_and(is_over)))
+        let overdue: Vec<u32> = children
+            .filter(|c| c.end().as_ref().is_some_and(is_over))
             .map(|c| c.spi_in)
             .collect();
         for spi_in in overdue {
@@ -183,7 +184,8 @@ impl EstablishedContext<'_, '_> {
             self.check_liveness();
         }
         let outbound = &self.record.outbound;
-        let (id, task) = (outbound.next, RequestKind::DeleteIke);
+        let id = outbound.next;
+        let task = RequestKind::DeleteIke;
         let delete = [Payload::Delete(Delete::Ike)];
         if !outbound.tasks().any(|pending| *pending == task)
             && let Some(datagrams) = self.seal(ExchangeType::INFORMATIONAL, false, id, &delete)
@@ -227,7 +229,8 @@ impl StepContext<'_, '_> {
         for (id, repeat) in self.due_retransmits() {
             self.runtime.requests.retransmits.remove(&id);
             let oldest = self.record.outbound.pending.first().filter(|p| p.id == id);
-            let (sent, times) = (repeat.sent + 1, self.env.policy.retransmit);
+            let sent = repeat.sent + 1;
+            let times = self.env.policy.retransmit;
             if let Some((request, wait)) = oldest.cloned().zip(times.wait(sent)) {
                 let at = self.env.now + wait;
                 let next = RetransmitState { sent, at };

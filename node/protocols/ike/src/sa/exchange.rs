@@ -139,7 +139,8 @@ impl EstablishedContext<'_, '_> {
         if self.sync_request(message) {
             return;
         }
-        let (id, exchange) = (message.header.message_id, message.header.exchange);
+        let id = message.header.message_id;
+        let exchange = message.header.exchange;
         if self.record.inbound.is_retransmission(id) {
             return self.retransmitted_request(message, local, remote);
         }
@@ -207,7 +208,10 @@ impl EstablishedContext<'_, '_> {
                 let at = self.env.now + self.env.policy.retransmit.timeout * OPTIONAL_TIMEOUTS;
                 let uncounted = RetransmitState { sent: 0, at };
                 self.runtime.requests.retransmits.insert(id, uncounted);
-                (self.runtime.roaming.iter_mut()).for_each(|roaming| roaming.answered());
+                self.runtime
+                    .roaming
+                    .iter_mut()
+                    .for_each(|roaming| roaming.answered());
             }
         }
     }
@@ -262,7 +266,10 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
     }
 
     fn is_deleting(&self) -> bool {
-        (self.record.outbound.tasks()).any(|task| *task == RequestKind::DeleteIke)
+        self.record
+            .outbound
+            .tasks()
+            .any(|task| *task == RequestKind::DeleteIke)
     }
 
     /// The distance of a new request beyond the known window; `None` if the peer cannot have sent
@@ -442,7 +449,11 @@ impl<P: AnyPhase> StepContext<'_, '_, P> {
         let last = times.tries + 2;
         // Each path of a search restarts the retransmission schedule, so the search has its own
         // time limit.
-        let limit = (self.runtime.roaming.as_ref()).and_then(|r| r.search_ends_at());
+        let limit = self
+            .runtime
+            .roaming
+            .as_ref()
+            .and_then(|r| r.search_ends_at());
         let sent = match limit {
             Some(limit) if limit <= now => last + 1,
             _ => sent,

@@ -97,7 +97,8 @@ impl SaRuntime {
             return (local, remote);
         };
         let place = |all: &[TrafficSelector], one| all.iter().position(|ts| ts.contains(one));
-        let (at_local, at_remote) = (place(&local, &flow.local), place(&remote, &flow.remote));
+        let at_local = place(&local, &flow.local);
+        let at_remote = place(&remote, &flow.remote);
         let (Some(at_local), Some(at_remote)) = (at_local, at_remote) else {
             return (local, remote);
         };
@@ -167,7 +168,8 @@ impl EstablishedContext<'_, '_> {
         if let (Some(at), Some((name, flow))) = (new, wanted)
             && children[at].name == *name
         {
-            let (new, is_carried) = (&children[at], flow.is_carried_by(&children[at]));
+            let new = &children[at];
+            let is_carried = flow.is_carried_by(&children[at]);
             flows.takes_first |= new.local_ts == [flow.local] && new.remote_ts == [flow.remote];
             let others = children.iter();
             let others = others.filter(|c| c.spi_in != spi_in && c.state == ChildState::Live);

@@ -35,7 +35,8 @@ impl EstablishedContext<'_, '_> {
     /// requests must not close the SA (invariant 10), unless the SA has expired or is to be deleted
     /// anyway.
     pub(super) fn waits_for_peer(&self) -> bool {
-        let (runtime, now) = (&*self.runtime, self.env.now);
+        let runtime = &*self.runtime;
+        let now = self.env.now;
         let is_delete = |task: &RequestKind| *task == RequestKind::DeleteIke;
         let is_ending = self.record.phase.has_expired(now)
             || self.record.phase.replaced_by.is_some()

@@ -103,7 +103,8 @@ impl EstablishedContext<'_, '_> {
         let (public, shared) = group
             .answer(&ke.data, self.env.rng)
             .map_err(|e| Refused::new(NotifyType::INVALID_SYNTAX, e.into()))?;
-        let (id, nonce_r) = (self.env.spis.ike(self.env.rng), nonce(self.env.rng));
+        let id = self.env.spis.ike(self.env.rng);
+        let nonce_r = nonce(self.env.rng);
         let goal = AgreedIke {
             id,
             remote_spi,

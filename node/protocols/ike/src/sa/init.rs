@@ -385,7 +385,8 @@ fn resume<'p>(
     env: &mut Env<'p>,
 ) -> Result<KeyAgreement<'p>, Failure> {
     let (session, connection) = accept_ticket(ticket, request.payloads, request.ends, env)?;
-    let (id, nonce_r) = (env.spis.ike(env.rng), nonce(env.rng));
+    let id = env.spis.ike(env.rng);
+    let nonce_r = nonce(env.rng);
     let exchanged = NoncesAndSpis {
         nonce_i: request.nonce_i,
         nonce_r: &nonce_r,
@@ -412,7 +413,8 @@ fn exchange_keys<'p>(
     let (public, shared) = suite.group.answer(&ke.data, env.rng)?;
     let id = env.spis.ike(env.rng);
     let nonce_r = nonce(env.rng);
-    let (spi_i, nonce_i) = (request.header.initiator_spi, request.nonce_i.to_vec());
+    let spi_i = request.header.initiator_spi;
+    let nonce_i = request.nonce_i.to_vec();
     let exchanged = NoncesAndSpis {
         nonce_i: &nonce_i,
         nonce_r: &nonce_r,
@@ -463,7 +465,8 @@ fn half_open(
     expires_at: UnixMillis,
     env: &mut Env<'_>,
 ) -> Record {
-    let (connection, mut payloads) = (agreed.connection, agreed.payloads);
+    let connection = agreed.connection;
+    let mut payloads = agreed.payloads;
     let mut record = Record {
         id: agreed.id,
         gateway,

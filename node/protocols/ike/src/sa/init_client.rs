@@ -77,7 +77,8 @@ pub fn initiate(
         Some(ticket) => Opening::Ticket(ticket),
         None => key_exchange(config, env.rng)?,
     };
-    let (wanted, way) = ((child, alone), (transport, ends));
+    let wanted = (child, alone);
+    let way = (transport, ends);
     let mut record = opening_record(config, opening, wanted, way, others, gateway, env);
     record.set_keeps_ticket(record.resumes().is_some());
     Ok(record)
@@ -439,7 +440,8 @@ impl StepContext<'_, '_> {
             ));
         }
         let shared = key.agree(&ke.data)?;
-        let (spi_i, spi_r) = (self.record.id.0, message.header.responder_spi);
+        let spi_i = self.record.id.0;
+        let spi_r = message.header.responder_spi;
         let keys = IkeKeys::initial(
             suite,
             &shared,
@@ -489,7 +491,8 @@ impl StepContext<'_, '_> {
                 self.negotiate_resumed(&init.nonce, &ticket.session, message, bytes)?
             }
         };
-        let (child, initial_contact) = (init.child.clone(), init.initial_contact);
+        let child = init.child.clone();
+        let initial_contact = init.initial_contact;
         let childless = match config.childless {
             Childless::Allow | Childless::Never => false,
             Childless::Prefer => supports_childless(payloads),

@@ -106,7 +106,8 @@ impl Negotiated {
         if done.done == 0 {
             return Vec::new();
         }
-        let (i, r) = (done.auth_i.expose(), done.auth_r.expose());
+        let i = done.auth_i.expose();
+        let r = done.auth_r.expose();
         [i, r, &self.auth_id().to_be_bytes()].concat()
     }
 
@@ -312,7 +313,8 @@ impl StepContext<'_, '_> {
                 answer.push(named);
             }
             if std::mem::take(&mut negotiated.intermediates.methods_follow) {
-                let (policy, path) = (self.env.policy, self.record.path);
+                let policy = self.env.policy;
+                let path = self.record.path;
                 let candidates = policy.candidates(path.local, path.remote);
                 answer.extend(methods::announcement(candidates));
             }
@@ -341,7 +343,8 @@ impl StepContext<'_, '_> {
         negotiated: Negotiated,
         intent: AuthParams,
     ) {
-        let (group, left) = (negotiated.next_exchange(), &negotiated.intermediates);
+        let group = negotiated.next_exchange();
+        let left = &negotiated.intermediates;
         let offers_ppk = matches!(left.ppk, IntermediatePpk::Agreed(_));
         // Libreswan computes AUTH as if an exchange that it has announced had taken place.
         let is_expected = left.done == 0 && negotiated.allows_extra_exchange();

@@ -206,7 +206,8 @@ impl EstablishedContext<'_, '_> {
 
     /// Stops asking for SAs of a group, until a takeover or the next rekey of the IKE SA.
     pub(super) fn decline(&mut self, group: u64) {
-        let (e, declined) = (&self.record.phase, &mut self.runtime.per_cpu.declined);
+        let e = &self.record.phase;
+        let declined = &mut self.runtime.per_cpu.declined;
         declined.retain(|other| *other != group && members(e, *other).next().is_some());
         declined.push(group);
     }

@@ -141,7 +141,8 @@ impl EstablishedContext<'_, '_> {
         by_peer: bool,
     ) {
         let is_wanted = config.esp_proposals.iter().all(|p| !p.groups.is_empty());
-        let (at, keys_since) = (self.env.now + AFTER_CHILD, self.record.created);
+        let at = self.env.now + AFTER_CHILD;
+        let keys_since = self.record.created;
         let est = self.established();
         let Some((newest, others)) = est.children.split_last_mut() else {
             return;

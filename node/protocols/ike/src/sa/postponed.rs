@@ -121,12 +121,17 @@ impl EstablishedContext<'_, '_> {
         is_overdue: bool,
     ) -> Option<()> {
         let message = self.parse(bytes).filter(|m| self.has_spis_of(m))?;
-        let is_over = (self.record.phase.end()).is_some_and(|end| end.at <= self.env.now);
+        let is_over = self
+            .record
+            .phase
+            .end()
+            .is_some_and(|end| end.at <= self.env.now);
         if is_over || message.protected.is_none() || message.header.is_response {
             return None;
         }
         (self.transport, self.arrived) = (ends.transport, Some((ends.local, ends.remote)));
-        let (id, exchange) = (message.header.message_id, message.header.exchange);
+        let id = message.header.message_id;
+        let exchange = message.header.exchange;
         if self.record.inbound.is_retransmission(id) {
             self.retransmitted_request(&message, ends.local, ends.remote);
             return Some(());
@@ -196,8 +201,11 @@ impl EstablishedContext<'_, '_> {
     }
 
     fn postponed(&mut self) -> &mut Postponed {
-        let (since, deleted) = (self.env.now, BTreeSet::new());
-        (self.runtime.postponed).get_or_insert_with(|| Box::new(Postponed { since, deleted }))
+        let since = self.env.now;
+        let deleted = BTreeSet::new();
+        self.runtime
+            .postponed
+            .get_or_insert_with(|| Box::new(Postponed { since, deleted }))
     }
 
     /// Commits the responses that were sent without a commit, so that a successor repeats them,

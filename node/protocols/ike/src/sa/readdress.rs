@@ -49,8 +49,10 @@ impl EstablishedContext<'_, '_> {
             let Some(old) = only_host(proposed, own.is_ipv4()).filter(|old| *old != own) else {
                 continue;
             };
-            let mut allowed =
-                (connection.children.iter()).flat_map(|c| self.allowed_selectors(c).1);
+            let mut allowed = connection
+                .children
+                .iter()
+                .flat_map(|c| self.allowed_selectors(c).1);
             if allowed.any(|ts| (ts.start..=ts.end).contains(&old)) {
                 continue;
             }

@@ -217,14 +217,21 @@ impl Judge {
         case.meets(own)?;
         self.check_psks(case)?;
         // An initiator chooses its connection itself.
-        let Some(first) = (case.proof.credentials.first()).filter(|_| !case.sa.initiated) else {
+        let Some(first) = case
+            .proof
+            .credentials
+            .first()
+            .filter(|_| !case.sa.initiated)
+        else {
             return Ok(own);
         };
         let earlier: BTreeSet<usize> = match first.round {
-            0 => (self.connections.candidates(case.claimed(first))).collect(),
+            0 => self.connections.candidates(case.claimed(first)).collect(),
             _ => (0..position).collect(),
         };
-        let mut rivals = (earlier.range(..position)).map(|at| &self.policy.connections[*at]);
+        let mut rivals = earlier
+            .range(..position)
+            .map(|at| &self.policy.connections[*at]);
         match rivals.find(|other| case.is_taken_by(other, own)) {
             Some(other) => Err(Withdrawal::OtherConnection(other.name.clone())),
             None => Ok(own),
@@ -296,7 +303,8 @@ impl Case<'_> {
 
     /// The identity that the peer has sent in the round of a credential.
     fn claimed<'c>(&'c self, proven: &'c ProvenCredential) -> &'c Identity {
-        (self.login_of(proven)).map_or(self.identities(proven).1, |login| &login.device)
+        self.login_of(proven)
+            .map_or(self.identities(proven).1, |login| &login.device)
     }
 
     /// Whether the SA's own connection allows its outer addresses. A MOBIKE peer is restricted to
@@ -337,7 +345,8 @@ impl Case<'_> {
     }
 
     fn check_round(&self, c: &Connection, proven: &ProvenCredential) -> Result<(), Withdrawal> {
-        let (round, wanted) = (proven.round, c.remote_auth(proven.round));
+        let round = proven.round;
+        let wanted = c.remote_auth(proven.round);
         let login = self.login_of(proven);
         if !c.remote_id_in(round).matches(self.claimed(proven)) {
             return Err(Withdrawal::Identity);
@@ -373,7 +382,8 @@ impl Case<'_> {
 
     /// Whether a connection that is tried before the SA's own would take its peer.
     fn is_taken_by(&self, other: &Connection, own: &Connection) -> bool {
-        let (proof, path) = (self.proof, self.record.path);
+        let proof = self.proof;
+        let path = self.record.path;
         let (Some((local, remote)), Some(suite), Some(first)) =
             (proof.ends, proof.suite, proof.credentials.first())
         else {

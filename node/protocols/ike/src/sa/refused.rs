@@ -72,7 +72,8 @@ impl EstablishedContext<'_, '_> {
     /// Handles a failed Child SA rekey. If the rekey was commanded rather than due, the requester
     /// is only notified.
     pub(super) fn child_not_replaced(&mut self, spi_in: u32) {
-        let (now, policy) = (self.env.now, self.env.policy);
+        let now = self.env.now;
+        let policy = self.env.policy;
         let connection = policy.connection(&self.record.connection);
         let is_spent = self.runtime.rekey.spent.contains(&Some(spi_in));
         let est = self.established();
@@ -116,7 +117,8 @@ impl EstablishedContext<'_, '_> {
 
     /// Handles a failed IKE SA rekey.
     pub(super) fn ike_not_replaced(&mut self) {
-        let (now, policy) = (self.env.now, self.env.policy);
+        let now = self.env.now;
+        let policy = self.env.policy;
         let connection = policy.connection(&self.record.connection);
         let is_spent = self.runtime.rekey.spent.contains(&None);
         let est = self.established();

@@ -46,8 +46,10 @@ pub(super) fn deletion_time(e: &Established, old: &ChildRecord) -> Option<UnixMi
 /// Whether this Child SA comes from a rekey of ours that the Delete has not completed yet. Another
 /// rekey must wait: on that Delete, strongSwan 6.1 would have no SA left that it sends on.
 pub(super) fn has_predecessor(e: &Established, spi_in: u32) -> bool {
-    let mut of_our_rekeys =
-        (e.children.iter()).filter(|c| c.initiated && !c.lowest_nonce.is_empty());
+    let mut of_our_rekeys = e
+        .children
+        .iter()
+        .filter(|c| c.initiated && !c.lowest_nonce.is_empty());
     // The new SA does not name the old one, but one step has made the one and replaced the other.
     of_our_rekeys
         .find(|c| c.spi_in == spi_in)
@@ -64,7 +66,8 @@ pub(super) fn promotions<'e, P>(
     runtime: &'e SaRuntime,
 ) -> impl Iterator<Item = (UnixMillis, &'e ChildRecord)> {
     // The predecessor of this process may have died before it sent the response.
-    let (resumed, repeated) = (runtime.pacing.resumed_at, runtime.pacing.repeated_at);
+    let resumed = runtime.pacing.resumed_at;
+    let repeated = runtime.pacing.repeated_at;
     let time = move |child: &ChildRecord| {
         // A peer that rekeys the new SA has it.
         if e.children.iter().any(|c| c.replaces == Some(child.spi_in)) {

@@ -64,7 +64,11 @@ impl EstablishedContext<'_, '_> {
         let longest_of_child = SHORTEST_WAIT + Duration::from_millis(JITTER_MS.into());
         let doublings = self.runtime.rekey.refusals.saturating_sub(1);
         let yielded = longest_of_child * (1 << doublings.min(MAX_DOUBLINGS));
-        let left = (self.record.phase.expires_at).map(|at| at.since(self.env.now));
+        let left = self
+            .record
+            .phase
+            .expires_at
+            .map(|at| at.since(self.env.now));
         self.child_backoff() + left.map_or(yielded, |left| yielded.min(left / 4))
     }
 }

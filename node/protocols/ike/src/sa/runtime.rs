@@ -287,8 +287,11 @@ impl IkeSa {
         let record = record.into();
         let established = matches!(record.phase, Phase::Established(_));
         // A request that was committed may or may not have been sent: send it (again) at once.
-        let repeats =
-            (record.outbound.pending.iter()).map(|p| (p.id, RetransmitState { sent: 0, at: now }));
+        let repeats = record
+            .outbound
+            .pending
+            .iter()
+            .map(|p| (p.id, RetransmitState { sent: 0, at: now }));
         let runtime = SaRuntime {
             heard: now,
             probe_due: false,
@@ -414,7 +417,8 @@ impl IkeSa {
         committed: &mut Arc<Record>,
         effects: &mut Vec<super::Effect>,
     ) -> bool {
-        let (old, new) = (&before.inbound, &self.record.inbound);
+        let old = &before.inbound;
+        let new = &self.record.inbound;
         let has_answered = new.next > old.next
             || new
                 .answered
@@ -487,7 +491,8 @@ impl IkeSa {
     }
 
     fn differs_in_answers(&self, record: &Record) -> bool {
-        let (ours, theirs) = (&self.record.inbound, &record.inbound);
+        let ours = &self.record.inbound;
+        let theirs = &record.inbound;
         let as_far = (ours.next, ours.end()) == (theirs.next, theirs.end());
         let harmless = |datagram: &Vec<u8>| {
             Header::parse(datagram).is_ok_and(|h| h.exchange == ExchangeType::INFORMATIONAL)

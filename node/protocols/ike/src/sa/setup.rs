@@ -86,7 +86,8 @@ impl StepContext<'_, '_> {
     }
 
     fn request_from_peer(&mut self, message: &Message<'_>, local: SocketAddr, remote: SocketAddr) {
-        let (id, exchange) = (message.header.message_id, message.header.exchange);
+        let id = message.header.message_id;
+        let exchange = message.header.exchange;
         if self.record.inbound.is_retransmission(id) {
             return self.repeated_while_set_up(message, local, remote);
         }

@@ -60,7 +60,8 @@ impl StepContext<'_, '_> {
         let mut pairs = init.silent.iter().copied().chain([last]);
         let (local, remote) = pairs.next().unwrap_or(last);
         let others: Vec<_> = pairs.collect();
-        let (child, alone) = (init.child.clone(), init.initial_contact);
+        let child = init.child.clone();
+        let alone = init.initial_contact;
         let way = (
             Transport::Tcp(TcpEnd::Originator),
             ends(config, local, remote, self.env.rng),
@@ -81,7 +82,8 @@ impl StepContext<'_, '_> {
 impl<P> StepContext<'_, '_, P> {
     /// Whether the SA uses this outgoing connection.
     pub(super) fn uses_connection(&self, local: SocketAddr, remote: SocketAddr) -> bool {
-        let (path, ours) = (self.record.path, Transport::Tcp(TcpEnd::Originator));
+        let path = self.record.path;
+        let ours = Transport::Tcp(TcpEnd::Originator);
         (path.transport, path.local, path.remote) == (ours, local, remote)
     }
 

@@ -124,7 +124,8 @@ impl EstablishedContext<'_, '_> {
         let path = self.record.path;
         let (seen, (ours, theirs)) = substituted(&path, ours, theirs)?;
         let (local, remote) = self.allowed_selectors(config);
-        let (local, remote) = (narrow(&ours, &local), narrow(&theirs, &remote));
+        let local = narrow(&ours, &local);
+        let remote = narrow(&theirs, &remote);
         between_hosts(&path, &local, &remote).then_some((seen, (local, remote)))
     }
 }

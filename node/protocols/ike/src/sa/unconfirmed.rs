@@ -95,7 +95,8 @@ impl EstablishedContext<'_, '_> {
             return;
         }
         self.runtime.rekey.evidence.looked_at = now;
-        let overdue: Vec<_> = (self.unconfirmed_children())
+        let overdue: Vec<_> = self
+            .unconfirmed_children()
             .filter(|new| new.created + REPLACED_LINGER <= now)
             .filter_map(|new| Some((new.spi_in, new.replaces?)))
             .collect();

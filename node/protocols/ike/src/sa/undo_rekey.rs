@@ -16,7 +16,10 @@ pub(super) fn is_unused(record: &Record) -> bool {
     record.role == Role::Responder
         && record.inbound.next == 0
         && (0..outbound.next).all(|id| outbound.get(id).is_some())
-        && (record.phase.established()).is_some_and(|e| e.replaced_by.or(e.successor).is_none())
+        && record
+            .phase
+            .established()
+            .is_some_and(|e| e.replaced_by.or(e.successor).is_none())
 }
 
 impl EstablishedContext<'_, '_> {
@@ -25,11 +28,16 @@ impl EstablishedContext<'_, '_> {
         let Some(theirs) = unused.phase.established() else {
             return;
         };
-        let is_deleting = (self.record.outbound.tasks()).any(|t| *t == RequestKind::DeleteIke);
+        let is_deleting = self
+            .record
+            .outbound
+            .tasks()
+            .any(|t| *t == RequestKind::DeleteIke);
         if self.record.phase.replaced_by != Some(unused.id) || is_deleting {
             return;
         }
-        let (own, soon) = (&self.record.phase, self.env.now + REPLACED_TIMEOUT);
+        let own = &self.record.phase;
+        let soon = self.env.now + REPLACED_TIMEOUT;
         let deadlines = theirs.deadline.into_iter().chain(own.deadline);
         *self.record.phase = Established {
             suite: own.suite,

@@ -27,7 +27,8 @@ impl StrayRequest {
 
     /// The request's SPIs, beginning with the one that it claims to be ours.
     pub fn spis(&self) -> [SaId; 2] {
-        let (initiator, responder) = (SaId(self.0.initiator_spi), SaId(self.0.responder_spi));
+        let initiator = SaId(self.0.initiator_spi);
+        let responder = SaId(self.0.responder_spi);
         match self.0.from_initiator {
             true => [responder, initiator],
             false => [initiator, responder],

@@ -127,7 +127,8 @@ mod tests {
             let unknown = b"\x02\x0d\x05\xc8\x01\x02\x03";
             methods.add(&[&unknown[..], &ed25519[..], malformed, &[3, 1, 7]].concat());
             methods.add(&[3, 9, 1]);
-            let (new, p256) = (AuthMethod::SIGNATURE, Scheme::Ecdsa(Hash::Sha256));
+            let new = AuthMethod::SIGNATURE;
+            let p256 = Scheme::Ecdsa(Hash::Sha256);
             assert_eq!(links(&methods, new, Scheme::Ed25519), [2]);
             assert_eq!(links(&methods, AuthMethod::ECDSA_256, p256), [1]);
             assert!(links(&methods, new, p256).is_empty());

@@ -114,7 +114,8 @@ fn constraint(text: &str) -> Constraint {
 
 #[test]
 fn constraints_say_what_is_meant() {
-    let (pkcs1, pss) = (Scheme::RsaPkcs1(Hash::Sha256), Scheme::RsaPss(Hash::Sha384));
+    let pkcs1 = Scheme::RsaPkcs1(Hash::Sha256);
+    let pss = Scheme::RsaPss(Hash::Sha384);
     let ecdsa = Scheme::Ecdsa(Hash::Sha512);
     for (text, allowed) in [
         ("pubkey", [true; 4]),

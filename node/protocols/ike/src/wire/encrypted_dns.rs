@@ -69,7 +69,8 @@ impl EncryptedResolver {
 
     /// The attributes that announce resolvers to a client, in the families for which it `asks`.
     pub fn reply(all: &[&Self], asks: impl Fn(CfgAttrType) -> bool) -> Vec<CfgAttribute> {
-        let (mut attributes, mut sent) = (Vec::new(), Vec::new());
+        let mut attributes = Vec::new();
+        let mut sent = Vec::new();
         for resolver in all {
             for kind in [CfgAttrType::ENCDNS_IP4, CfgAttrType::ENCDNS_IP6] {
                 if let Some(value) = resolver.encode(kind).filter(|_| asks(kind)) {
@@ -218,7 +219,8 @@ impl EncryptedResolver {
 impl fmt::Display for EncryptedResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
-        let (addresses, alpn) = (addresses.join(","), self.alpn.join(","));
+        let addresses = addresses.join(",");
+        let alpn = self.alpn.join(",");
         write!(f, "{} {} addrs={addresses}", self.priority, self.name)?;
         write!(f, " alpn={alpn}")?;
         if let Some(port) = self.port {

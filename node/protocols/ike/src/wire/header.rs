@@ -90,7 +90,8 @@ impl RawHeader {
             });
         }
         let mut c = Cursor::new(datagram, 0);
-        let (initiator_spi, responder_spi) = (c.u64(WHAT)?, c.u64(WHAT)?);
+        let initiator_spi = c.u64(WHAT)?;
+        let responder_spi = c.u64(WHAT)?;
         let first = PayloadType(c.u8(WHAT)?);
         let version = c.u8(WHAT)?;
         let exchange = ExchangeType(c.u8(WHAT)?);

@@ -131,7 +131,8 @@ async fn more_than_256_requests_are_in_flight() {
     let (server, _) = Server::pair().await;
     let client = client(&["127.0.0.1"], server.port(), LONG);
     let client = Arc::new(client);
-    let (mut asking, mut received) = (Vec::new(), Vec::new());
+    let mut asking = Vec::new();
+    let mut received = Vec::new();
     for n in 0..600_u32 {
         let client = Arc::clone(&client);
         asking.push(tokio::spawn(async move {
@@ -216,9 +217,11 @@ async fn a_server_that_ignores_one_request_is_not_silent() {
     let (server, _) = Server::pair().await;
     let client = client(&["127.0.0.1"], server.port(), SHORT);
     let named = |name: &[u8]| attributes(&[(Attribute::USER_NAME, name)]);
-    let (odd, usual) = (named(b"odd"), named(b"usual"));
+    let odd = named(b"odd");
+    let usual = named(b"usual");
     let script = async {
-        let (one, other) = (server.receive().await, server.receive().await);
+        let one = server.receive().await;
+        let other = server.receive().await;
         let is_usual = one.0.attributes().first(Attribute::USER_NAME) == Some(b"usual");
         server.accept(if is_usual { &one } else { &other }).await;
     };

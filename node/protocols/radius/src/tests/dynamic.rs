@@ -27,7 +27,8 @@ fn a_request_names_sessions_and_what_changes() {
 #[test]
 fn what_cannot_be_done_whole_is_refused_with_its_cause() {
     let cause = |code, all: &[_]| Request::read(&request(code, all)).unwrap_err() as u32;
-    let (coa, disconnect) = (Code::CoaRequest, Code::DisconnectRequest);
+    let coa = Code::CoaRequest;
+    let disconnect = Code::DisconnectRequest;
     assert_eq!(cause(disconnect, &[CAROL, HOUR]), 401);
     assert_eq!(cause(coa, &[CAROL, (Attribute::FILTER_ID, b"x")]), 401);
     assert_eq!(cause(disconnect, &[(Attribute::NAS_IDENTIFIER, b"x")]), 402);

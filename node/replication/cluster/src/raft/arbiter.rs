@@ -26,7 +26,8 @@ const SEND_AGAIN: Duration = Duration::from_secs(5);
 /// On an arbiter: whenever it leads, transfers the leadership to the first member that has all
 /// entries.
 pub(super) async fn hand_over(cluster: Cluster) {
-    let (mut leader_view, mut metrics) = (cluster.0.leader_view.clone(), cluster.0.raft.metrics());
+    let mut leader_view = cluster.0.leader_view.clone();
+    let mut metrics = cluster.0.raft.metrics();
     while leader_view.wait_for(|o| o.leading.is_some()).await.is_ok() {
         if let Some(next) = cluster.next_leader().filter(|m| m.lag == Some(0)) {
             log!(
@@ -64,7 +65,8 @@ pub(super) async fn compact(
 
 /// On any other member: sends each new snapshot to the arbiters, whenever this member leads.
 pub(super) async fn supply_snapshots(cluster: Cluster) {
-    let (mut leader_view, mut metrics) = (cluster.0.leader_view.clone(), cluster.0.raft.metrics());
+    let mut leader_view = cluster.0.leader_view.clone();
+    let mut metrics = cluster.0.raft.metrics();
     let supplies = |leader_view: &LeaderView| {
         leader_view.leading.is_some()
             && leader_view

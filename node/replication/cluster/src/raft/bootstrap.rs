@@ -161,7 +161,9 @@ async fn discover(
         .collect();
     let mut last_logged = None;
     loop {
-        let (mut forming, mut silent, mut refused) = (true, None, None);
+        let mut forming = true;
+        let mut silent = None;
+        let mut refused = None;
         let mut generation = Generation::FIRST;
         for node in &others {
             let Some(peers) = peers else { continue };

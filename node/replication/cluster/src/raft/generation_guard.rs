@@ -162,7 +162,8 @@ impl GenerationGuard {
             generation: self.own.to_proto(),
         };
         let asked = others.iter().map(|other| {
-            let (mut peer, request) = (peers.member(other), request.clone());
+            let mut peer = peers.member(other);
+            let request = request.clone();
             // Time out each call separately, so an unresponsive member does not mask the others'
             // responses.
             async move {

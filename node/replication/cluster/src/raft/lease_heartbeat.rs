@@ -160,7 +160,8 @@ impl LeaseHeartbeats {
     /// Makes a promise to a member, for no longer than the next process would wait after a restart.
     pub(crate) fn promise(&self, member: &str) -> Option<Promise> {
         let vote_hold = self.0.timing.election_max + *self.stored_extension();
-        (self.promises()).give(member, vote_hold * VOTE_HOLDS_PER_PROMISE, Instant::now())
+        self.promises()
+            .give(member, vote_hold * VOTE_HOLDS_PER_PROMISE, Instant::now())
     }
 
     pub(crate) fn tie_break(&self) -> MutexGuard<'_, PreVoteTieBreak> {
@@ -200,7 +201,8 @@ impl LeaseHeartbeats {
 
     /// Whether the election for `term`, which is this member's current term, may still succeed.
     pub(crate) fn is_electing(&self, term: u64) -> bool {
-        let (usual, now) = (self.election_time(), Instant::now());
+        let usual = self.election_time();
+        let now = Instant::now();
         let mut backoff = self.backoff();
         backoff.entered(term, now);
         backoff.is_running(usual, now)
@@ -444,14 +446,18 @@ impl<'a> Term<'a> {
         for (member, left) in promises {
             let mut members = self.leader_view.membership.nodes();
             if members.any(|(_, node)| node.name == *member) {
-                (self.peers.lease_heartbeats().promises()).learn(member, *left, Instant::now());
+                self.peers
+                    .lease_heartbeats()
+                    .promises()
+                    .learn(member, *left, Instant::now());
             }
         }
     }
 
     async fn watch_raft(&self) {
         let limit = STALLED.max(self.cluster.timing().election_max * 10);
-        let (mut awaited, mut since) = (None, Instant::now());
+        let mut awaited = None;
+        let mut since = Instant::now();
         loop {
             time::sleep(STALLED / 5).await;
             let leader = self.cluster.0.raft.as_leader().ok();

@@ -81,7 +81,8 @@ impl LinkWarmer {
     async fn run(self) {
         let mut again = time::interval(WARM);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut light_rounds, mut unlisted_rounds) = (0_u32, 0);
+        let mut light_rounds = 0_u32;
+        let mut unlisted_rounds = 0;
         loop {
             again.tick().await;
             let own = self.cluster.id();
@@ -179,7 +180,8 @@ impl LinkWarmer {
     /// Allows vote holds that are long enough for the most distant member. The next process must
     /// wait for the vote holds to end, so their duration is stored first.
     async fn extend_vote_holds(&self) {
-        let (lease_heartbeats, timing) = (self.peers.lease_heartbeats(), self.cluster.timing());
+        let lease_heartbeats = self.peers.lease_heartbeats();
+        let timing = self.cluster.timing();
         let needed = timing.extension(self.cluster.measured().round_trip);
         let stored = *lease_heartbeats.stored_extension();
         let log = &self.cluster.0.log;

@@ -444,7 +444,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<LogEntry>, io::Error> {
-        let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
+        let start = range.start_bound().cloned();
+        let end = range.end_bound().cloned();
         if let (Bound::Included(a), Bound::Excluded(b)) = (start, end)
             && a >= b
         {

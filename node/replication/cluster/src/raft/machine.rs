@@ -584,7 +584,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
             let snapshot = Bytes::new();
             return Ok(Snapshot { meta, snapshot });
         }
-        let (head, state) = (self.head.clone(), std::mem::take(&mut self.state));
+        let head = self.head.clone();
+        let state = std::mem::take(&mut self.state);
         let snapshots = Arc::clone(&self.snapshots);
         blocking(move || {
             let (meta, snapshot) = snapshots.seal(&head, &state)?;

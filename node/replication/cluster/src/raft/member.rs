@@ -130,7 +130,8 @@ fn run_member(runtime: Runtime, config: RaftConfig, ready: Ready, signals: &EndS
         Err(e) => return drop(ready.send(Err(e.into()))),
     };
     let window = Arc::new(ProposalWindow::default());
-    let [handle, relays] = (for_members.as_ref())
+    let [handle, relays] = for_members
+        .as_ref()
         .map_or([&runtime; 2], <[Runtime; 2]>::each_ref)
         .map(|runtime| runtime.handle().clone());
     let lease_heartbeats = LeaseHeartbeats::new(
@@ -209,7 +210,8 @@ async fn initialize(
 ) -> Result<(RaftMember, Cluster), JoinError> {
     let ring = shared.ring.clone();
     let sealer = || Sealer::new(ring.clone());
-    let (mut tasks, mut listener) = (JoinSet::new(), JoinSet::new());
+    let mut tasks = JoinSet::new();
+    let mut listener = JoinSet::new();
     let Transport {
         peers,
         services,
@@ -523,7 +525,8 @@ fn start_gathering(
     clock: Clock,
 ) -> Result<oneshot::Receiver<()>, JoinError> {
     let (done, gathered) = oneshot::channel();
-    let (shared, own) = (Arc::clone(shared), own.clone());
+    let shared = Arc::clone(shared);
+    let own = own.clone();
     Task::essential("propose")
         .spawn_thread(move || {
             if let Err(error) = gather(&shared, &own, sealer, &*clock) {
@@ -565,7 +568,9 @@ impl RaftMember {
 
     /// Waits until all proposals are applied, as long as there is progress.
     async fn wait_for_commits(&self) {
-        let (begun, mut first, mut progress) = (Instant::now(), None, Instant::now());
+        let begun = Instant::now();
+        let mut first = None;
+        let mut progress = Instant::now();
         while let Some(next) = self.own.window.first() {
             if first.replace(next) != Some(next) {
                 progress = Instant::now();

@@ -35,7 +35,8 @@ impl Cluster {
         }
         let listed = node.keys.clone();
         let report = KeyReport { listed, wanted };
-        let (members, reports) = (self.members(), &self.0.key_reports);
+        let members = self.members();
+        let reports = &self.0.key_reports;
         reports.send_if_modified(|all| {
             all.retain(|id, _| members.iter().any(|member| member.id == *id));
             all.insert(id, report.clone()) != Some(report)
@@ -63,7 +64,8 @@ impl Cluster {
 
     /// The keys of the voters that serve gateways, which a new host may show its token.
     pub fn keys_for_joining(&self) -> Vec<KeyDigest> {
-        let (rekeyed, mut all) = (self.rekeyed(), Vec::new());
+        let rekeyed = self.rekeyed();
+        let mut all = Vec::new();
         for member in self.serving_members().iter().filter(|m| m.voter) {
             all.extend(
                 rekeyed
@@ -71,7 +73,12 @@ impl Cluster {
                     .map_or(&member.keys, |node| &node.keys),
             );
         }
-        all.extend((self.0.peers.iter()).flat_map(|peers| peers.own_keys(self.name())));
+        all.extend(
+            self.0
+                .peers
+                .iter()
+                .flat_map(|peers| peers.own_keys(self.name())),
+        );
         let mut all = Vec::from_iter(all.iter().map(|key: &MemberKey| key.digest));
         all.sort_unstable();
         all.dedup();
@@ -86,6 +93,8 @@ impl Cluster {
     /// The command that must precede the removal of a host which has had the cluster's secrets.
     pub fn distrust_authority(&self, state: &State) -> Option<Command> {
         let peers = self.0.peers.as_ref().filter(|_| self.enrols())?;
-        (state.lists_member_keys()).then(|| Command::DistrustAuthority(peers.authority_key()))
+        state
+            .lists_member_keys()
+            .then(|| Command::DistrustAuthority(peers.authority_key()))
     }
 }

@@ -35,7 +35,8 @@ impl Peer {
     /// The holder of the first certificate of a chain.
     pub(crate) fn of(chain: &[CertificateDer<'static>]) -> io::Result<Self> {
         let peer = chain.first().and_then(|certificate| {
-            let (key, certificate) = (member_key(certificate)?, certificate.clone());
+            let key = member_key(certificate)?;
+            let certificate = certificate.clone();
             Some(Self { certificate, key })
         });
         peer.ok_or_else(|| io::Error::other("no certificate"))
@@ -148,7 +149,8 @@ impl KnownMembers {
         &self,
         mut judge: impl FnMut(&MemberList) -> Result<(), &'static str> + Send + 'static,
     ) -> KeyCheck {
-        let (known, mut passed) = (self.clone(), None);
+        let known = self.clone();
+        let mut passed = None;
         Box::new(move || {
             let changes = Some(known.changes.load(Ordering::Acquire));
             if passed != changes {

@@ -16,14 +16,19 @@ pub(super) const IDLE_HEARTBEAT: Duration = Duration::from_secs(1);
 
 /// Sends Raft's heartbeats whenever this member leads, until Raft ends.
 pub(super) async fn run(cluster: Cluster) {
-    let (raft, mut watched) = (&cluster.0.raft, cluster.0.leader_view.clone());
+    let raft = &cluster.0.raft;
+    let mut watched = cluster.0.leader_view.clone();
     let mut progress = None;
     loop {
         let view = watched.borrow_and_update().clone();
         let leads = view.leading.is_some();
         // The only voter elects itself at a tick.
         let follows = view.membership.voter_ids().count() > 1
-            && (cluster.0.peers.as_ref()).is_some_and(|peers| peers.lease_heartbeats().is_bound());
+            && cluster
+                .0
+                .peers
+                .as_ref()
+                .is_some_and(|peers| peers.lease_heartbeats().is_bound());
         raft.runtime_config().tick(!leads && !follows);
         if leads && !is_idle(&cluster, &mut progress) && raft.trigger().heartbeat().await.is_err() {
             // A failure of Raft is reported where it is observed.

@@ -25,7 +25,8 @@ impl Replica {
     /// Waits for a while if this member is the only voter, and another is about to become one. A
     /// stop before that would leave the other member without a majority.
     pub async fn await_partner(&self) {
-        let (cluster, mut applied) = (self.cluster(), self.applied());
+        let cluster = self.cluster();
+        let mut applied = self.applied();
         let members = cluster.members();
         let is_coming = |m: &MemberStatus| {
             m.answers()

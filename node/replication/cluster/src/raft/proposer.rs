@@ -188,10 +188,8 @@ impl Forwarder {
             })
         } else if let Some(peers) = &self.peers {
             let mut peer = peers.proposals(&RaftNode::new(&leader.name, &leader.address));
-            let (displaced, proposing) = (
-                peer.displaced(),
-                async move { peer.propose(receiver).await },
-            );
+            let displaced = peer.displaced();
+            let proposing = async move { peer.propose(receiver).await };
             Task::essential("proposal").spawn(async move {
                 tokio::select! {
                     status = proposing => ended(&status),

@@ -250,8 +250,10 @@ pub(super) async fn run(cluster: Cluster, shared: Arc<ReplicaContext>) {
     let mut period = time::interval(PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut learners: BTreeMap<NodeId, Instant> = BTreeMap::new();
-    let (mut applied, mut server) = (shared.applied.subscribe(), cluster.0.raft.server_metrics());
-    let (mut reports, mut calm_passes) = (cluster.0.key_reports.subscribe(), 0);
+    let mut applied = shared.applied.subscribe();
+    let mut server = cluster.0.raft.server_metrics();
+    let mut reports = cluster.0.key_reports.subscribe();
+    let mut calm_passes = 0;
     loop {
         if calm_passes >= CALM_PASSES {
             let has_ended = tokio::select! {

@@ -38,7 +38,8 @@ impl Replica {
                 format_version: self.format_version(),
             });
         }
-        let (peers, node) = (cluster.0.peers.clone()?, member.node());
+        let peers = cluster.0.peers.clone()?;
+        let node = member.node();
         let request = HelloRequest {
             key_check: key_check(&self.keys().0),
             members: Bytes::new(),

@@ -107,7 +107,9 @@ impl VoterEnd {
             Some(Attachment::Offer(interval)) => Some(interval),
             None => None,
         };
-        let answer = (self.lease_heartbeats).answer(lease_heartbeat, &self.leader.address);
+        let answer = self
+            .lease_heartbeats
+            .answer(lease_heartbeat, &self.leader.address);
         let (term, ..) = vote_parts(&lease_heartbeat.vote);
         let offer = offer.filter(|_| answer.is_some());
         let request = offer.and_then(|interval| self.request(term, interval));

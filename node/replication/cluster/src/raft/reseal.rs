@@ -22,7 +22,8 @@ pub(super) fn needed(raft: &Raft, shared: &ReplicaContext) -> Vec<KeyId> {
 pub(super) async fn reseal(raft: Raft, shared: Arc<ReplicaContext>) {
     let mut look = time::interval(POLL_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut applied, mut is_done) = (shared.applied.subscribe(), false);
+    let mut applied = shared.applied.subscribe();
+    let mut is_done = false;
     loop {
         if std::mem::take(&mut is_done) {
             if applied.changed().await.is_err() {

@@ -59,7 +59,8 @@ fn membership() -> Membership {
 
 fn replication() -> Vec<Sample> {
     type Answer = AppendEntriesResponse<TypeConfig>;
-    let (leader, last) = (vote((7, 2, true)), log_id((6, 300)));
+    let leader = vote((7, 2, true));
+    let last = log_id((6, 300));
     let batch = ProposalBatch {
         member: 3,
         incarnation: (9 << 64) + 11,
@@ -118,7 +119,8 @@ fn replication() -> Vec<Sample> {
 
 fn elections() -> Vec<Sample> {
     type Transferred = TransferLeaderResponse<TypeConfig>;
-    let (leader, candidate) = (vote((7, 2, true)), vote((8, 3, false)));
+    let leader = vote((7, 2, true));
+    let candidate = vote((8, 3, false));
     let last = Some(log_id((6, 300)));
     let request = VoteRequest::<TypeConfig> {
         vote: candidate,

@@ -150,8 +150,10 @@ impl Caller {
 
     /// Makes each call that is not needed for voting, and returns the refusals.
     pub async fn calls_beyond_voting(&self, member: &RaftNode, deadline: Duration) -> Vec<Status> {
-        let (to, empty) = ((&*member.name, &*member.address), bytes::Bytes::new);
-        let (batches, packets) = (mpsc::channel(1).1, mpsc::channel(1).1);
+        let to = (&*member.name, &*member.address);
+        let empty = bytes::Bytes::new;
+        let batches = mpsc::channel(1).1;
+        let packets = mpsc::channel(1).1;
         let refusals = [
             Some(self.0.proposals(member).propose(batches).await),
             self.0.renew_leases(to, empty(), deadline).await.err(),

@@ -205,7 +205,8 @@ async fn packets_go_from_member_to_member_until_it_takes_no_more() {
     let replicas = lab.start_all().await;
     let all: Vec<&Replica> = replicas.iter().collect();
     leader(&all).await;
-    let (from, to) = (all[0].cluster(), all[1].cluster());
+    let from = all[0].cluster();
+    let to = all[1].cluster();
     let patience = Duration::from_secs(20);
     let relay = |first: &'static str| {
         let (packets, receiver) = mpsc::channel(1);

@@ -69,7 +69,8 @@ async fn a_leader_keeps_its_quorum_lease_and_its_leadership_while_raft_stands_st
 /// Many proposals at once, each of which needs the one before it.
 async fn stream(replica: &Replica, gateway: u32, count: u32) {
     let mut under_way = FuturesOrdered::new();
-    let (mut started, mut done) = (0, 0);
+    let mut started = 0;
+    let mut done = 0;
     while done < count {
         while started < count && under_way.len() < 32 {
             started += 1;
@@ -241,7 +242,8 @@ async fn voters_that_have_failed_still_promise_and_a_leader_learns_of_promises()
     let first = leader(&replicas.iter().collect::<Vec<_>>()).await;
     replicas.rotate_left(first);
     let owner = replicas[1].cluster().clone();
-    let (pause, deadline) = (owner.timing().heartbeat, owner.timing().election_max);
+    let pause = owner.timing().heartbeat;
+    let deadline = owner.timing().election_max;
     break_raft(replicas[2].cluster()).await;
     // The leader learns of the owner's own promise, even if it makes none itself.
     within(async {

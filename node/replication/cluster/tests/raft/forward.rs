@@ -47,7 +47,8 @@ async fn a_member_has_another_do_something_and_unknown_peers_cannot() {
     let mut replicas = lab.start_all().await;
     leader(&replicas.iter().collect::<Vec<_>>()).await;
     let cluster = |r: &Replica| r.cluster().clone();
-    let (a, c) = (cluster(&replicas[0]), cluster(&replicas[2]));
+    let a = cluster(&replicas[0]);
+    let c = cluster(&replicas[2]);
 
     // Retry: the one-second connect timeout is short on a slow machine.
     let starting = |e: &ClusterError| e.to_string().contains("is starting");

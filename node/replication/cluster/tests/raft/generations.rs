@@ -49,7 +49,8 @@ async fn former_members_serve_nothing_whenever_they_come_back() {
     take(&all[0], 1, 1).await;
     take(&all[1], 2, 1).await;
     same(&[&all[0], &all[1], &all[2]]).await;
-    let (former, m2) = (all[0].cluster().id(), all.pop().unwrap());
+    let former = all[0].cluster().id();
+    let m2 = all.pop().unwrap();
     kill(all.remove(0)).await;
     kill(all.remove(0)).await;
     let config = lab.config(0);
@@ -88,9 +89,11 @@ async fn a_former_majority_that_was_unheard_ends_when_it_hears() {
     let config = lab.config(0);
     recover(&config, &lab.members[0]).await;
     // No member of the new generation is running to notify them.
-    let (m1, m2) = (lab.config(1), lab.config(2));
+    let m1 = lab.config(1);
+    let m2 = lab.config(2);
     let (m1, m2) = tokio::join!(Replica::join(m1), Replica::join(m2));
-    let (m1, m2) = (m1.unwrap(), m2.unwrap());
+    let m1 = m1.unwrap();
+    let m2 = m2.unwrap();
     take(&m1, 1, 1).await;
     let m0 = within(Replica::join(config)).await.unwrap();
     assert_eq!(epoch(&m0, 1), 0, "nothing of theirs came here");

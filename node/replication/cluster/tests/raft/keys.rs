@@ -57,7 +57,8 @@ impl Keyed {
 
     /// Waits until these members list a host with its present key, and no other.
     async fn is_listed(&self, n: usize, at: &[&Replica]) {
-        let (name, key) = (format!("m{n}"), self.key(n));
+        let name = format!("m{n}");
+        let key = self.key(n);
         let lists = |replica: &&Replica| {
             let members = replica.cluster().members();
             members.iter().any(|m| m.name == name && m.keys == [key])
@@ -173,10 +174,8 @@ async fn a_token_admits_only_the_key_of_its_first_use_and_each_use_is_audited() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_secret_is_sent_to_an_arbiter_or_to_a_key_that_the_token_does_not_pin() {
     let (keyed, _all) = Keyed::start(&["m2"]).await;
-    let (caller, members) = (
-        Caller::new(&keyed.own[3], "m3").unwrap(),
-        &keyed.lab.members,
-    );
+    let caller = Caller::new(&keyed.own[3], "m3").unwrap();
+    let members = &keyed.lab.members;
     let pins = [0, 2].map(|n| keyed.key(n).digest.into());
     assert!(caller.shows_token_to(&members[0], &pins).await);
     assert!(!caller.shows_token_to(&members[1], &pins).await);

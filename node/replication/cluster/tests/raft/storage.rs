@@ -313,7 +313,8 @@ fn membership(members: &[u64]) -> EntryPayload {
 async fn batches_are_carried_out_once_and_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let mut machine = machine_in(dir.path(), None).unwrap();
-    let (mut one, mut two) = (Proposer::new(1, 10), Proposer::new(2, 10));
+    let mut one = Proposer::new(1, 10);
+    let mut two = Proposer::new(2, 10);
     let at = &mut 0;
     // Before it is a member.
     assert_eq!(apply(&mut machine, at, one.batch(1)).await, 0);

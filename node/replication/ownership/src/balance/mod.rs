@@ -171,7 +171,8 @@ impl Balancer {
         leaving: u32,
         reachable: Reachable<'_>,
     ) -> Option<GatewayId> {
-        let (mut own, best) = (self.standing(here)?, self.best(reachable)?);
+        let mut own = self.standing(here)?;
+        let best = self.best(reachable)?;
         // Only real SAs count here, so that forged requests cannot cause established peers to be
         // redirected.
         let sas: u32 = own.owner.gateways.iter().map(|g| g.sas).sum();

@@ -20,7 +20,8 @@ fn members(sas: [u32; 3]) -> Vec<LoadedMember> {
 }
 
 fn balancer(sas: [u32; 3], change: impl FnOnce(&mut Vec<LoadedMember>)) -> Balancer {
-    let (mut balancer, mut members) = (Balancer::default(), members(sas));
+    let mut balancer = Balancer::default();
+    let mut members = members(sas);
     change(&mut members);
     balancer.update(members, Duration::ZERO);
     balancer

@@ -302,7 +302,8 @@ impl Leadership {
         if live.iter().any(relieves) || self.contests.abstains(&target.owner, gateway) {
             return Err(MoveRefusal::Unfit);
         }
-        let (epoch, to) = (state.epoch(gateway), target.owner.clone());
+        let epoch = state.epoch(gateway);
+        let to = target.owner.clone();
         let hand_over = HandOver { gateway, epoch, to };
         self.moving.insert(gateway, (hand_over, now));
         Ok(epoch)
@@ -354,7 +355,9 @@ impl Leadership {
             PlacementAction::Move {
                 gateway, epoch, to, ..
             } => {
-                let (gateway, epoch, to) = (*gateway, *epoch, to.clone());
+                let gateway = *gateway;
+                let epoch = *epoch;
+                let to = to.clone();
                 let hand_over = HandOver { gateway, epoch, to };
                 self.moving.insert(gateway, (hand_over, now));
                 true

@@ -27,7 +27,8 @@ struct Scene {
 impl Scene {
     /// Three gateways that nobody has yet, and member `a` as the leader.
     fn new(rebalance: bool) -> Self {
-        let (timing, now) = (LeaseTiming::default(), BootTime(Duration::from_secs(1)));
+        let timing = LeaseTiming::default();
+        let now = BootTime(Duration::from_secs(1));
         let grantor = Grantor::new(timing, 1, owner("a"), None, timing.terms(), now);
         let settings = LeaderSettings {
             contact: timing.renew,
@@ -77,7 +78,8 @@ impl Scene {
     }
 
     fn commit(&mut self, command: Command) {
-        let (at, commands) = (UnixMillis(0), vec![command]);
+        let at = UnixMillis(0);
+        let commands = vec![command];
         let outcomes = self.state.apply(&Entry { at, commands });
         assert!(!matches!(outcomes[0], Outcome::Refused(_)), "{outcomes:?}");
     }
@@ -114,7 +116,8 @@ impl Scene {
     }
 
     fn decide(&mut self) -> Vec<PlacementAction> {
-        (self.leadership).decide(&self.state, ALL.len(), self.fenced.clone(), self.now)
+        self.leadership
+            .decide(&self.state, ALL.len(), self.fenced.clone(), self.now)
     }
 
     /// Lets time pass in which these members are heard, and returns how many gateways each has.
@@ -201,12 +204,16 @@ fn a_member_that_flaps_gets_gateways_only_after_a_while_or_as_the_last_one() {
 fn an_operators_move_lasts_and_needs_a_live_member() {
     let mut scene = Scene::settled(true);
     for n in 1..=3 {
-        let moved = (scene.leadership).move_to(&scene.state, GatewayId(n), "b", scene.now);
+        let moved = scene
+            .leadership
+            .move_to(&scene.state, GatewayId(n), "b", scene.now);
         assert_eq!(moved, Ok(1));
     }
     assert_eq!(scene.run(10_000, &ALL), [0, 3, 0]);
     scene.run(1000, &["a", "b"]);
-    let moved = (scene.leadership).move_to(&scene.state, GatewayId(1), "c", scene.now);
+    let moved = scene
+        .leadership
+        .move_to(&scene.state, GatewayId(1), "c", scene.now);
     assert_eq!(moved, Err(MoveRefusal::Down));
 }
 

@@ -159,7 +159,8 @@ fn the_next_end_is_that_of_who_asked_first() {
 
 #[test]
 fn a_process_that_hears_no_answers_is_not_kept_alive_by_its_requests() {
-    let (mut grantor, mut holder) = (grantor(None), holder());
+    let mut grantor = grantor(None);
+    let mut holder = holder();
     let own = || vec![(G1, 3)];
     let granted = |g: &mut Grantor, request: &RenewalRequest, now| {
         g.grant(request, at(now), at(9000), |_| Some(3)).unwrap()

@@ -306,7 +306,8 @@ mod properties {
             for from in &members {
                 for to in &members {
                     let of = |c: &Candidate, more| (count(&placements, &c.owner.member) as u64 + more, u64::from(c.placement.weight));
-                    let ((n, w), (m, v)) = (of(from, 0), of(to, 1));
+                    let (n, w) = of(from, 0);
+                    let (m, v) = of(to, 1);
                     prop_assert!(n * v <= m * w, "{} has {n} for {w}, {} would have {m} for {v}", from.owner.member, to.owner.member);
                 }
             }

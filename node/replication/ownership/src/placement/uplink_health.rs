@@ -154,7 +154,8 @@ mod tests {
         let blips = watched("..xxx.xxxx.x.xx.");
         assert!(blips.iter().all(|now| !sound.relieves(now, G)));
         let outage = watched(&format!("..xxxxx{}", ".".repeat(45)));
-        let (down, back) = (&outage[6], &outage[7..]);
+        let down = &outage[6];
+        let back = &outage[7..];
         assert!(sound.relieves(down, G) && !sound.relieves(&back[0], G));
         let trusted = back.iter().position(|now| now.relieves(down, G));
         assert_eq!(trusted, Some(40));

@@ -48,7 +48,10 @@ impl AddressLeases {
 
     /// Whether one of a request's pools may give an address, once it is free.
     pub(super) fn is_in_pools(&self, request: &LeaseRequest<'_>, address: IpAddr) -> bool {
-        (request.pools.iter()).any(|pool| pool.spans(address) || self.is_from_dhcp(pool, address))
+        request
+            .pools
+            .iter()
+            .any(|pool| pool.spans(address) || self.is_from_dhcp(pool, address))
             && !self.vacancies.is_fixed(address)
             && !request.terms.excluded.contains(&address)
     }
@@ -70,7 +73,8 @@ impl AddressLeases {
     /// session or of the replaced SA, an address that the peer had before, or the address that it
     /// requests.
     fn familiar_address(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Option<IpAddr> {
-        let (v4, identity) = (wanted.is_ipv4(), request.identity);
+        let v4 = wanted.is_ipv4();
+        let identity = request.identity;
         let in_pools = |a: &IpAddr| a.is_ipv4() == v4 && self.is_in_pools(request, *a);
         let resumed = request.resumes.into_iter().flat_map(|s| &s.addresses);
         let is_left = |a: &IpAddr| self.of(*a).is_none_or(|l| request.resumes_holder_of(l));

@@ -53,7 +53,8 @@ impl AddressLeases {
     /// fixed address, under whichever name it holds that address; the address of its identity that
     /// it requests; or any address of its identity if it can get no other.
     fn missed(&self, request: &LeaseRequest<'_>, wanted: IpAddr) -> Vec<IpAddr> {
-        let (chosen, terms) = (self.choose(request, wanted), request.terms);
+        let chosen = self.choose(request, wanted);
+        let terms = request.terms;
         let own = terms.granted.iter().chain(&terms.fixed).copied();
         let mut better: Vec<_> = own.filter(|a| a.is_ipv4() == wanted.is_ipv4()).collect();
         let is_its = |lease: &AddressLease| lease.identity == *request.identity;

@@ -59,7 +59,8 @@ impl State {
 
     /// Applies [`Command::UpdateDhcpLease`](crate::Command::UpdateDhcpLease).
     pub(crate) fn update_dhcp_lease(&mut self, identity: &Identity, new: &DhcpLease) -> Outcome {
-        let (leases, address) = (&mut self.body.leases, new.address.into());
+        let leases = &mut self.body.leases;
+        let address = new.address.into();
         let is_same = leases.of(address).is_some_and(|l| l.identity == *identity);
         let is_renewed = |old: &DhcpLease| old.slot == new.slot && old.renew_at.is_some();
         if is_same && leases.dhcp.get(&address).is_some_and(is_renewed) {

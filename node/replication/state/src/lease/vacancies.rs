@@ -58,7 +58,8 @@ struct VacancyIndex {
 impl Vacancies {
     /// The addresses of a pool for a peer that has no former address, the best first.
     pub(super) fn spare(&self, pool: &Pool) -> impl Iterator<Item = IpAddr> {
-        let (v4, last) = (pool.first.is_ipv4(), number(pool.last));
+        let v4 = pool.first.is_ipv4();
+        let last = number(pool.last);
         let spoken_for = &self.index.spoken_for[usize::from(!v4)];
         let mut from = Some(number(pool.first));
         let unused = std::iter::from_fn(move || {

@@ -313,7 +313,8 @@ impl State {
     /// Whether a person may have no tunnel before the next sign-in, at `now` on the cluster's
     /// clock: the provider no longer admits the person, or the last sign-in is too long ago.
     pub fn is_shut_out(&self, user: &str, now: UnixMillis) -> bool {
-        (self.shut_out_at(user)).is_some_and(|at| at <= self.calendar_time(now))
+        self.shut_out_at(user)
+            .is_some_and(|at| at <= self.calendar_time(now))
     }
 
     /// The calendar time from which a person is shut out.

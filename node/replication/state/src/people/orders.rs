@@ -133,7 +133,8 @@ impl State {
         user: &str,
         order: &PeopleCommand,
     ) -> Result<Outcome, Refusal> {
-        let (known, now) = (self.account(user).cloned(), self.clock());
+        let known = self.account(user).cloned();
+        let now = self.clock();
         let is_first = matches!(order, PeopleCommand::Invite(_) | PeopleCommand::SignIn(..));
         require(known.is_some() || is_first, SignInRefusal::Spent)?;
         let mut account = known.unwrap_or_default();
@@ -274,7 +275,10 @@ impl State {
                 self.check_nonce(nonce)?;
                 self.set_groups(user, groups)?;
                 self.keep_nonce(nonce);
-                (self.body.people.subjects).insert(subject.clone(), user.to_owned());
+                self.body
+                    .people
+                    .subjects
+                    .insert(subject.clone(), user.to_owned());
                 account.credential = Some(Credential::Provider(subject.clone()));
                 Ok(Some(grant.clone()))
             }
@@ -292,7 +296,8 @@ impl State {
     /// Beyond the limit, only the provider refuses a code that is used again. Refusing sign-ins
     /// instead would let one person lock out all others.
     pub(crate) fn keep_nonce(&mut self, (nonce, until): &(TokenDigest, UnixMillis)) {
-        let (now, nonces) = (self.clock(), &mut self.body.people.nonces);
+        let now = self.clock();
+        let nonces = &mut self.body.people.nonces;
         nonces.retain(|_, until| *until > now);
         if nonces.len() < MAX_NONCES {
             nonces.insert(*nonce, *until);
@@ -335,7 +340,9 @@ impl State {
         (login, device): (&String, &EnrolledDevice),
     ) -> Result<(), Refusal> {
         let now = self.clock();
-        let link = (account.link).take_if(|link| link.digest == *by && link.until > now);
+        let link = account
+            .link
+            .take_if(|link| link.digest == *by && link.until > now);
         let is_valid = link.is_some() || account.has_session(by, now);
         require(is_valid, SignInRefusal::Spent)?;
         self.check_room(user, account)?;

@@ -85,7 +85,8 @@ impl RuleCompiler {
         let is_restricted = applicant.restriction.is_some();
         let rules = &self.policy.access.rules;
         // A part that no rule names gets no entry in `lists`, which would grow with the users.
-        let audiences = (parts.filter(|part| rules.naming(part).next().is_some()))
+        let audiences = parts
+            .filter(|part| rules.naming(part).next().is_some())
             .map(|part| Sharers::Audience(principal.source.clone(), part, is_restricted));
         let own = Sharers::Connection(applicant.connection.clone(), applicant.leased_dns.clone());
         let all = Vec::from_iter(audiences.chain([own]));
@@ -95,7 +96,8 @@ impl RuleCompiler {
 
     /// What these rules allow, for whomever and whenever they hold.
     pub fn compile<'a>(rules: impl IntoIterator<Item = &'a AccessRule>) -> RuleList {
-        let (mut to, mut from) = (Vec::new(), Vec::new());
+        let mut to = Vec::new();
+        let mut from = Vec::new();
         for rule in rules {
             let excepted = |selector: &TrafficSelector| selector.without(&rule.except);
             to.extend(rule.to.iter().flat_map(excepted));

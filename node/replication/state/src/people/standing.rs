@@ -83,7 +83,8 @@ impl State {
     /// The time on the cluster's clock until which a user's sign-in is fresh; `None` if there is no
     /// sign-in. A calendar that is set back does not prolong it.
     pub fn fresh_until(&self, user: &str) -> Option<UnixMillis> {
-        let (account, access) = (self.account(user)?, &self.policy().access);
+        let account = self.account(user)?;
+        let access = &self.policy().access;
         // The provider may have been removed while the person was signing in.
         let sign_in = account
             .sign_in
@@ -107,7 +108,9 @@ impl State {
         let renews = quota.and_then(|quota| self.volume_renews(quota, who, now));
         let account = self.account(user).filter(|_| who.source.has_entries());
         let needs_sign_in = account.is_some_and(|account| account.credential.is_some());
-        let fresh_until = (self.fresh_until(user)).filter(|until| needs_sign_in && *until > now);
+        let fresh_until = self
+            .fresh_until(user)
+            .filter(|until| needs_sign_in && *until > now);
         let is_barred = self.barred_or_entry(user).is_some_and(|user| user.disabled);
         let shut_out_at = self
             .shut_out_at(user)

@@ -9,7 +9,8 @@ impl State {
     /// Whether a group has yet to be notified that the NAS of this address has no sessions. This is
     /// never the case while the server could know of a session, even through another group.
     pub fn owes_accounting_on(&self, group: &str, nas: IpAddr) -> bool {
-        let (sessions, policy) = (&self.body.sessions, self.policy());
+        let sessions = &self.body.sessions;
+        let policy = self.policy();
         let is_known = |session: &super::AccountingSession| {
             let group = session.accounted_by.as_ref();
             let fixed = group.and_then(|name| policy.radius_group(name)?.nas_address);

@@ -55,7 +55,8 @@ impl State {
         updates: &[(SaId, SessionUpdate)],
     ) -> Result<Outcome, Refusal> {
         self.check_epoch(gateway, epoch)?;
-        let (now, sessions) = (self.body.clock, &mut self.body.sessions);
+        let now = self.body.clock;
+        let sessions = &mut self.body.sessions;
         for &(id, update) in updates {
             let Some(session) = sessions.all.get_mut(&(gateway, id)) else {
                 continue;
@@ -75,7 +76,9 @@ impl State {
             }
             sessions.changes += u64::from(session.stage != before);
         }
-        let terminated = (updates.iter()).filter(|(_, u)| matches!(u, SessionUpdate::Terminate(_)));
+        let terminated = updates
+            .iter()
+            .filter(|(_, u)| matches!(u, SessionUpdate::Terminate(_)));
         self.end_sessions(terminated.map(|(id, _)| (gateway, *id)));
         Ok(Outcome::Applied)
     }
@@ -97,7 +100,8 @@ impl State {
         if self.order_result(&order.id).is_some() {
             return Ok(Outcome::Applied);
         }
-        let (now, sessions) = (self.body.clock, &mut self.body.sessions);
+        let now = self.body.clock;
+        let sessions = &mut self.body.sessions;
         let recent = sessions.orders.values().filter(|(until, _)| *until >= now);
         if recent.count() >= MAX_ORDERS {
             return Err(Refusal::Limit("recent Disconnect and CoA requests"));

@@ -183,7 +183,8 @@ impl State {
     /// Ends the sessions of gateways that the policy no longer has, and leaves their Stops to the
     /// first gateway, because no member will own their gateways again.
     pub(crate) fn adopt_sessions(&mut self) {
-        let (gateways, now) = (self.policy().gateway_ids(), self.clock());
+        let gateways = self.policy().gateway_ids();
+        let now = self.clock();
         let (Some(&successor), body) = (gateways.first(), &mut self.body) else {
             return;
         };

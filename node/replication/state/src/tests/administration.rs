@@ -202,7 +202,9 @@ fn a_token_ends_with_the_token_that_made_it() {
         },
     };
     let ends = |state: &State| Vec::from_iter(state.api_tokens().map(|(_, t)| t.until.0));
-    let (mut state, soon, late) = (State::new(), u64::MAX - 1, u64::MAX);
+    let mut state = State::new();
+    let soon = u64::MAX - 1;
+    let late = u64::MAX;
     for (id, parent, until) in [(1, None, soon), (2, Some(1), late), (3, Some(2), late)] {
         apply(&mut state, made(id, parent, until));
     }
@@ -216,7 +218,8 @@ fn a_token_ends_with_the_token_that_made_it() {
 
 #[test]
 fn revoked_certificates_are_bounded_and_outlast_a_recovery() {
-    let (mut state, most) = (State::new(), crate::MAX_API_REVOCATIONS);
+    let mut state = State::new();
+    let most = crate::MAX_API_REVOCATIONS;
     let tags = (0..=most as u128).map(u128::to_be_bytes).collect();
     apply(&mut state, Command::RevokeApiCertificates(tags));
     assert_eq!(state.next_generation().api_revocations().len(), most);

@@ -108,7 +108,8 @@ fn a_fixed_address_goes_to_nobody_else() {
         gateways: vec![gateway],
         ..Policy::default()
     });
-    let (author, expected) = (String::new(), 0);
+    let author = String::new();
+    let expected = 0;
     apply(
         &mut state,
         Command::SetPolicy {

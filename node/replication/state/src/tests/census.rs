@@ -7,10 +7,8 @@ use evergate_model::SaId;
 #[test]
 fn counts_follow_the_records_and_the_pools() {
     let mut state = taken();
-    let (wide, narrow) = (
-        pool("p", "10.0.0.1", "10.0.0.9"),
-        pool("p", "10.0.0.2", "10.0.0.9"),
-    );
+    let wide = pool("p", "10.0.0.1", "10.0.0.9");
+    let narrow = pool("p", "10.0.0.2", "10.0.0.9");
     set_pools(&mut state, vec![wide.clone()]);
     let first = established(1, 1, "a", vec![child(0x1001, false)], vec![ip("10.0.0.1")]);
     let second = |revision, spis: &[u32]| {

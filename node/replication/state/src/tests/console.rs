@@ -65,7 +65,8 @@ fn a_code_works_once_and_only_in_time() {
 fn a_nonce_gives_one_session() {
     let mut state = State::new();
     let sign_in = |id| {
-        let (new, nonce) = (session(id, Person, "alice"), ([9; 32], UnixMillis(UNTIL)));
+        let new = session(id, Person, "alice");
+        let nonce = ([9; 32], UnixMillis(UNTIL));
         Command::ChangeConsole(Box::new(ConsoleSessionCommand::AddOnce(
             Box::new(new),
             nonce,

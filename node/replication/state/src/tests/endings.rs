@@ -4,7 +4,9 @@ use super::*;
 use crate::SaKey;
 
 fn ending(state: &State, id: u64) -> Option<UnixMillis> {
-    (state.ending(SaKey::Ike(SaId(id)))).map(|deadline| deadline.at)
+    state
+        .ending(SaKey::Ike(SaId(id)))
+        .map(|deadline| deadline.at)
 }
 
 fn terminate(state: &mut State, at: u64, sa: SaKey) {

@@ -50,7 +50,8 @@ fn an_open_token_belongs_to_the_first_host_that_claims_it() {
         address: "198.51.100.4:4510".into(),
         digest,
     };
-    let (mut state, mut open) = (State::new(), invite("token:1", 100));
+    let mut state = State::new();
+    let mut open = invite("token:1", 100);
     if let Command::Invite { enrolment, .. } = &mut open {
         enrolment.address.clear();
     }

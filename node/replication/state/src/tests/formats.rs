@@ -342,7 +342,8 @@ fn after(entries: &[Entry]) -> State {
 
 #[test]
 fn frozen_samples_are_compatible() {
-    let (entries, state) = (history(), after(&history()));
+    let entries = history();
+    let state = after(&history());
     assert_eq!(state.format_version(), FormatVersion::FIRST);
     assert_eq!(state.sas().len(), 3);
     assert_eq!(state.epoch(GW), 2);

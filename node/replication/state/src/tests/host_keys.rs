@@ -5,7 +5,8 @@ use crate::{Command, Enrolment, EnrolmentStage, Outcome, Refusal, State, TokenCl
 use evergate_model::{KeyDigest, MemberKey, UnixMillis};
 
 fn invite(name: &str, token: u8) -> Command {
-    let (digest, until) = ([token; 32], UnixMillis(u64::MAX));
+    let digest = [token; 32];
+    let until = UnixMillis(u64::MAX);
     let enrolment = Enrolment {
         address: String::new(),
         learner: false,

@@ -14,7 +14,8 @@ fn attempt(user: &str, address: &str) -> LoginAttempt {
 
 /// The command for the second revision of a half-open SA.
 pub(super) fn step(sa: u64) -> Command {
-    let (before, mut after) = (half_open(sa), half_open(sa));
+    let before = half_open(sa);
+    let mut after = half_open(sa);
     after.revision = 2;
     after.inbound.answer(1, vec![vec![7]]);
     let step = Box::new(HalfOpenStep::between(&before, &after).unwrap());
@@ -50,7 +51,8 @@ fn guesses_are_slowed_for_a_name_a_source_and_both() {
 
 #[test]
 fn a_right_guess_waits_like_a_wrong_one_but_not_for_good() {
-    let (mut state, there) = (State::new(), || attempt("carol", "203.0.113.1"));
+    let mut state = State::new();
+    let there = || attempt("carol", "203.0.113.1");
     let answered = (0..50).filter(|_| tries(&mut state, 0, there(), true));
     assert_eq!(answered.count(), 5);
     assert!(!tries(&mut state, 29_000, there(), false));
@@ -109,7 +111,8 @@ fn an_operator_ends_the_wait_of_a_name_or_a_network() {
         (scope(None, "203.0.113.0/24"), true),
         (scope(Some("dave"), "198.51.100.0/24"), false),
     ] {
-        let (mut state, there) = (State::new(), || attempt("carol", "203.0.113.1"));
+        let mut state = State::new();
+        let there = || attempt("carol", "203.0.113.1");
         (0..5).for_each(|_| assert!(tries(&mut state, 0, there(), true)));
         apply_at(&mut state, 0, Command::ForgetLoginFailures(of));
         assert_eq!(tries(&mut state, 0, there(), false), is_over);
@@ -118,7 +121,8 @@ fn an_operator_ends_the_wait_of_a_name_or_a_network() {
 
 #[test]
 fn a_flood_of_names_is_bounded_and_frees_nobody() {
-    let (mut state, there) = (State::new(), || attempt("carol", "203.0.113.1"));
+    let mut state = State::new();
+    let there = || attempt("carol", "203.0.113.1");
     (0..5).for_each(|_| assert!(tries(&mut state, 0, there(), true)));
     for n in 0..MAX_LOGIN_COUNTS * 3 / 2 {
         tries(&mut state, 0, attempt(&format!("{n:05}"), "shared"), true);
@@ -141,7 +145,8 @@ fn a_step_applies_once_and_only_to_its_record() {
 
 #[test]
 fn a_refund_returns_its_own_attempt_and_no_failure() {
-    let (mut state, there) = (State::new(), || attempt("carol", "203.0.113.1"));
+    let mut state = State::new();
+    let there = || attempt("carol", "203.0.113.1");
     (0..4).for_each(|_| assert!(tries(&mut state, 0, there(), true)));
     for n in 0..1000 {
         for attempt in [there(), attempt(&format!("u{n}"), "203.0.113.1")] {
@@ -162,9 +167,8 @@ fn an_outer_name_is_counted_only_with_its_source() {
     assert_eq!(guesses(&mut State::new(), many_names), 30 + 33);
     let one_name = |_| outer("anonymous", "203.0.113.1");
     assert_eq!(guesses(&mut State::new(), one_name), 30 + 33);
-    let (mut state, others) = (State::new(), |n| {
-        outer("anonymous", &format!("10.0.0.{}", n % 99))
-    });
+    let mut state = State::new();
+    let others = |n| outer("anonymous", &format!("10.0.0.{}", n % 99));
     guesses(&mut state, others);
     assert!(tries(
         &mut state,

@@ -83,7 +83,8 @@ pub(super) fn to_sibling() -> Command {
 #[test]
 fn an_sa_moves_with_all_that_belongs_to_it() {
     let mut state = cluster();
-    let (before, changes) = (state.reservation(SPI).unwrap(), state.changes());
+    let before = state.reservation(SPI).unwrap();
+    let changes = state.changes();
     assert_eq!(apply(&mut state, to_sibling()), Outcome::Applied);
     assert_eq!([GW, SIBLING].map(|g| state.established(g)), [0, 1]);
     assert_eq!(state.reservation(SPI).unwrap().start, before.end);

@@ -63,7 +63,8 @@ fn invite() -> PeopleCommand {
 }
 
 fn sign_in(proving: SignInProof, session: u8) -> PeopleCommand {
-    let (digest, until) = ([session; 32], UnixMillis(u64::MAX));
+    let digest = [session; 32];
+    let until = UnixMillis(u64::MAX);
     PeopleCommand::SignIn(proving, PortalSession { digest, until })
 }
 
@@ -141,7 +142,8 @@ fn set_user(state: &mut State, name: &str, user: Option<User>) {
 
 /// A cluster with a portal, to which alice is invited.
 fn invited() -> State {
-    let (mut state, mut policy) = (State::new(), Policy::default());
+    let mut state = State::new();
+    let mut policy = Policy::default();
     let raise = Command::RaiseFormatVersion(FormatVersion::SECOND);
     apply(&mut state, raise);
     policy.access.portal = Some(Portal {
@@ -184,7 +186,8 @@ fn restriction(state: &State, at: u64) -> Option<Restriction> {
 
 #[test]
 fn an_invitation_works_once_and_only_in_time() {
-    let (state, right) = (&mut invited(), || accept(INVITATION, 1));
+    let state = &mut invited();
+    let right = || accept(INVITATION, 1);
     assert_eq!(alice(&mut state.clone(), LINKS_END, right()), Err(Spent));
     assert_eq!(alice(state, 0, accept(7, 1)), Err(Spent));
     assert_eq!(order(state, 0, "bob", right()), Err(Spent));
@@ -217,7 +220,8 @@ fn whoever_knows_the_password_gets_few_guesses_at_the_code() {
     assert_eq!(alice(state, 0, code(2)), Err(Spent));
     let later = (UnixMillis(0) + WRONG_CODE_INTERVAL).0;
     assert_eq!(alice(&mut state.clone(), later, code(2)), Ok(()));
-    let (user, source) = (Some("alice".into()), None);
+    let user = Some("alice".into());
+    let source = None;
     let unblock = Command::ForgetLoginFailures(LoginScope { user, source });
     apply(state, unblock);
     assert_eq!(alice(state, 0, code(2)), Ok(()));
@@ -397,7 +401,8 @@ fn a_person_is_shut_out_some_time_after_the_last_sign_in_and_until_the_next() {
 fn a_person_who_is_no_longer_admitted_loses_groups_and_logins_at_once() {
     let state = &mut invited();
     order(state, 0, "bob", by_provider("b", 1)).unwrap();
-    let (version, cursor) = (state.users_version(), state.access_changes());
+    let version = state.users_version();
+    let cursor = state.access_changes();
     order(state, 0, "bob", PeopleCommand::ShutOut(None)).unwrap();
     assert!(state.is_barred("bob") && state.users_version() != version);
     assert!(state.user_entry("bob").unwrap().groups.is_empty());

@@ -52,7 +52,8 @@ fn state() -> State {
             ..User::default()
         },
     );
-    let (mut state, policy) = (State::new(), Arc::new(policy));
+    let mut state = State::new();
+    let policy = Arc::new(policy);
     for command in [
         Command::RaiseFormatVersion(FormatVersion::SECOND),
         Command::SetPolicy {
@@ -86,7 +87,8 @@ fn opened(rights: &Rights) -> Vec<u8> {
 
 #[test]
 fn a_namesake_of_another_source_gets_only_the_rules_for_that_source() {
-    let (state, mut compiler) = (state(), RuleCompiler::default());
+    let state = state();
+    let mut compiler = RuleCompiler::default();
     compiler.follow(&state, UnixMillis(0));
     for (source, name, expected) in [
         ("local", "CORP\\Boss", &[0, 1, 2, 3][..]),
@@ -117,7 +119,8 @@ fn a_bar_holds_for_namesakes_and_a_volume_does_not() {
 
 #[test]
 fn restrictions_and_expiry_take_rules_away() {
-    let (state, mut compiler) = (state(), RuleCompiler::default());
+    let state = state();
+    let mut compiler = RuleCompiler::default();
     let mut boss = applicant(&state, "local", "boss");
     for (at, restriction, expected) in [
         (999, None, &[0, 1, 2, 3][..]),

@@ -555,7 +555,8 @@ fn a_policy_on_trial_is_either_confirmed_or_rolled_back() {
         policy: named(name),
         within: std::time::Duration::from_secs(60),
     };
-    let (confirm, revert) = (Command::ConfirmPolicy, Command::RevertPolicy);
+    let confirm = Command::ConfirmPolicy;
+    let revert = Command::RevertPolicy;
     for (commands, expected) in [
         (vec![attempt(1, "b"), revert(2)], "a"),
         (vec![attempt(1, "b"), confirm(2), revert(2)], "b"),

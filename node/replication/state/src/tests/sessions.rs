@@ -146,7 +146,8 @@ fn a_stop_is_fixed_before_it_is_sent_and_kept_until_it_is_acknowledged() {
     };
     apply(&mut state, remove);
     let settled = SessionStage::Settled(EndCause::UserRequest, UnixMillis(5000));
-    let (stage, traffic) = (session(&state).stage, session(&state).traffic);
+    let stage = session(&state).stage;
+    let traffic = session(&state).traffic;
     assert_eq!((stage, traffic.bytes_in), (settled, 700));
     assert_eq!(state.unsent_stops(), 1);
     apply(&mut state, update(1, SessionUpdate::Stopped));

@@ -102,7 +102,8 @@ fn a_ticket_works_once_and_replaces_its_sa() {
 
 #[test]
 fn a_ticket_works_at_another_gateway() {
-    let (mut state, other) = (presented(), GatewayId(2));
+    let mut state = presented();
+    let other = GatewayId(2);
     take(&mut state, other);
     for mut record in [presenting(4), established(4, 2, "a", vec![], vec![])] {
         record.gateway = other;

@@ -277,7 +277,8 @@ fn a_name_is_somebody_elses_where_something_else_vouches_for_it() {
 #[test]
 fn an_identity_conflict_is_known_by_what_the_peer_would_get() {
     let mut state = with_others(Unique::Replace);
-    let (address, free) = (ip("10.0.0.1"), ip("10.0.0.2"));
+    let address = ip("10.0.0.1");
+    let free = ip("10.0.0.2");
     apply(&mut state, put(1, vec![half_open(1)]));
     let ask = Command::LeaseAddresses {
         epoch: 1,
@@ -362,7 +363,8 @@ fn a_peer_that_we_sent_to_another_gateway_is_rid_of_its_old_sa() {
         (Unique::Keep, false, Redirected, None),
         (Unique::Replace, true, Announced, None),
     ] {
-        let (mut state, other) = (with(unique), GatewayId(GW.0 + 1));
+        let mut state = with(unique);
+        let other = GatewayId(GW.0 + 1);
         take(&mut state, other);
         comes(&mut state, 1, "a", true);
         for mut record in [half_open(2), established(2, 2, "a", vec![], vec![])] {
@@ -380,7 +382,8 @@ fn a_peer_that_we_sent_to_another_gateway_is_rid_of_its_old_sa() {
 /// A peer has an address at [`GW`], and comes to another gateway with INITIAL_CONTACT. Returns
 /// whether the peer keeps the address, and what becomes of its first SA.
 fn comes_to_another(shared: bool, support: RedirectSupport) -> (bool, Option<Displaced>) {
-    let (mut state, other) = (with(Unique::No), GatewayId(GW.0 + 1));
+    let mut state = with(Unique::No);
+    let other = GatewayId(GW.0 + 1);
     let gateway = |id: GatewayId| GatewayConfig {
         id,
         name: format!("g{}", id.0),

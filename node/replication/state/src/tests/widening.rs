@@ -168,7 +168,8 @@ fn take(state: &mut State, loss: Loss) {
 /// The networks that a login gets. As with a certificate, it needs no entry.
 fn reach(state: &State, name: &str, method: EapMethod, address: &str) -> Vec<SelectorTemplate> {
     let user = state.user(name).cloned().unwrap_or_default();
-    let (address, id) = (address.parse().unwrap(), user_identity(name));
+    let address = address.parse().unwrap();
+    let id = user_identity(name);
     let admits = |c: &&Connection| {
         let eap = c.remote_eap().unwrap();
         !user.disabled
@@ -235,7 +236,9 @@ fn only_a_fall_to_other_networks_suspends_and_a_grant_lifts_that() {
         addresses: 0,
         user: None,
     };
-    let (admins, contractors, hidden) = (1, 2, 4);
+    let admins = 1;
+    let contractors = 2;
+    let hidden = 4;
     let sketches = [of(admins, 7), of(contractors, 1), of(0, 3), of(hidden, 1)];
     for (index, name) in USERS.into_iter().enumerate() {
         let mut state = started(&sketches, [admins | contractors; 2]);

@@ -158,7 +158,8 @@ impl Disk {
     /// Erases the disk and clears its faults.
     pub fn wipe(&self) {
         let mut content = self.lock();
-        let (watcher, opening) = (content.watcher.take(), content.opening);
+        let watcher = content.watcher.take();
+        let opening = content.opening;
         *content = DiskContent {
             watcher,
             opening,

@@ -31,7 +31,8 @@ pub(crate) fn for_syntax(line: &str) -> Option<String> {
     let Some((key, value)) = line.split_once('=') else {
         return line.ends_with('{').then(|| import("swanctl.conf"));
     };
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     if value.contains(['“', '”', '„', '‘', '’']) {
         return Some("these are typographic quotation marks, expected \"".to_owned());
     }

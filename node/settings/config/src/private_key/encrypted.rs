@@ -24,7 +24,8 @@ pub(super) type PlainKey = Zeroizing<Vec<u8>>;
 
 /// Decrypts an EncryptedPrivateKeyInfo (RFC 5958 §3).
 pub(super) fn pkcs8(der: &[u8], passphrase: &[u8]) -> Option<PlainKey> {
-    let (text, len) = (passphrase.as_ptr().cast(), passphrase.len());
+    let text = passphrase.as_ptr().cast();
+    let len = passphrase.len();
     // SAFETY: both inputs are valid for their lengths, and the key is ours.
     unsafe {
         take_key(PKCS8_parse_encrypted_private_key(
@@ -55,7 +56,8 @@ pub(super) fn traditional(pem: &[u8], passphrase: &[u8]) -> Option<PlainKey> {
 /// Opens a PKCS #12 file, in DER or BER. Returns its key, if it has one, and its certificates.
 pub(super) fn pkcs12(file: &[u8], passphrase: &[u8]) -> Option<(Option<PlainKey>, Vec<Vec<u8>>)> {
     let passphrase = terminated(passphrase);
-    let (mut key, mut certificates) = (ptr::null_mut(), Vec::new());
+    let mut key = ptr::null_mut();
+    let mut certificates = Vec::new();
     // SAFETY: the inputs are valid. The key and the certificates on the stack become ours, and
     // each is freed once; after a failure there are none.
     unsafe {

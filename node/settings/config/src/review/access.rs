@@ -59,7 +59,8 @@ pub(super) fn review(policy: &Policy, now: UnixMillis) -> Vec<Concern> {
         }
         for open in policy.connections.iter().filter(|c| !c.access_rules) {
             if let Some(other) = ruled.iter().find(|other| share_users(open, other)) {
-                let (name, other) = (&open.name, &other.name);
+                let name = &open.name;
+                let other = &other.name;
                 let text = format!(
                     "connection {name:?} has no access_rules, and admits users of connection \
                      {other:?} with their own credentials: they can bypass the rules"
@@ -120,7 +121,8 @@ fn expired(policy: &Policy, now: UnixMillis) -> impl Iterator<Item = Concern> {
 
 /// Sources that do not exist, that no rule names, or that consist of several CAs.
 fn sources(policy: &Policy, ruled: &[&Connection]) -> Vec<Concern> {
-    let (access, mut all) = (&policy.access, Vec::new());
+    let access = &policy.access;
+    let mut all = Vec::new();
     let mut warn = |kind, name: &str, text| {
         all.push(Concern::new(Severity::Warning, kind, name, text));
     };

@@ -82,7 +82,8 @@ pub fn age(
         );
         return Some((Severity::Error, text));
     }
-    let (left, lifetime) = (ends.0 - now.0, ends.0 - begins.0);
+    let left = ends.0 - now.0;
+    let lifetime = ends.0 - begins.0;
     let when = match days(now, ends) {
         0 | 1 => format!("expires in {} hours", left / (DAY_MS / 24)),
         days => format!("expires in {days} days"),

@@ -105,7 +105,8 @@ impl<'a> EarlierConnections<'a> {
 /// depends on the peer's messages or certificate.
 fn shadows(earlier: &Connection, later: &Connection) -> bool {
     let own = |c: &Connection| c.own_identity(0, Ipv4Addr::UNSPECIFIED.into());
-    let (a, b) = (&earlier.auth, &later.auth);
+    let a = &earlier.auth;
+    let b = &later.auth;
     contains_id(&earlier.remote_id, &later.remote_id)
         && contain(&earlier.local_addrs, &later.local_addrs)
         && (is_named(earlier)
@@ -144,7 +145,8 @@ pub(super) fn contains_id(all: &IdPattern, some: &IdPattern) -> bool {
 
 /// Warns of settings that do not work as usual with a shared outer address.
 fn with_shared_address(connection: &Connection, policy: &Policy) -> Vec<String> {
-    let (name, mut all) = (&connection.name, Vec::new());
+    let name = &connection.name;
+    let mut all = Vec::new();
     let gateway = policy.gateway_of(connection);
     if !policy.is_shared(gateway) {
         return all;
@@ -220,7 +222,8 @@ fn of_child(connection: &Connection, child: &ChildConfig) -> Vec<(Severity, Stri
         return all; // an exception
     }
     let name = format!("child {:?} of connection {:?}", child.name, connection.name);
-    let (local, remote) = (fixed(&child.local_ts), fixed(&child.remote_ts));
+    let local = fixed(&child.local_ts);
+    let remote = fixed(&child.remote_ts);
     let all_fixed = |templates: &[SelectorTemplate], nets: &[IpNet]| {
         !nets.is_empty()
             && templates
@@ -421,8 +424,10 @@ mod tests {
                  [connections.a]\nremote_addrs = ['192.0.2.1']\n{key}\n[connections.a.children.x]\nstart_action = '{action}'\n{SECRET}"
             )
         };
-        let (same, other) = ("192.0.2.2", "192.0.2.3");
-        let (load, tcp) = ("redirect = 'load'", "enable_tcp = 'fallback'");
+        let same = "192.0.2.2";
+        let other = "192.0.2.3";
+        let load = "redirect = 'load'";
+        let tcp = "enable_tcp = 'fallback'";
         only(&with(same, load, "none"), "connection.a", "redirects no");
         nothing(&with(other, load, "none"));
         only(&with(same, tcp, "start"), "connection.a", "over TCP");

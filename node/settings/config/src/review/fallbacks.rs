@@ -41,7 +41,8 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
             && !groups(connection).is_empty()
             && let Some(next) = later.find(|next| widens(connection, next))
         {
-            let (name, next) = (&connection.name, &next.name);
+            let name = &connection.name;
+            let next = &next.name;
             let text = format!(
                 "connection {name:?} confines groups of a RADIUS server, but a user who loses \
                  the group there gets connection {next:?} with other networks: give that \

@@ -7,7 +7,8 @@ use evergate_ike::policy::Policy;
 /// Windows and RFC 4514 write a name from its end, so a copy of it matches no certificate.
 pub(super) fn review(policy: &Policy) -> Vec<Concern> {
     let reversed = policy.connections.iter().filter_map(|connection| {
-        let (name, id) = (&connection.name, connection.remote_id.to_string());
+        let name = &connection.name;
+        let id = connection.remote_id.to_string();
         let last = id.rsplit(", ").next()?;
         let ends_widest = last.starts_with("C=") || last.starts_with("DC=");
         (ends_widest && (id.starts_with("CN=") || id.starts_with("E="))).then(|| {

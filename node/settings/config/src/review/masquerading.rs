@@ -21,7 +21,8 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
 
 /// Why a gateway has no address for some of a pool's flows.
 fn lacks_address(gateway: &GatewayConfig, pool: &Pool) -> Option<String> {
-    let (name, is_v4) = (&gateway.name, pool.first.is_ipv4());
+    let name = &gateway.name;
+    let is_v4 = pool.first.is_ipv4();
     if gateway.forwarded.is_some() {
         return Some(format!(
             "the addresses of gateway {name:?} are a load balancer's"

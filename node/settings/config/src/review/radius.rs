@@ -43,8 +43,10 @@ pub(super) fn review(policy: &Policy) -> Vec<Concern> {
 
 /// Only the owner of a tunnel can send through it, and only from within its selectors.
 fn behind_tunnel(policy: &Policy, group: &RadiusGroup) -> Option<Concern> {
-    let (server, (connection, child)) =
-        (group.servers.iter()).find_map(|s| Some((&s.host, policy.tunnel_to(s)?)))?;
+    let (server, (connection, child)) = group
+        .servers
+        .iter()
+        .find_map(|s| Some((&s.host, policy.tunnel_to(s)?)))?;
     let is_inside = |source: &IpAddr| {
         let mut selectors = child.local_ts.iter().flat_map(|ts| ts.resolve(&[*source]));
         selectors.any(|ts| (ts.start..=ts.end).contains(source))
@@ -56,7 +58,8 @@ fn behind_tunnel(policy: &Policy, group: &RadiusGroup) -> Option<Concern> {
     } else {
         return None;
     };
-    let (name, tunnel) = (&group.name, &connection.name);
+    let name = &group.name;
+    let tunnel = &connection.name;
     let text = format!(
         "server {server} of RADIUS group {name:?} is behind connection {tunnel:?}, but {problem}"
     );
@@ -84,7 +87,8 @@ fn unproven_names(policy: &Policy, connection: &Connection) -> Option<Concern> {
     } else {
         "disabled users and max_devices"
     };
-    let (name, group) = (&connection.name, &group.name);
+    let name = &connection.name;
+    let group = &group.name;
     let text = format!(
         "connection {name:?} goes by names ({by}), but with EAP-TLS the holder of any certificate can claim any name: take tls out of the methods of RADIUS group {group:?}, or have its servers check the name and set checks_certificate_name = true"
     );
@@ -134,7 +138,8 @@ mod tests {
                       [connections.a.children.x]\n";
         let keys = "servers = ['::1']\nsecret = 'k'\nmethods = ['mschapv2']";
         let group = |name| format!("[radius.{name}]\n{keys}\n");
-        let (one, two) = (group("one"), group("two"));
+        let one = group("one");
+        let two = group("two");
         only(people, "connection.a", "needs a [radius.NAME] table");
         nothing(&format!("{people}{one}"));
         only(

@@ -125,7 +125,8 @@ impl<'a> SecretOwners<'a> {
 fn unused(policy: &Policy) -> Vec<Concern> {
     let mut peers = IdentitySet::default();
     let mut ours: HashSet<&Identity> = HashSet::new();
-    let (mut any, mut nameless) = (false, false);
+    let mut any = false;
+    let mut nameless = false;
     for (local, remote) in policy.connections.iter().flat_map(keyed) {
         peers.add(remote);
         ours.extend(local);

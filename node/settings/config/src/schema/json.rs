@@ -6,7 +6,8 @@ use toml::{Table, Value, toml};
 
 /// Markdown without the targets of its links.
 pub fn plain_text(markdown: &str) -> String {
-    let (mut text, mut rest) = (String::new(), markdown);
+    let mut text = String::new();
+    let mut rest = markdown;
     while let Some((before, after)) = rest.split_once("](")
         && let Some((head, label)) = before.rsplit_once('[')
         && let Some((_, tail)) = after.split_once(')')

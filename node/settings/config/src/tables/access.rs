@@ -236,7 +236,9 @@ impl Validator<'_> {
                 name: name.into_inner(),
                 to: table.to,
                 from: table.from,
-                except: (table.except.into_iter())
+                except: table
+                    .except
+                    .into_iter()
                     .flat_map(OuterNets::networks)
                     .collect(),
                 expires: table.expires.map(|at| at.0),

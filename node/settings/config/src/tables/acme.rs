@@ -258,7 +258,8 @@ mod tests {
     #[test]
     fn a_table_that_another_document_has_removed_is_missed() {
         let parsed = |text: &str| parse(text, Path::new(".")).unwrap();
-        let (present, cleared) = (parsed(&with_local("acme = 'gw'")).policy, parsed("[acme]"));
+        let present = parsed(&with_local("acme = 'gw'")).policy;
+        let cleared = parsed("[acme]");
         let after = cleared.present_tables.merge(&cleared.policy, &present);
         let misses = [present, after].map(|policy| {
             let concerns = review::policy(&policy, UnixMillis(0));

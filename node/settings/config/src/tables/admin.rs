@@ -64,7 +64,8 @@ impl Validator<'_> {
         cluster: Option<&ClusterConfig>,
     ) -> Option<AdminConfig> {
         let table = table?;
-        let (span, table) = (table.span(), table.into_inner());
+        let span = table.span();
+        let table = table.into_inner();
         let listen = table.listen;
         if listen.port() == 0
             || cluster.is_some_and(|c| c.listen.iter().any(|at| at.port() == listen.port()))

@@ -188,7 +188,9 @@ impl Validator<'_> {
 impl Exporter<'_> {
     /// The table of the authorities that share a name, because they came from one file.
     pub(crate) fn authority(&mut self, all: &[Authority]) -> AuthorityTable {
-        let (mut certificates, mut list, mut uris) = (Vec::new(), None, Default::default());
+        let mut certificates = Vec::new();
+        let mut list = None;
+        let mut uris = Default::default();
         for authority in all {
             // The other fields are read from the certificate.
             let Authority {
@@ -227,7 +229,8 @@ mod tests {
 
     #[test]
     fn a_file_with_several_lists_is_refused() {
-        let (mut root, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut root = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2030, 1, 1),
@@ -252,7 +255,8 @@ mod tests {
 
     /// A directory with `ca.pem`, and a document whose authority has these CRL locations.
     fn with_uri(uri: &str) -> (tempfile::TempDir, String) {
-        let (mut root, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let mut root = CertificateParams::default();
+        let key = KeyPair::generate().unwrap();
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let dir = tempfile::tempdir().unwrap();
         let certificate = root.self_signed(&key).unwrap().pem();

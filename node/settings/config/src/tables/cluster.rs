@@ -218,7 +218,8 @@ impl Validator<'_> {
             return None;
         };
         let arbiters = self.roles(&cluster, member, gateways);
-        let (span, cluster) = (cluster.span(), cluster.into_inner());
+        let span = cluster.span();
+        let cluster = cluster.into_inner();
         let mut members: Vec<RaftNode> = cluster
             .members
             .into_iter()
@@ -306,7 +307,8 @@ impl Validator<'_> {
         member: Option<&Spanned<MemberTable>>,
         gateways: &[GatewayConfig],
     ) -> BTreeSet<String> {
-        let (span, cluster) = (cluster.span(), cluster.get_ref());
+        let span = cluster.span();
+        let cluster = cluster.get_ref();
         let own = member.map(|m| &m.get_ref().name);
         let listed = cluster.members.iter().filter(|m| m.arbiter);
         let mut arbiters: BTreeSet<String> = listed.map(|m| m.name.clone()).collect();
@@ -396,7 +398,8 @@ fn timing(
     renew: Option<Duration>,
     [heartbeat, election_min, election_max]: [Option<Duration>; 3],
 ) -> (LeaseTiming, ElectionTiming) {
-    let (usual, pace) = (LeaseTiming::default(), ElectionTiming::default());
+    let usual = LeaseTiming::default();
+    let pace = ElectionTiming::default();
     let scale = (grant.clamp(SCALED_LEASES.0, SCALED_LEASES.1), usual.grant);
     let election_max = election_max.unwrap_or_else(|| scaled(pace.election_max, scale));
     let election_min = election_min
@@ -517,7 +520,8 @@ mod tests {
         let read = |lines: &str| {
             let config = parse(&document(lines, GATEWAYS), Path::new(".")).unwrap();
             let cluster = config.cluster.unwrap();
-            let (lease, pace) = (cluster.lease, cluster.election);
+            let lease = cluster.lease;
+            let pace = cluster.election;
             let timers = [
                 lease.renew,
                 pace.heartbeat,

@@ -375,27 +375,18 @@ impl Validator<'_> {
         let rekey_time = c.rekey_time.unwrap_or(default_rekey_time(c.reauth_time));
         let due = rekey_time.max(c.reauth_time);
         let (over_time, rand_time) = self.ike_margins("time", due, c.over_time, c.rand_time);
-        let mut volume = |unit, rekey: u64, reauth, over, rand| {
-            let (over, rand) = self.ike_margins(unit, rekey.max(reauth), over, rand);
-            IkeVolume {
-                rekey,
-                reauth,
-                over,
-                rand,
-            }
-        };
         let (remote_addrs, remote_names) = split_remotes(c.remote_addrs);
         let reach = Reach::of(&remote_addrs, &remote_names, c.remote_port);
         let connection = Connection {
             name: name.get_ref().clone(),
-            bytes: volume(
+            bytes: self.ike_volume(
                 "bytes",
                 c.rekey_bytes,
                 c.reauth_bytes,
                 c.over_bytes,
                 c.rand_bytes,
             ),
-            packets: volume(
+            packets: self.ike_volume(
                 "packets",
                 c.rekey_packets,
                 c.reauth_packets,
@@ -403,7 +394,9 @@ impl Validator<'_> {
                 c.rand_packets,
             ),
             children: self.children(name, c.children, reach),
-            max_devices: (c.max_devices).unwrap_or(default_devices(&auth, &c.pools, c.unique)),
+            max_devices: c
+                .max_devices
+                .unwrap_or(default_devices(&auth, &c.pools, c.unique)),
             local_addrs: Vec::from_iter(c.local_addrs.into_iter().flat_map(OuterNets::networks)),
             remote_addrs,
             remote_names,
@@ -445,6 +438,24 @@ impl Validator<'_> {
         };
         self.check_enforceable(name, &connection);
         connection
+    }
+
+    /// The limits of an IKE SA in bytes or in packets.
+    fn ike_volume(
+        &mut self,
+        unit: &str,
+        rekey: u64,
+        reauth: u64,
+        over: Option<u64>,
+        rand: Option<Spanned<u64>>,
+    ) -> IkeVolume {
+        let (over, rand) = self.ike_margins(unit, rekey.max(reauth), over, rand);
+        IkeVolume {
+            rekey,
+            reauth,
+            over,
+            rand,
+        }
     }
 
     /// Reads `redirect`. The document may lack the gateways, so any name without a dot is one.
@@ -490,7 +501,8 @@ impl Validator<'_> {
 
 /// Splits a peer's addresses into networks and DNS names.
 fn split_remotes(given: Vec<Remote>) -> (Vec<IpNet>, Vec<String>) {
-    let (mut addresses, mut names) = (Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut names = Vec::new();
     for remote in given {
         match remote {
             Remote::Nets(nets) => addresses.extend(nets.networks()),

@@ -123,7 +123,8 @@ impl Validator<'_> {
         table: &Spanned<DataplaneTable>,
         member: Option<&MemberTable>,
     ) {
-        let (span, plane) = (table.span(), table.get_ref());
+        let span = table.span();
+        let plane = table.get_ref();
         if plane.mark.value == 0 {
             let what = "mark must not be zero: that is the mark of all other packets";
             self.error(span.clone(), what);

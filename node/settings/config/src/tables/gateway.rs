@@ -59,7 +59,8 @@ impl Validator<'_> {
         let mut done: Vec<GatewayConfig> = Vec::new();
         for (name, table) in tables.0 {
             self.name(&name, "gateway");
-            let (span, table) = (table.span(), table.into_inner());
+            let span = table.span();
+            let table = table.into_inner();
             let gateway = GatewayConfig {
                 id: id_of(name.get_ref()),
                 name: name.into_inner(),
@@ -272,7 +273,8 @@ mod tests {
 
     #[test]
     fn forwarding_that_cannot_work_is_refused() {
-        let (one, ports) = ("'192.0.2.2/32'", (10_500, 14_500));
+        let one = "'192.0.2.2/32'";
+        let ports = (10_500, 14_500);
         let good = gateway("a", "'192.0.2.9/32', '2001:db8::9/128'", ports);
         let policy = parse(&good, Path::new(".")).unwrap().policy;
         assert!(policy.is_forwarded(policy.gateways[0].id));
@@ -297,7 +299,8 @@ mod tests {
         };
         let shared =
             |name, outer, rest: &str| table(name, outer, &format!("shared = true\n{rest}"));
-        let (one, both) = ("'192.0.2.2/32'", "'192.0.2.2/32', '2001:db8::2/128'");
+        let one = "'192.0.2.2/32'";
+        let both = "'192.0.2.2/32', '2001:db8::2/128'";
         let ports = "forwarded = { ike_port = 10500, nat_port = 14500 }";
         let inner = "inner = ['10.0.0.1/24']";
         for rest in ["", ports] {

@@ -153,7 +153,8 @@ keywords!(UplinkCheck, "a level of checks":
 
 impl Validator<'_> {
     pub(crate) fn member(&mut self, table: &Spanned<MemberTable>) {
-        let (span, member) = (table.span(), table.get_ref());
+        let span = table.span();
+        let member = table.get_ref();
         self.name(&Spanned::new(span.clone(), member.name.clone()), "member");
         if member.ike_port == member.nat_port {
             let what = "ike_port and nat_port are the same, expected two ports";

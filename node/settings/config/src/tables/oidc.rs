@@ -158,7 +158,8 @@ impl Validator<'_> {
         }
         let authorities = table.cacert.iter().flat_map(|file| self.certificates(file));
         let authorities = authorities.map(|authority| authority.der).collect();
-        let (inline, file) = (table.client_secret, table.client_secret_file);
+        let inline = table.client_secret;
+        let file = table.client_secret_file;
         OidcProvider {
             name: name.get_ref().clone(),
             issuer: table.issuer.into_inner().0,

@@ -95,7 +95,8 @@ pub(crate) fn unusable_connection(portal: &Portal, connections: &[Connection]) -
 impl Validator<'_> {
     /// Reads `[portal]`. An empty table says that there is no portal.
     pub(crate) fn portal(&mut self, table: Spanned<PortalTable>) -> Option<Portal> {
-        let (span, table) = (table.span(), table.into_inner());
+        let span = table.span();
+        let table = table.into_inner();
         let Some(url) = table.url.clone() else {
             if table.write(Defaults::Omitted) != Some(toml::Table::new().into()) {
                 let what = "missing key `url`; an empty [portal] removes the portal";
@@ -153,7 +154,8 @@ impl Validator<'_> {
 fn ambiguous_rule(of_providers: &AccessPolicy, of_rules: &AccessPolicy) -> Option<String> {
     let admits = |provider: &&OidcProvider| provider.admission != Admission::default();
     let mut providers = of_providers.providers.iter().filter(admits);
-    let (one, other) = (&providers.next()?.name, &providers.next()?.name);
+    let one = &providers.next()?.name;
+    let other = &providers.next()?.name;
     let mut rules = of_rules.rules.iter();
     let rule = rules.find(|rule| !rule.audience.everybody && rule.audience.sources.is_empty())?;
     Some(format!(

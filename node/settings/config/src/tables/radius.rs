@@ -374,7 +374,8 @@ impl Validator<'_> {
     ) -> Vec<RadiusServer> {
         let mut servers: Vec<RadiusServer> = Vec::new();
         for entry in given.into_iter().take(MAX_SERVERS) {
-            let (span, ServerEntry(table)) = (entry.span(), entry.into_inner());
+            let span = entry.span();
+            let ServerEntry(table) = entry.into_inner();
             let ServerHost(host) = table.address;
             if servers.iter().any(|server| server.host == host) {
                 let what = format!("server {host:?} is named twice, expected once");

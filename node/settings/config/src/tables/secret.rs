@@ -43,7 +43,8 @@ impl Validator<'_> {
         &mut self,
         secrets: Named<Spanned<SecretTable>>,
     ) -> (Vec<SharedSecret>, Vec<PrivateKey>) {
-        let (mut done, mut keys) = (Vec::new(), Vec::new());
+        let mut done = Vec::new();
+        let mut keys = Vec::new();
         for (name, secret) in secrets.0 {
             self.name(&name, "secret");
             let span = secret.span();

@@ -104,7 +104,8 @@ impl Textual for OtlpEndpoint {
 
 impl Validator<'_> {
     pub(crate) fn telemetry(&mut self, table: &Spanned<TelemetryTable>) {
-        let (span, table) = (table.span(), table.get_ref());
+        let span = table.span();
+        let table = table.get_ref();
         if table.metrics.is_none() && (table.traffic_per_sa || table.traffic_per_identity) {
             let what = "traffic is to be exported, but metrics is not set, expected an address";
             self.error(span, what);

@@ -30,7 +30,8 @@ fn values_are_normalised() {
          [quotas.q]\nusers = ['Carol']\nrate = '20Mbit'\nmonthly_volume = '50G'"
     ))
     .access;
-    let (quota, provider) = (&access.quotas[0], &access.providers[0]);
+    let quota = &access.quotas[0];
+    let provider = &access.providers[0];
     assert_eq!(quota.audience.users, ["carol"]);
     assert_eq!(
         (quota.rate, quota.monthly_volume),
@@ -171,7 +172,8 @@ fn rules_without_effect_and_ways_around_them_are_pointed_out() {
     ] {
         assert!(is_said(&text, part) && !is_said(&sound, part), "{part}");
     }
-    let (ruled, open) = (policy(PEOPLE), policy(&PEOPLE.replace("true", "false")));
+    let ruled = policy(PEOPLE);
+    let open = policy(&PEOPLE.replace("true", "false"));
     assert_eq!(review::widenings(&ruled, &open).len(), 1);
     assert!(review::widenings(&open, &ruled).is_empty());
     assert_eq!(review::confinements(&open, &ruled).len(), 1);

@@ -270,7 +270,8 @@ fn every_key_arrives() {
     assert_eq!(config.policy.secrets[0].ids.len(), 2);
     assert_eq!(config.policy.secrets[0].secret.expose(), [0x0a, 0xff]);
     assert_eq!(config.policy.secrets[1].secret.expose(), [0x00, 0xff]);
-    let (v4, v6) = (&config.policy.pools[0], &config.policy.pools[1]);
+    let v4 = &config.policy.pools[0];
+    let v6 = &config.policy.pools[1];
     assert_eq!(
         (v4.first.to_string(), v4.last.to_string()),
         ("10.99.0.1".into(), "10.99.0.254".into())
@@ -337,7 +338,9 @@ fn peers_have_names_and_actions_follow_the_start_unless_they_are_given() {
         let child = config(child).children.remove(0);
         (child.start_action, child.close_action, child.dpd_action)
     };
-    let (none, trap, start) = (StartAction::None, StartAction::Trap, StartAction::Start);
+    let none = StartAction::None;
+    let trap = StartAction::Trap;
+    let start = StartAction::Start;
     assert_eq!(actions(""), (none, none, none));
     assert_eq!(actions("start_action = 'start'"), (start, start, start));
     assert_eq!(actions("start_action = 'trap'"), (trap, trap, trap));
@@ -469,7 +472,8 @@ fn marks_are_those_of_swanctl() {
         .map(|m| (m.value, m.mask));
         (i, o, si, so, child.hw_offload)
     };
-    let (none, full) = ((0, 0), u32::MAX);
+    let none = (0, 0);
+    let full = u32::MAX;
     assert_eq!(marks(""), (none, none, none, none, HwOffload::No));
     assert_eq!(
         marks("mark_in = 7\nset_mark_in = \"%same\"\nhw_offload = \"yes\""),

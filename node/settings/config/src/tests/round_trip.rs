@@ -136,11 +136,10 @@ pub(super) static FILES: LazyLock<NamedFiles> = LazyLock::new(|| {
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name
         .push(rcgen::DnType::OrganizationName, "Root");
-    let (ca_key, other_key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-    let (issuer, root) = (
-        Issuer::from_params(&ca, &ca_key),
-        ca.self_signed(&ca_key).unwrap().pem(),
-    );
+    let ca_key = KeyPair::generate().unwrap();
+    let other_key = KeyPair::generate().unwrap();
+    let issuer = Issuer::from_params(&ca, &ca_key);
+    let root = ca.self_signed(&ca_key).unwrap().pem();
     let issue = |name: &str| {
         let own = CertificateParams::new([name.to_owned()]).unwrap();
         own.signed_by(&key, &issuer).unwrap().pem()
@@ -304,7 +303,8 @@ fn assert_round_trip(policy: &Policy) {
 fn a_difference_names_every_key_and_no_secret() {
     let before = applied(BASE, &Policy::default()).unwrap();
     let base = Value::Table(BASE.parse().unwrap());
-    let (keys, mut unnamed) = (policy_keys(), Vec::new());
+    let keys = policy_keys();
+    let mut unnamed = Vec::new();
     assert!(keys.len() > 150, "only {} keys were found", keys.len());
     for (header, table, key) in keys {
         let name = match key.name {
@@ -344,7 +344,8 @@ proptest! {
     fn applying_the_document_of_a_policy_changes_nothing(
         steps in prop::collection::vec((any::<Index>(), 0..4_usize, any::<Index>()), 0..80),
     ) {
-        let (keys, mut document) = (policy_keys(), Value::Table(BASE.parse().unwrap()));
+        let keys = policy_keys();
+        let mut document = Value::Table(BASE.parse().unwrap());
         for (key, place, value) in steps {
             let (_, table, key) = key.get(&keys);
             let values = samples(&key.shape, key.range.as_ref());

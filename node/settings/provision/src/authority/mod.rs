@@ -122,7 +122,8 @@ impl Authority {
     /// # Errors
     /// If there is none, or it cannot be read.
     pub fn open(directory: &Path) -> Result<Self, AuthorityError> {
-        let (certificate, key) = (directory.join("ca.pem"), directory.join("ca.key"));
+        let certificate = directory.join("ca.pem");
+        let key = directory.join("ca.key");
         if !certificate.exists() {
             return Err(AuthorityError::Missing(directory.to_owned()));
         }

@@ -109,7 +109,8 @@ fn an_authority_is_limited_to_its_purposes_and_names() {
 
 #[test]
 fn an_address_is_a_dns_name_too_only_if_the_authority_permits_that() {
-    let (directory, address) = (tempfile::tempdir().unwrap(), "192.0.2.2");
+    let directory = tempfile::tempdir().unwrap();
+    let address = "192.0.2.2";
     for permitted in [address, "example.org"] {
         let path = directory.path().join(permitted);
         let authority = Authority::create(&path, "E", KeyType::Rsa, Some(permitted)).unwrap();

@@ -81,7 +81,9 @@ fn has<T: PartialEq>(ours: &[T], wanted: &[T]) -> bool {
 impl Ike {
     /// The proposal in strongSwan's keywords, with this additional key exchange.
     fn text_with(self, hybrid: Option<Named>) -> String {
-        let (cipher, hash, group) = (self.cipher.0, self.hash.0, self.group.0);
+        let cipher = self.cipher.0;
+        let hash = self.hash.0;
+        let group = self.group.0;
         let prf = if is_aead(self.cipher) { "prf" } else { "" };
         let more = hybrid.map(|(method, _)| format!("-ke1_{method}"));
         format!("{cipher}-{prf}{hash}-{group}{}", more.unwrap_or_default())

@@ -92,7 +92,8 @@ fn set(dictionary: &mut Dictionary, key: &str, value: impl Into<Value>) {
 }
 
 fn payload(plan: &Plan<'_>, kind: &str, name: &str) -> Dictionary {
-    let (mut payload, uuid) = (Dictionary::new(), plan.uuid(kind));
+    let mut payload = Dictionary::new();
+    let uuid = plan.uuid(kind);
     set(&mut payload, "PayloadType", kind);
     set(&mut payload, "PayloadVersion", 1_u8);
     set(
@@ -106,7 +107,9 @@ fn payload(plan: &Plan<'_>, kind: &str, name: &str) -> Dictionary {
 }
 
 fn ikev2(plan: &Plan<'_>) -> Result<Dictionary, ProfileError> {
-    let (ike, esp, login) = (plan.ike, plan.esp, plan.gateway.login);
+    let ike = plan.ike;
+    let esp = plan.esp;
+    let login = plan.gateway.login;
     let mut all = Dictionary::new();
     set(&mut all, "RemoteAddress", plan.address.as_str());
     set(
@@ -166,7 +169,8 @@ fn ikev2(plan: &Plan<'_>) -> Result<Dictionary, ProfileError> {
             u8::from(!ike.needs_hybrid),
         );
     }
-    let (hash, group) = (esp.hash.unwrap_or(ike.hash), esp.group.unwrap_or(ike.group));
+    let hash = esp.hash.unwrap_or(ike.hash);
+    let group = esp.group.unwrap_or(ike.group);
     set(&mut all, "IKESecurityAssociationParameters", of_ike);
     set(
         &mut all,
@@ -208,7 +212,8 @@ fn on_demand_rules(plan: &Plan<'_>) -> Option<Vec<Value>> {
         ConnectMode::Manual => return None,
         ConnectMode::Always => rule("Connect"),
         ConnectMode::OnDemand => {
-            let (mut evaluate, mut names) = (rule("EvaluateConnection"), Dictionary::new());
+            let mut evaluate = rule("EvaluateConnection");
+            let mut names = Dictionary::new();
             set(&mut names, "Domains", texts(&plan.gateway.domains));
             set(&mut names, "DomainAction", "ConnectIfNeeded");
             set(&mut evaluate, "ActionParameters", vec![Value::from(names)]);

@@ -18,7 +18,9 @@ fn entry(key: &str, value: &str) -> String {
 }
 
 pub(super) fn files(plan: &Plan<'_>) -> Vec<ProfileFile> {
-    let (slug, title, uuid) = (plan.slug(), quoted(&plan.title), plan.uuid("nmcli"));
+    let slug = plan.slug();
+    let title = quoted(&plan.title);
+    let uuid = plan.uuid("nmcli");
     let mut script = format!(
         r#"#!/bin/sh
 # Adds a VPN connection to NetworkManager, which needs its plugin for strongSwan.

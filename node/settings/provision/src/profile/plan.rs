@@ -158,7 +158,9 @@ impl<'a> Plan<'a> {
 
     /// Says which of the requested settings the client does not get.
     fn unmet_settings(&self) -> impl Iterator<Item = &'static str> {
-        let (format, settings, mode) = (self.format, self.settings, self.connect());
+        let format = self.format;
+        let settings = self.settings;
+        let mode = self.connect();
         let other_mode = (mode != settings.connect).then_some(match (format, mode) {
             (Format::Windows, ConnectMode::OnDemand) => {
                 "Windows gets Always On only by device management: the profile connects on demand"
@@ -225,8 +227,10 @@ impl<'a> Plan<'a> {
 
     /// Returns the problems that may keep the client from connecting.
     pub(super) fn warnings(&self, now_ms: u64) -> Vec<String> {
-        let (format, own) = (self.format, &self.gateway.certificate);
-        let (apple, windows) = (format == Format::Apple, format == Format::Windows);
+        let format = self.format;
+        let own = &self.gateway.certificate;
+        let apple = format == Format::Apple;
+        let windows = format == Format::Windows;
         let is_stale = |c: &Certificate| !(c.not_before.0..=c.not_after.0).contains(&now_ms);
         let lifetime = own.not_after.0.saturating_sub(own.not_before.0);
         let unusable_key = match own.key {
@@ -269,7 +273,8 @@ impl<'a> Plan<'a> {
     }
 
     fn remarks(&self) -> impl Iterator<Item = &'static str> {
-        let (format, gateway) = (self.format, self.gateway);
+        let format = self.format;
+        let gateway = self.gateway;
         let by_password = gateway.login == ProfileLogin::Password;
         let keeps_password = by_password || matches!(format, Format::Apple | Format::StrongSwan);
         let by_subject = format == Format::Windows && gateway.login == ProfileLogin::Signature;

@@ -54,7 +54,8 @@ pub(super) fn files(plan: &Plan<'_>) -> Vec<ProfileFile> {
 
 /// Every text in it is a host, a slug or an [`identity`], and needs no escaping.
 fn connection(plan: &Plan<'_>) -> String {
-    let (name, address) = (plan.slug(), &plan.address);
+    let name = plan.slug();
+    let address = &plan.address;
     let user = identity(&user_identity(plan.user));
     let mut local = match plan.gateway.login {
         ProfileLogin::Password => format!("auth = eap-mschapv2\n            eap_id = \"{user}\""),
@@ -74,7 +75,8 @@ fn connection(plan: &Plan<'_>) -> String {
         (false, true) => "::",
         (_, false) => "0.0.0.0",
     };
-    let (ike, esp) = (plan.ike.text(), plan.esp.text());
+    let ike = plan.ike.text();
+    let esp = plan.esp.text();
     let hybrid = plan.ike.hybrid_first().map_or(String::new(), |all| {
         format!("\n        # Post-quantum, for strongSwan 6; older versions refuse this line:\n        # proposals = {all}")
     });

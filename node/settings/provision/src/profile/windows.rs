@@ -113,7 +113,9 @@ fn connection(plan: &Plan<'_>) -> String {
     let is_everything = |net: &IpNet| net.prefix_len() == 0;
     let is_full = plan.is_full_tunnel();
     let split = if is_full { "" } else { " -SplitTunneling" };
-    let (ike, esp, address) = (plan.ike, plan.esp, quoted(&plan.address));
+    let ike = plan.ike;
+    let esp = plan.esp;
+    let address = quoted(&plan.address);
     let suffix = plan.gateway.domains.first();
     let suffix = suffix.map_or(String::new(), |domain| {
         format!(" -DnsSuffix {}", quoted(domain))
@@ -192,7 +194,8 @@ fn list(items: &[impl ToString]) -> String {
 /// Saves the user's name and password for the account that runs the script, for which there is no
 /// cmdlet. The mask 7 selects the three texts of RASCREDENTIALS.
 fn credential(plan: &Plan<'_>, password: &str) -> String {
-    let (user, password) = (quoted(plan.user), quoted(password));
+    let user = quoted(plan.user);
+    let password = quoted(password);
     let folder = if has_triggers(plan) {
         "APPDATA"
     } else {
@@ -239,7 +242,8 @@ fn eap_tls(plan: &Plan<'_>) -> String {
             bytes.collect::<String>()
         )
     });
-    let (root, server) = (root.unwrap_or_default(), &plan.address);
+    let root = root.unwrap_or_default();
+    let server = &plan.address;
     format!(
         r#"
 <EapHostConfig xmlns="{BASE}/EapHostConfig">

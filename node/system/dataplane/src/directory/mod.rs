@@ -174,7 +174,10 @@ struct Writer {
 
 impl Writer {
     fn count_of(&mut self, gateway: &Arc<GatewayQueue>) -> &mut usize {
-        let found = (self.gateways.iter()).position(|(known, _)| Arc::ptr_eq(known, gateway));
+        let found = self
+            .gateways
+            .iter()
+            .position(|(known, _)| Arc::ptr_eq(known, gateway));
         let index = found.unwrap_or_else(|| {
             self.gateways.push((Arc::clone(gateway), 0));
             self.gateways.len() - 1
@@ -268,7 +271,8 @@ impl Directory {
 
     fn spd_of<'w>(&self, writer: &'w mut Writer, lane: Lane) -> &'w mut Spd<Entry> {
         writer.lanes.entry(lane).or_insert_with(|| {
-            let (spd, mut lanes) = (Spd::default(), HashMap::clone(&self.by_lane.load()));
+            let spd = Spd::default();
+            let mut lanes = HashMap::clone(&self.by_lane.load());
             lanes.insert(lane, Arc::clone(spd.policies()));
             self.by_lane.store(Arc::new(lanes));
             spd

@@ -49,7 +49,8 @@ impl ReturnPaths {
 
     /// Answers a flow through a member, to which this queue leads.
     pub fn learn(&self, ends: Endpoints, via: Option<Via>, queue: &Arc<Hold>) {
-        let (table, flow) = (self.table(&ends), (ends.local, ends.remote));
+        let table = self.table(&ends);
+        let flow = (ends.local, ends.remote);
         let is_known = |(_, known): &(_, Arc<Hold>)| Arc::ptr_eq(known, queue);
         if table.halves.read()[0].get(&flow).is_some_and(is_known) {
             return;
@@ -93,7 +94,8 @@ impl ReturnPaths {
         if !table.has_any.load(Ordering::Acquire) {
             return None;
         }
-        let (halves, flow) = (table.halves.read(), (ends.local, ends.remote));
+        let halves = table.halves.read();
+        let flow = (ends.local, ends.remote);
         halves.iter().find_map(|half| half.get(&flow).cloned())
     }
 

@@ -60,7 +60,9 @@ fn queued(hold: &Hold) -> usize {
 
 #[test]
 fn packets_go_to_the_queue_of_their_gateway_unless_it_is_served_here() {
-    let (all, other, none) = (Directory::default(), gateway(), Holds::default());
+    let all = Directory::default();
+    let other = gateway();
+    let none = Holds::default();
     all.insert(child(300, &other, SHARED, "10.2.0.0/24"));
     assert!(all.relay_esp(300, &none, datagram) && diverts(&all, None, &none, false, 0));
     assert!(!all.relay_esp(301, &none, datagram), "an unknown SPI");
@@ -74,7 +76,9 @@ fn packets_go_to_the_queue_of_their_gateway_unless_it_is_served_here() {
 
 #[test]
 fn a_relayed_packet_is_passed_on_only_by_a_hold() {
-    let (all, other, mut holds) = (Directory::default(), gateway(), Holds::default());
+    let all = Directory::default();
+    let other = gateway();
+    let mut holds = Holds::default();
     all.insert(child(300, &other, SHARED, "10.2.0.0/24"));
     assert!(!diverts(&all, None, &holds, true, 0));
     let hold = Arc::default();
@@ -85,7 +89,9 @@ fn a_relayed_packet_is_passed_on_only_by_a_hold() {
 
 #[test]
 fn an_installed_sa_yields_to_a_narrower_one_and_to_a_newer_one_at_the_same_address() {
-    let (all, own, other) = (Directory::default(), gateway(), gateway());
+    let all = Directory::default();
+    let own = gateway();
+    let other = gateway();
     let none = Holds::default();
     all.set_served(&own, true);
     all.insert(child(300, &own, SHARED, "10.2.0.0/24"));
@@ -101,7 +107,9 @@ fn an_installed_sa_yields_to_a_narrower_one_and_to_a_newer_one_at_the_same_addre
 
 #[test]
 fn unknown_spis_wait_within_a_bound_for_their_sa() {
-    let (all, other, none) = (Directory::default(), gateway(), Holds::default());
+    let all = Directory::default();
+    let other = gateway();
+    let none = Holds::default();
     let now = Instant::now();
     assert!(!all.keep_stray(300, now, datagram), "nobody to relay to");
     all.set_has_others(true);
@@ -115,7 +123,8 @@ fn unknown_spis_wait_within_a_bound_for_their_sa() {
 
 #[test]
 fn a_flow_is_answered_through_its_member_until_it_arrives_directly() {
-    let (paths, member) = (ReturnPaths::default(), Arc::<Hold>::default());
+    let paths = ReturnPaths::default();
+    let member = Arc::<Hold>::default();
     let ends = datagram().ends().unwrap();
     assert!(!paths.send(ends, datagram));
     paths.learn(ends, None, &member);

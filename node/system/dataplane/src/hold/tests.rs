@@ -98,9 +98,11 @@ fn an_inbox_is_readable_from_its_first_packet_until_it_is_calmed() {
 #[test]
 fn a_hold_that_was_replaced_takes_nothing_away() {
     let (_, room, first) = hold();
-    let (first, second) = (Arc::new(first), Arc::new(Hold::new(room)));
+    let first = Arc::new(first);
+    let second = Arc::new(Hold::new(room));
     let address: IpAddr = "192.0.2.2".parse().unwrap();
-    let (mut holds, scope) = (Holds::default(), HoldScope::of_addresses(&[address]));
+    let mut holds = Holds::default();
+    let scope = HoldScope::of_addresses(&[address]);
     holds.insert(&scope, &first);
     holds.insert(&scope, &second);
     holds.remove(&scope, &first);

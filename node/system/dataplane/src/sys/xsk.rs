@@ -260,7 +260,8 @@ impl Sender {
             // Only cancelled frames are left. Kernels skip one or all of them in a call.
             let _ = send_before(self.socket.as_fd(), Duration::MAX);
         }
-        let (free, is_lent) = (&mut self.free, &mut self.is_lent);
+        let free = &mut self.free;
+        let is_lent = &mut self.is_lent;
         self.completions
             .consume(usize::MAX, |address| take_back(free, is_lent, address));
         match self.ring.backlog() {
@@ -292,7 +293,8 @@ impl Sender {
                 *is_lent = true;
             }
         }
-        let (mut given, mut result) = (0, Ok(()));
+        let mut given = 0;
+        let mut result = Ok(());
         while given < self.queued.len() && result.is_ok() {
             let frames = &self.queued[given..self.queued.len().min(given + TX_BATCH)];
             given += frames.len();

@@ -73,12 +73,16 @@ mod tests {
 
     #[test]
     fn nobody_works_under_the_old_rule_when_the_new_one_is_set() {
-        let (batch_gate, address) = (BatchGate::new(3), "192.0.2.1".parse().unwrap());
-        let (under_old, hold) = (AtomicUsize::new(0), Arc::new(Hold::default()));
+        let batch_gate = BatchGate::new(3);
+        let address = "192.0.2.1".parse().unwrap();
+        let under_old = AtomicUsize::new(0);
+        let hold = Arc::new(Hold::default());
         let stop = std::sync::atomic::AtomicBool::new(false);
         std::thread::scope(|scope| {
             for slot in 0..3 {
-                let (batch_gate, under_old, stop) = (&batch_gate, &under_old, &stop);
+                let batch_gate = &batch_gate;
+                let under_old = &under_old;
+                let stop = &stop;
                 scope.spawn(move || {
                     while !stop.load(Ordering::Relaxed) {
                         let pass = batch_gate.enter(slot);

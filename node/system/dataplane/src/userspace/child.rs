@@ -254,7 +254,9 @@ impl UserspaceChild {
         if let Some(iptfs) = &self.iptfs {
             return match iptfs.settings.fragmentation {
                 true => usize::MAX,
-                false => (self.max_aggregate(outer, path_mtu)).saturating_sub(aggfrag::HEADER_LEN),
+                false => self
+                    .max_aggregate(outer, path_mtu)
+                    .saturating_sub(aggfrag::HEADER_LEN),
             };
         }
         // In transport mode the inner size includes the IP header, which stays outside ESP.

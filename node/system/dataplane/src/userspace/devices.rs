@@ -192,7 +192,8 @@ impl Devices {
     }
 
     fn try_marks(&self, setup: &mut DeviceSetup) -> Result<Vec<String>, HostError> {
-        let (mut made, mut diversions) = (Vec::new(), Vec::new());
+        let mut made = Vec::new();
+        let mut diversions = Vec::new();
         for (number, role) in setup.for_marks.iter().enumerate() {
             let parent = match role.interface() {
                 None => Some(self.own.0.clone()),

@@ -109,7 +109,8 @@ mod tests {
             remote: address,
             traffic_class: 0,
         };
-        let (mailbox, mut taken) = (Mailbox::new().unwrap(), Packets::default());
+        let mailbox = Mailbox::new().unwrap();
+        let mut taken = Packets::default();
         for (len, room) in [(8, MAILBOX_PACKETS), (1 << 15, MAILBOX_BYTES >> 15)] {
             let bytes = || (0..=255).cycle().take(room + 1);
             let put = bytes().filter(|byte| mailbox.put(arrival, &vec![*byte; len]));

@@ -252,7 +252,8 @@ impl Userspace {
     /// Checks that this plane can do what a Child SA's marks and offload ask for.
     fn check(&self, child: &ChildSa) -> Result<(), PlaneError> {
         let ours = &self.shared.config.protection;
-        let (value, mask) = (ours.mark, ours.mark_mask);
+        let value = ours.mark;
+        let mask = ours.mark_mask;
         marks::check(child.marks, Mark { value, mask })?;
         marks::check_offload(child.offload)
     }
@@ -260,13 +261,16 @@ impl Userspace {
     /// Notes the detour of a new Child SA whose IKE messages have taken one, so that the SA can
     /// move before it carries connections.
     fn expect_detour(&self, child: &ChildSa) {
-        let (outer, directory) = (&child.outer, &self.shared.directory);
+        let outer = &child.outer;
+        let directory = &self.shared.directory;
         if let Some(via) = directory
             .returns
             .via(Endpoints::udp(outer.local, outer.remote))
             && let Some(installed) = self.shared.tables.inbound(child.spi_in)
         {
-            (installed.via).store(Via::number(Some(via)), Ordering::Relaxed);
+            installed
+                .via
+                .store(Via::number(Some(via)), Ordering::Relaxed);
             directory.note_arrival(child.spi_in, Some(via));
         }
     }
@@ -393,7 +397,8 @@ impl DataPlane for Userspace {
     }
 
     fn totals(&self) -> Totals {
-        let (control, traffic) = (&self.shared.control, self.shared.traffic.sum());
+        let control = &self.shared.control;
+        let traffic = self.shared.traffic.sum();
         Totals {
             ike_in: control.ike_in.get(),
             ike_out: control.ike_out.get(),
@@ -558,7 +563,9 @@ impl DataPlane for Userspace {
 
     fn send_reply(&self, datagram: &OuterDatagram) {
         let PlaneContext { sockets, tcp, .. } = &*self.shared;
-        let (local, remote, bytes) = (datagram.local, datagram.remote, &datagram.bytes[..]);
+        let local = datagram.local;
+        let remote = datagram.remote;
+        let bytes = &datagram.bytes[..];
         let ends = TcpEndpoints { local, remote };
         let is_sent = match datagram.kind {
             DatagramKind::Ike => sockets.send_ike(local, remote, bytes).is_ok(),

@@ -128,14 +128,14 @@ mod tests {
 
     #[test]
     fn one_sends_at_a_time_and_everybody_gets_a_turn() {
-        let (waiters, child) = (
-            Waiters::default(),
-            Arc::new(UserspaceChild::new(&child_sa(0x1000)).unwrap()),
-        );
+        let waiters = Waiters::default();
+        let child = Arc::new(UserspaceChild::new(&child_sa(0x1000)).unwrap());
         let at_it = AtomicUsize::new(0);
         std::thread::scope(|scope| {
             for worker in 0..4 {
-                let (waiters, child, at_it) = (&waiters, &child, &at_it);
+                let waiters = &waiters;
+                let child = &child;
+                let at_it = &at_it;
                 scope.spawn(move || {
                     let mut claims = HeldSenderLocks::new(worker);
                     for _ in 0..200 {

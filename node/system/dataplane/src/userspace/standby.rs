@@ -20,7 +20,9 @@ impl StandbyPlane for Userspace {
 
     fn activate(&self, spi_in: u32, activation: Activation) -> Result<(), PlaneError> {
         let defers = !activation.defer_for.is_zero();
-        (self.shared.tables).activate(spi_in, activation, Instant::now())?;
+        self.shared
+            .tables
+            .activate(spi_in, activation, Instant::now())?;
         if defers {
             self.shared.request_sweep();
         }

@@ -46,8 +46,9 @@ impl Steering {
     /// The device that delivers the packets that the Child SA receives; `None` for the plane's own
     /// device.
     pub(crate) fn outlet(&self) -> Option<DeviceRole> {
-        let (interface, set, required) =
-            (self.interface, self.marks.set_mark_in, self.marks.mark_in);
+        let interface = self.interface;
+        let set = self.marks.set_mark_in;
+        let required = self.marks.mark_in;
         if set.is_none() && required.is_none() {
             return interface.map(DeviceRole::Interface);
         }

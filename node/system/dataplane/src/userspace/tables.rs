@@ -178,7 +178,8 @@ impl SaTables {
 
     /// Whether ports can decide which Child SA sends the packets between these hosts.
     pub(crate) fn depends_on_ports(&self, lane: Lane, packet: &PacketSelectors) -> bool {
-        let (from, to) = (packet.source, packet.destination);
+        let from = packet.source;
+        let to = packet.destination;
         let found = self.search(lane, |p| {
             p.depends_on_ports(from, to, UserspaceChild::is_installed)
                 .then_some(())

@@ -85,7 +85,8 @@ mod tests {
     fn what_was_left_to_us_is_understood() {
         let parse = |flags, gso| parse(&header(flags, gso, [52, 1348, 20, 16]));
         assert_eq!(parse(0, 0), Some(TunOffload::Nothing));
-        let (start, offset) = (20, 16);
+        let start = 20;
+        let offset = 16;
         assert_eq!(parse(1, 0), Some(TunOffload::Checksum { start, offset }));
         for gso in [1, 4, 0x81] {
             assert_eq!(

@@ -29,8 +29,11 @@ impl Installed {
     fn of(child: &XfrmChild) -> Self {
         Self {
             states: [
-                (child.inbound.installed).then(|| StateId::inbound(&child.sa)),
-                (child.outbound.installed).then(|| StateId::outbound(&child.sa)),
+                child.inbound.installed.then(|| StateId::inbound(&child.sa)),
+                child
+                    .outbound
+                    .installed
+                    .then(|| StateId::outbound(&child.sa)),
             ],
             earlier_packets: [child.inbound.packets, child.outbound.packets],
             first_number: child.numbers.next(0),
@@ -69,10 +72,8 @@ fn absorb(
         child.advance_edge(report.edge);
         monitor::note_inbound(child, report.packets);
     }
-    let (received, sent) = (
-        child.inbound.totals(told_in.as_ref()),
-        child.outbound.totals(told_out.as_ref()),
-    );
+    let received = child.inbound.totals(told_in.as_ref());
+    let sent = child.outbound.totals(told_out.as_ref());
     note_outbound(child, sent.packets);
     let without_state = if child.only_receives() { 0 } else { u64::MAX };
     let counted = told_out

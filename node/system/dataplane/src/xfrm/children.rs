@@ -206,7 +206,8 @@ impl Children {
 
     pub(super) fn set_outbound(&mut self, spi_in: u32, active: bool) -> Result<(), PlaneError> {
         let child = self.child(spi_in)?;
-        let (was, gave_way) = (child.active, child.defer_until.take().is_some());
+        let was = child.active;
+        let gave_way = child.defer_until.take().is_some();
         child.active = active;
         let flows = child.flows.clone();
         match (was, active) {
@@ -279,7 +280,8 @@ impl Children {
         child.numbers.revoke();
         let source = child.sa.source_hint.filter(|_| before.is_none());
         let hint = source.map(|source| (child.sa.remote_ts.clone(), source));
-        let (flows, out) = (child.flows.clone(), StateId::outbound(&child.sa));
+        let flows = child.flows.clone();
+        let out = StateId::outbound(&child.sa);
         self.spd.remove_sender(&flows.sent, spi_in);
         let settled = self.bind_group(spi_in);
         if self.all[&spi_in].outbound.installed {
@@ -326,11 +328,9 @@ impl Children {
         let Some(child) = self.all.get(&spi_in) else {
             return Ok(());
         };
-        let (flows, reqid, id) = (
-            child.flows.clone(),
-            child.reqid,
-            StateId::inbound(&child.sa),
-        );
+        let flows = child.flows.clone();
+        let reqid = child.reqid;
+        let id = StateId::inbound(&child.sa);
         let removed = match child.inbound.installed {
             true => self.kernel.remove_state(id),
             false => Ok(()),

@@ -255,7 +255,8 @@ fn networks(selector: &TrafficSelector) -> Vec<IpNet> {
 
 /// A range of ports, as ports with masks.
 fn ports(selector: &TrafficSelector) -> Result<Vec<MaskedPort>, PlaneError> {
-    let (start, end) = (selector.start_port, selector.end_port);
+    let start = selector.start_port;
+    let end = selector.end_port;
     match selector.protocol {
         _ if start <= end => Ok(blocks(start, end)),
         // All packets of a protocol without ports are opaque (RFC 4301 §4.4.1.3).
@@ -266,7 +267,8 @@ fn ports(selector: &TrafficSelector) -> Result<Vec<MaskedPort>, PlaneError> {
 
 /// The aligned blocks that make up a range of numbers.
 fn blocks(start: u16, end: u16) -> Vec<MaskedPort> {
-    let (mut next, end) = (u32::from(start), u32::from(end));
+    let mut next = u32::from(start);
+    let end = u32::from(end);
     let mut all = Vec::new();
     while next <= end {
         let aligned = if next == 0 { 16 } else { next.trailing_zeros() };
@@ -302,8 +304,8 @@ fn types(
         return Err(MOBILITY_TYPES);
     }
     let split = |block: MaskedPort| {
-        let ([kind, code], [of_kind, of_code]) =
-            (block.value.to_be_bytes(), block.mask.to_be_bytes());
+        let [kind, code] = block.value.to_be_bytes();
+        let [of_kind, of_code] = block.mask.to_be_bytes();
         (
             MaskedPort::byte(kind, of_kind),
             MaskedPort::byte(code, of_code),

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn the_kernel_is_told_of_leases_that_are_there_at_once_and_of_lost_ones_after_a_while() {
-        let (mut gates, gate) = (Gates::default(), Arc::new(Gate::closed()));
+        let mut gates = Gates::default();
+        let gate = Arc::new(Gate::closed());
         gates.enter(&gate, at(0));
         assert!(!gates.is_open(&gate), "no lease yet");
         assert!(gates.poll(at(1)).is_empty());
@@ -111,7 +112,8 @@ mod tests {
     #[test]
     fn gateways_have_their_own_gates_and_are_forgotten_with_their_last_child() {
         let mut gates = Gates::default();
-        let (one, other) = (Arc::<Gate>::default(), Arc::new(Gate::closed()));
+        let one = Arc::<Gate>::default();
+        let other = Arc::new(Gate::closed());
         for gate in [&one, &one, &other] {
             gates.enter(gate, at(0));
         }

@@ -345,7 +345,8 @@ impl DataPlane for Xfrm {
     }
 
     fn totals(&self) -> Totals {
-        let (control, before) = (&self.shared.control, &self.before);
+        let control = &self.shared.control;
+        let before = &self.before;
         let now = {
             let mut protection = self.protection.lock();
             let TunnelDevice { netlink, index, .. } = protection.device();

@@ -132,7 +132,8 @@ impl Children {
         };
         self.filter.refusal = Some(refusal);
         let ruled = self.iter().filter(|(_, child)| child.sa.rights.is_some());
-        let (ruled, now) = (Vec::from_iter(ruled.map(|(spi, _)| spi)), Instant::now());
+        let ruled = Vec::from_iter(ruled.map(|(spi, _)| spi));
+        let now = Instant::now();
         for spi_in in ruled {
             if let Err(error) = self.remove(spi_in, now, now) {
                 log!(XfrmUpdateFailed, spi_in = format_args!("{spi_in:08x}"), %error, "cannot remove a Child SA whose rights are not enforced");

@@ -110,7 +110,8 @@ impl StateParams<'_> {
     /// Builds the inbound state, which rejects all numbers up to `edge`.
     pub(super) fn inbound(&self, edge: u64) -> Result<state::ModifyMessage, PlaneError> {
         let sa = self.sa;
-        let (from, to) = (sa.outer.remote.ip(), sa.outer.local.ip());
+        let from = sa.outer.remote.ip();
+        let to = sa.outer.local.ip();
         let mut message = self.state(StateId::inbound(sa), from, &sa.key_in)?;
         debug_assert_eq!(StateId::of_info(&message.user_sa_info).destination, to);
         if sa.headers.dscp_in {
@@ -213,7 +214,8 @@ impl StateParams<'_> {
     /// combined with the requested one. With a requested mark, bits outside both masks come from
     /// the cleartext packet; without one they are cleared.
     fn outer_mark(&self) -> Mark {
-        let (Tag { mark: ours, .. }, set) = (self.tag, self.sa.marks.set_mark_out);
+        let Tag { mark: ours, .. } = self.tag;
+        let set = self.sa.marks.set_mark_out;
         match set.is_none() {
             true => Mark {
                 value: ours.value,

@@ -96,7 +96,8 @@ fn a_moved_peer_is_told_and_followed_when_so_decided() {
         let mut pair = Pair::new();
         pair.a.host.address("192.0.2.11/24", "wire");
         pair.connect(0x1000, Case::IN_UDP);
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         exchange(&from, &to, 5);
         let elsewhere: SocketAddr = "192.0.2.11:4500".parse().unwrap();
         let moved = |local, remote| OuterEndpoints {

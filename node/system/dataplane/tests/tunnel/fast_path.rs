@@ -62,7 +62,8 @@ fn nft(host: &Host, command: &'static str) {
 
 /// Has the IP stack resolve the neighbours, so that later packets can bypass it.
 fn acquaint(pair: &Pair) {
-    let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+    let from = pair.a.host.udp("10.1.0.1:0");
+    let to = pair.b.host.udp("10.2.0.1:0");
     exchange(&from, &to, 1);
     exchange(&to, &from, 1);
     close_ip(&pair.a.host);
@@ -147,7 +148,8 @@ impl Sites {
 
     /// Sends a datagram to the host behind `b`, and returns whether it bypasses the kernel of `b`.
     fn bypasses(&self) -> bool {
-        let ((near, far), b) = (self.sockets(0), &self.pair.b);
+        let (near, far) = self.sockets(0);
+        let b = &self.pair.b;
         let counts = || (b.stats(0x1001).bytes_in, b.plane.fast_path()[1].inner[1]);
         let before = counts();
         near.send_to(&[0; 1000], far.local_addr().unwrap()).unwrap();
@@ -233,7 +235,8 @@ fn a_capture_has_the_packets_of_both_sides() {
             exchange(&near, &far, 1);
             exchange(&far, &near, 1);
         }
-        let (mut seen, mut context) = (Vec::new(), Context::from_waker(Waker::noop()));
+        let mut seen = Vec::new();
+        let mut context = Context::from_waker(Waker::noop());
         while let Poll::Ready(Some(frame)) = pin!(capture.next()).poll(&mut context) {
             seen.push((frame.side, frame.outbound));
         }
@@ -261,7 +264,8 @@ fn packets_pass_both_ways_and_ip_does_not_see_them() {
                 let drops = || (pair.a.stats(0x1000).drops, pair.b.stats(0x1001).drops);
                 let before = drops();
                 for (near, far) in [("10.1.0.1:0", "10.2.0.1:0"), ("[fd01::1]:0", "[fd02::1]:0")] {
-                    let (near, far) = (pair.a.host.udp(near), pair.b.host.udp(far));
+                    let near = pair.a.host.udp(near);
+                    let far = pair.b.host.udp(far);
                     exchange(&near, &far, 100);
                     exchange(&far, &near, 100);
                 }
@@ -278,7 +282,8 @@ fn more_than_the_ring_holds_goes_through_it() {
         let pair = Pair::with(config(&["wire"]));
         pair.connect(0x1000, Case::PLAIN);
         acquaint(&pair);
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         exchange(&from, &to, 5000);
         exchange(&to, &from, 5000);
     });
@@ -299,7 +304,8 @@ fn packets_that_exceed_a_frame_take_the_ordinary_path() {
         acquaint(&pair);
         open_ip(&pair.a.host);
         open_ip(&pair.b.host);
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         for _ in 0..100 {
             arrives(&from, &to, 3000).unwrap();
             arrives(&from, &to, 100).unwrap();
@@ -320,7 +326,8 @@ fn a_neighbour_with_another_address_is_followed() {
         pair.a
             .host
             .ip("neigh replace 192.0.2.2 lladdr 02:00:00:00:00:77 dev wire nud stale");
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         to.set_nonblocking(true).unwrap();
         eventually("a packet to the new address", || {
             from.send_to(b"?", to.local_addr().unwrap()).unwrap();
@@ -351,7 +358,8 @@ fn fragments_are_left_to_ip() {
             gateway.plane.install(end).unwrap();
         }
         pair.a.host.ip("link set wire mtu 1300");
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         arrives(&from, &to, 100).unwrap();
         arrives(&from, &to, 1350).unwrap();
         arrives(&from, &to, 100).unwrap();
@@ -371,7 +379,8 @@ fn a_narrower_path_is_noticed() {
             let case = Case { outer_v6, ..case };
             pair.connect(0x1000, case);
             acquaint(&pair);
-            let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+            let from = pair.a.host.udp("10.1.0.1:0");
+            let to = pair.b.host.udp("10.2.0.1:0");
             discover(&from, true);
             arrives(&from, &to, 100).unwrap();
             // A router drops the packet and notifies the host; then the plane answers the sender.
@@ -401,7 +410,8 @@ fn esp_that_is_forwarded_is_not_taken() {
         let (plane, mut events) =
             router.run(|| evergate_dataplane::Userspace::start(config(&["to1", "to2"])).unwrap());
         plane.protect(protected(&["10.9.0.0/16"])).unwrap();
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         exchange(&from, &to, 50);
         exchange(&to, &from, 50);
         assert_eq!(plane.totals().drops.get(DropReason::UnknownSpi), 0);
@@ -433,7 +443,8 @@ fn when_the_plane_ends_ip_has_its_packets_again() {
         b.plane.protect(protected(&["10.1.0.0/16"])).unwrap();
         a.plane.install(Case::PLAIN.end(1, 0x1000)).unwrap();
         b.plane.install(Case::PLAIN.end(2, 0x1000)).unwrap();
-        let (from, to) = (a.host.udp("10.1.0.1:0"), b.host.udp("10.2.0.1:0"));
+        let from = a.host.udp("10.1.0.1:0");
+        let to = b.host.udp("10.2.0.1:0");
         exchange(&from, &to, 10);
         exchange(&to, &from, 10);
     });

@@ -96,14 +96,16 @@ impl Pair {
     }
 
     pub(crate) fn with(config: PlaneConfig) -> Self {
-        let (a, b) = (inside(1), inside(2));
+        let a = inside(1);
+        let b = inside(2);
         wire(&a, "wire", &b, "wire");
         Self::on_wire(a, b, config)
     }
 
     /// On a wire with a queue for each worker.
     pub(crate) fn with_queues(config: PlaneConfig) -> Self {
-        let (a, b) = (inside(1), inside(2));
+        let a = inside(1);
+        let b = inside(2);
         let queues = format!("numtxqueues {0} numrxqueues {0}", config.workers);
         let there = b.run(nix::unistd::gettid);
         a.ip(&format!(
@@ -128,7 +130,9 @@ impl Pair {
     }
 
     pub(crate) fn routed_with(mtu: u32, config: PlaneConfig) -> Self {
-        let (a, b, router) = (inside(1), inside(2), Host::new());
+        let a = inside(1);
+        let b = inside(2);
+        let router = Host::new();
         for (host, n) in [(&a, 1), (&b, 2)] {
             let to = format!("to{n}");
             wire(host, "wire", &router, &to);

@@ -113,7 +113,8 @@ fn fragments_do_not_hide_the_port_of_a_member() {
         inject(&pair.a.host, tiny);
         has_dropped(&pair, DropReason::MemberPort, 1);
         // Fragment headers for TCP and for destination options, and such options.
-        let (tcp, hidden) = ([6, 0, 0, 1, 0, 0, 0, 1], [60, 0, 0, 1, 0, 0, 0, 2]);
+        let tcp = [6, 0, 0, 1, 0, 0, 0, 1];
+        let hidden = [60, 0, 0, 1, 0, 0, 0, 2];
         let options = [6, 0, 1, 4, 0, 0, 0, 0];
         for (payload, count) in [([tcp, ports], 2), ([hidden, options], 3)] {
             let first = packet("fd01::1", "fd02::9", 44, payload.as_flattened());
@@ -144,7 +145,9 @@ fn a_route_based_tunnel_reaches_the_link_local_addresses_of_its_interface_only()
                 ..GuardRules::default()
             });
             let plane = gateway.plane.clone();
-            (gateway.host).run(move || plane.set_interfaces(&[interface]).unwrap());
+            gateway
+                .host
+                .run(move || plane.set_interfaces(&[interface]).unwrap());
             let end = ChildSa {
                 interface: Some(InterfaceId::of("vpn")),
                 local_ts: everything.clone(),
@@ -156,7 +159,8 @@ fn a_route_based_tunnel_reaches_the_link_local_addresses_of_its_interface_only()
         let from = pair.a.host.udp("169.254.1.1:0");
         exchange(&from, &pair.b.host.udp("169.254.1.2:179"), 1);
 
-        let (from6, at6) = (pair.a.host.udp("[::]:0"), pair.b.host.udp("[::]:180"));
+        let from6 = pair.a.host.udp("[::]:0");
+        let at6 = pair.b.host.udp("[::]:180");
         let scope = pair
             .a
             .host

@@ -41,12 +41,15 @@ fn arrive(at: &UdpSocket, numbers: std::ops::Range<u8>) {
 #[test]
 fn nothing_passes_in_either_direction_without_a_lease() {
     privileged(|| {
-        let (pair, at_b) = (Pair::new(), Case::PLAIN.end(2, 0x1000));
+        let pair = Pair::new();
+        let at_b = Case::PLAIN.end(2, 0x1000);
         let gate = Arc::clone(&at_b.gate);
         pair.a.plane.install(Case::PLAIN.end(1, 0x1000)).unwrap();
         pair.b.plane.install(at_b).unwrap();
-        let (a, b) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
-        let (to_a, to_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
+        let a = pair.a.host.udp("10.1.0.1:0");
+        let b = pair.b.host.udp("10.2.0.1:0");
+        let to_a = a.local_addr().unwrap();
+        let to_b = b.local_addr().unwrap();
         gate.close();
         send(&a, to_b, 0..1);
         send(&b, to_a, 0..1);
@@ -70,8 +73,10 @@ fn what_is_held_back_goes_through_in_its_order_later() {
                 ..Case::PLAIN
             };
             pair.connect(0x1000, case);
-            let (a, b) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
-            let (to_a, to_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
+            let a = pair.a.host.udp("10.1.0.1:0");
+            let b = pair.b.host.udp("10.2.0.1:0");
+            let to_a = a.local_addr().unwrap();
+            let to_b = b.local_addr().unwrap();
             send(&a, to_b, 0..1);
             arrive(&b, 0..1);
             let edge = pair.b.stats(0x1001).replay_edge;
@@ -103,8 +108,10 @@ fn another_plane_goes_on_with_what_was_held_back() {
         let pair = Pair::new();
         let case = Case::IN_UDP;
         pair.connect(0x1000, case);
-        let (a, b) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
-        let (to_a, to_b) = (a.local_addr().unwrap(), b.local_addr().unwrap());
+        let a = pair.a.host.udp("10.1.0.1:0");
+        let b = pair.b.host.udp("10.2.0.1:0");
+        let to_a = a.local_addr().unwrap();
+        let to_b = b.local_addr().unwrap();
         send(&a, to_b, 0..1);
         arrive(&b, 0..1);
         let hold = hold(&pair.b);

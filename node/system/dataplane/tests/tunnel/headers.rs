@@ -27,7 +27,8 @@ fn ecn_stays_inside_and_dscp_comes_inwards() {
             ..HeaderPolicy::default()
         };
         connect(&pair, Case::PLAIN, headers);
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         socket2::SockRef::from(&from).set_tos_v4(0xba).unwrap();
         let wire = pair.a.host.capture("wire");
         from.send_to(b"mark", to.local_addr().unwrap()).unwrap();
@@ -64,7 +65,8 @@ fn without_df_outside_the_first_packet_arrives_whole() {
         for case in [Case::IN_UDP, Case::PLAIN] {
             let pair = Pair::routed(1300);
             connect(&pair, case, headers);
-            let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+            let from = pair.a.host.udp("10.1.0.1:0");
+            let to = pair.b.host.udp("10.2.0.1:0");
             // Oversized packets arrive without the sender having to learn the MTU.
             for len in [1340, 1372, 100, 1300] {
                 let sent = from.send_to(&vec![6; len], to.local_addr().unwrap());

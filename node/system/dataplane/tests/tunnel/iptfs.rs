@@ -45,10 +45,8 @@ fn paced(kbit_per_second: u32) -> IptfsSettings {
 
 /// Makes `a` process what `send` sends as one batch, however busy the machine is.
 fn at_once(pair: &Pair, count: usize, send: impl FnOnce()) {
-    let (hold, outer) = (
-        pair.a.plane.queue(),
-        evergate_dataplane::HoldScope::of_addresses(&[IpAddr::from(A)]),
-    );
+    let hold = pair.a.plane.queue();
+    let outer = evergate_dataplane::HoldScope::of_addresses(&[IpAddr::from(A)]);
     pair.a.plane.hold(&outer, &hold);
     send();
     let held = std::cell::RefCell::<Vec<HeldPacket>>::default();
@@ -111,7 +109,8 @@ fn packets_of_any_size_pass_a_narrow_tunnel() {
 #[test]
 fn packets_share_an_outer_one_and_each_is_checked() {
     privileged(|| {
-        let (pair, usual) = (Pair::new(), IptfsSettings::default());
+        let pair = Pair::new();
+        let usual = IptfsSettings::default();
         pair.a.host.address("10.1.0.2/32", "lo");
         pair.a
             .plane
@@ -122,7 +121,8 @@ fn packets_share_an_outer_one_and_each_is_checked() {
             ..end(Case::PLAIN, 2, 0x1000, usual)
         };
         pair.b.plane.install(strict).unwrap();
-        let ((good, to), bad) = (sockets(&pair), pair.a.host.udp("10.1.0.2:0"));
+        let (good, to) = sockets(&pair);
+        let bad = pair.a.host.udp("10.1.0.2:0");
         socket2::SockRef::from(&good).set_tos_v4(0xba).unwrap();
         let wire = pair.a.host.capture("wire");
         at_once(&pair, 10, || {
@@ -167,7 +167,8 @@ fn without_fragmentation_the_sender_is_told() {
 fn a_paced_tunnel_shows_one_size_and_rate() {
     privileged(|| {
         let pair = Pair::new();
-        let (wire, began) = (pair.a.host.capture("wire"), Instant::now());
+        let wire = pair.a.host.capture("wire");
+        let began = Instant::now();
         // A packet every 2 ms.
         connect(&pair, Case::PLAIN, 0x1000, paced(4000));
         let is_ours = |p: &&Vec<u8>| p[9] == 50 && p[12..16] == A;

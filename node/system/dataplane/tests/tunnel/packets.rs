@@ -19,11 +19,10 @@ const UDP: u8 = 17;
 fn every_kind_of_child_carries_both_families_both_ways() {
     privileged(|| {
         let pair = Pair::new();
-        let (a4, b4) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
-        let (a6, b6) = (
-            pair.a.host.udp("[fd01::1]:0"),
-            pair.b.host.udp("[fd02::1]:0"),
-        );
+        let a4 = pair.a.host.udp("10.1.0.1:0");
+        let b4 = pair.b.host.udp("10.2.0.1:0");
+        let a6 = pair.a.host.udp("[fd01::1]:0");
+        let b6 = pair.b.host.udp("[fd02::1]:0");
         let mut spi = 0x1000;
         for case in cases() {
             pair.connect(spi, case);
@@ -94,7 +93,8 @@ fn nothing_but_esp_is_on_the_wire() {
         for (case, protocol) in [(Case::PLAIN, ESP), (Case::IN_UDP, UDP)] {
             let pair = Pair::new();
             pair.connect(0x1000, case);
-            let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+            let from = pair.a.host.udp("10.1.0.1:0");
+            let to = pair.b.host.udp("10.2.0.1:0");
             let wire = pair.a.host.capture("wire");
             from.send_to(b"the text in the clear", to.local_addr().unwrap())
                 .unwrap();
@@ -118,7 +118,8 @@ fn copies_are_dropped() {
         for (case, protocol) in [(Case::PLAIN, ESP), (Case::IN_UDP, UDP)] {
             let pair = Pair::new();
             pair.connect(0x1000, case);
-            let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+            let from = pair.a.host.udp("10.1.0.1:0");
+            let to = pair.b.host.udp("10.2.0.1:0");
             let wire = pair.a.host.capture("wire");
             exchange(&from, &to, 1);
             let mut packet = wire.first(|p| outer(p, protocol));
@@ -166,7 +167,8 @@ fn traffic_class_crosses_the_tunnel() {
     privileged(|| {
         let pair = Pair::new();
         pair.connect(0x1000, Case::PLAIN);
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         set_tos(&from, 0xba);
         let wire = pair.a.host.capture("wire");
         exchange(&from, &to, 1);
@@ -270,7 +272,8 @@ fn a_used_up_reservation_sends_nothing_until_it_is_extended() {
             ..Case::PLAIN.end(1, 0x1000)
         };
         pair.a.plane.install(short).unwrap();
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         exchange(&from, &to, 10);
         for _ in 0..5 {
             from.send_to(b"too many", to.local_addr().unwrap()).unwrap();
@@ -303,11 +306,13 @@ fn low_reservations(pair: &mut Pair) -> usize {
 fn a_rekey_loses_nothing() {
     privileged(|| {
         let pair = Pair::new();
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         let grace = Duration::from_secs(10);
         pair.connect(0x1000, Case::IN_UDP);
         for round in 1..20_u32 {
-            let (old, new) = (0x1000 + 2 * (round - 1), 0x1000 + 2 * round);
+            let old = 0x1000 + 2 * (round - 1);
+            let new = 0x1000 + 2 * round;
             let standby = ChildSa {
                 outbound_active: false,
                 ..Case::IN_UDP.end(2, new)
@@ -336,7 +341,8 @@ fn a_rekey_loses_nothing() {
 fn a_rekey_under_a_flood_loses_nothing() {
     privileged(|| {
         let pair = Pair::new();
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         let ample = |n, spi| ChildSa {
             // Enough for any delay before the next rekey.
             reservation: 1..1_000_000_000,

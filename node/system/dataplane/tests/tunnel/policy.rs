@@ -30,7 +30,8 @@ fn a_dead_process_leaves_everything_closed() {
         let protected_ways = [("10.1.0.1", "10.2.0.1"), ("[fd01::1]", "[fd02::1]")];
         let host = a.end();
         for (from, to) in protected_ways {
-            let (from, to) = (from.to_owned(), to.to_owned());
+            let from = from.to_owned();
+            let to = to.to_owned();
             let refused = host.run(move || {
                 let socket = std::net::UdpSocket::bind(format!("{from}:0")).unwrap();
                 socket.send_to(b"in the clear", format!("{to}:9")).is_err()
@@ -107,10 +108,8 @@ fn outer_packets_do_not_loop_when_the_peer_is_protected_itself() {
                 gateway.plane.install(end).unwrap();
                 gateway.plane.protect(protected(&["0.0.0.0/0"])).unwrap();
             }
-            let (a, b) = (
-                pair.a.host.udp("192.0.2.1:0"),
-                pair.b.host.udp("192.0.2.2:0"),
-            );
+            let a = pair.a.host.udp("192.0.2.1:0");
+            let b = pair.b.host.udp("192.0.2.2:0");
             exchange(&a, &b, 10);
             exchange(&b, &a, 10);
             let spi_b = spi + 1;
@@ -225,7 +224,8 @@ fn after_a_clean_stop_nothing_leaks_even_if_the_routing_rules_are_removed() {
         if is_unprotected {
             a.plane.unprotect_all().unwrap();
         }
-        let (host, _peer) = (a.end(), b.end());
+        let host = a.end();
+        let _peer = b.end();
         // As systemd-networkd does when it restarts.
         if !is_unprotected {
             host.ip("rule del table 220");

@@ -271,7 +271,8 @@ impl Ruled {
             workers: 1,
             ..PlaneConfig::default()
         };
-        let (tun, pair) = (config.protection.tun_name.clone(), Pair::with(config));
+        let tun = config.protection.tun_name.clone();
+        let pair = Pair::with(config);
         let gateway = ChildSa {
             remote_ts: CLIENT.map(|address| range(address, address)).into(),
             rights: (!by_table).then(|| Arc::clone(&rights)),
@@ -358,7 +359,8 @@ fn a_rule_means_the_address_before_the_hosts_translation() {
             &ruled.pair.a.host,
             format!("table ip published {{ chain first {{ {chain} }}; }}"),
         );
-        let (client, server) = (&ruled.ends[0], bind(&ruled.pair.a.host, "10.1.0.1:70"));
+        let client = &ruled.ends[0];
+        let server = bind(&ruled.pair.a.host, "10.1.0.1:70");
         client.send_to(b"?", "10.1.0.7:7").unwrap();
         let (_, from) = uninterrupted(|| server.recv_from(&mut [0])).unwrap();
         server.send_to(b"!", from).unwrap();
@@ -388,7 +390,8 @@ fn a_rate_holds_in_each_direction() {
 #[test]
 fn rights_last_to_the_last_packet_and_change_at_once() {
     let ruled = Ruled::new(rights(None), false);
-    let (gateway, [client, server]) = (&ruled.pair.a.plane, &ruled.ends);
+    let gateway = &ruled.pair.a.plane;
+    let [client, server] = &ruled.ends;
     let denied = || gateway.totals().drops.get(DropReason::AccessDenied);
     gateway.remove(SPI, Duration::from_secs(600)).unwrap();
     client.send_to(b"?", "10.1.0.1:10").unwrap();

@@ -39,7 +39,8 @@ pub(crate) fn discover(socket: &UdpSocket, on: bool) {
 /// Sends until the kernel rejects the size, and returns the number of accepted sends. The wait for
 /// the ICMP error grows each time, so that a slow machine does not inflate the count.
 pub(crate) fn send_until_refused(from: &UdpSocket, to: &UdpSocket, len: usize) -> usize {
-    let (end, mut pause) = (Instant::now() + PATIENCE, Duration::from_millis(20));
+    let end = Instant::now() + PATIENCE;
+    let mut pause = Duration::from_millis(20);
     for sent in 0.. {
         assert!(Instant::now() < end, "the sender is never told");
         match from.send_to(&vec![5; len], to.local_addr().unwrap()) {
@@ -73,7 +74,8 @@ fn the_sender_learns_the_path_mtu_from_us() {
     privileged(|| {
         let pair = Pair::routed(1300);
         pair.connect(0x1000, Case::IN_UDP);
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         discover(&from, true);
         // Lost on the way, then refused by the outer socket, then answered.
         let sent = send_until_refused(&from, &to, 1340);
@@ -98,7 +100,8 @@ fn what_may_be_fragmented_arrives_whole() {
         for case in [Case::IN_UDP, Case::PLAIN] {
             let pair = Pair::routed(1300);
             pair.connect(0x1000, case);
-            let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+            let from = pair.a.host.udp("10.1.0.1:0");
+            let to = pair.b.host.udp("10.2.0.1:0");
             discover(&from, true);
             send_until_refused(&from, &to, 1340);
             discover(&from, false);
@@ -127,10 +130,8 @@ fn ipv6_inside_has_its_1280_bytes_on_any_path() {
         for case in outers {
             let pair = Pair::routed(1300);
             pair.connect(0x1000, case);
-            let (from, to) = (
-                pair.a.host.udp("[fd01::1]:0"),
-                pair.b.host.udp("[fd02::1]:0"),
-            );
+            let from = pair.a.host.udp("[fd01::1]:0");
+            let to = pair.b.host.udp("[fd02::1]:0");
             // The kernel fragments once it knows the path MTU; until then packets are lost.
             let end = Instant::now() + PATIENCE;
             while pair.a.stats(0x1000).path_mtu != Some(1300) {

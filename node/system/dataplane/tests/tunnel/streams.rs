@@ -100,7 +100,8 @@ fn streams_arrive_whole_in_few_large_packets() {
             let sent = pair.a.stats(0x1000);
             assert!(sent.packets_out >= 4 * LENGTH as u64 / 1400, "{sent:?}");
             eventually("all is counted", || {
-                let (sent, received) = (pair.a.stats(0x1000), pair.b.stats(0x1001));
+                let sent = pair.a.stats(0x1000);
+                let received = pair.b.stats(0x1001);
                 let all = (received.packets_in, received.bytes_in, received.replay_edge);
                 all == (sent.packets_out, sent.bytes_out, sent.packets_out)
                     && sent.next_sequence == Some(1 + sent.packets_out)
@@ -133,7 +134,8 @@ fn datagrams_that_leave_together_arrive_one_by_one() {
             let pair = Pair::new();
             ample(&pair, 0x1000, case);
             for (a, b) in [("10.1.0.1:0", "10.2.0.1:0"), ("[fd01::1]:0", "[fd02::1]:0")] {
-                let (from, to) = (pair.a.host.udp(a), pair.b.host.udp(b));
+                let from = pair.a.host.udp(a);
+                let to = pair.b.host.udp(b);
                 let size = nix::sys::socket::sockopt::UdpGsoSegment;
                 nix::sys::socket::setsockopt(&from.as_fd(), size, &1000).unwrap();
                 let bytes: Vec<u8> = bytes().into_iter().take(9500).collect();

@@ -28,9 +28,12 @@ fn connect(pair: &Pair, spi: u32, case: Case, wrapped: [bool; 2]) {
 fn every_carrier_carries_both_families_both_ways() {
     privileged(|| {
         let pair = Pair::new();
-        let (a, b) = (&pair.a.host, &pair.b.host);
-        let (a4, b4) = (a.udp("10.1.0.1:0"), b.udp("10.2.0.1:0"));
-        let (a6, b6) = (a.udp("[fd01::1]:0"), b.udp("[fd02::1]:0"));
+        let a = &pair.a.host;
+        let b = &pair.b.host;
+        let a4 = a.udp("10.1.0.1:0");
+        let b4 = b.udp("10.2.0.1:0");
+        let a6 = a.udp("[fd01::1]:0");
+        let b6 = b.udp("[fd02::1]:0");
         for i in 0..8 {
             let case = Case {
                 outer_v6: i & 1 != 0,
@@ -59,7 +62,8 @@ fn a_wrapper_that_misleads_is_refused() {
     privileged(|| {
         let pair = Pair::new();
         let case = gmac(Case::PLAIN);
-        let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+        let from = pair.a.host.udp("10.1.0.1:0");
+        let to = pair.b.host.udp("10.2.0.1:0");
         // An SA that is not wrapped takes no WESP, so this packet stays unused.
         connect(&pair, 0x1000, case, [true, false]);
         let wire = pair.a.host.capture("wire");
@@ -105,7 +109,8 @@ fn the_wrapper_counts_against_the_path_mtu() {
         ] {
             let pair = Pair::routed(1300);
             connect(&pair, 0x1000, gmac(case), [true; 2]);
-            let (from, to) = (pair.a.host.udp("10.1.0.1:0"), pair.b.host.udp("10.2.0.1:0"));
+            let from = pair.a.host.udp("10.1.0.1:0");
+            let to = pair.b.host.udp("10.2.0.1:0");
             discover(&from, true);
             send_until_refused(&from, &to, 1340);
             from.connect(to.local_addr().unwrap()).unwrap();

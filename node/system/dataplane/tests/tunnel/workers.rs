@@ -37,7 +37,8 @@ fn worked(pair: &Pair, name: &str) -> HashMap<String, u64> {
             continue;
         }
         let read = |file| std::fs::read_to_string(task.path().join(file)).unwrap_or_default();
-        let (comm, stat) = (read("comm"), read("schedstat"));
+        let comm = read("comm");
+        let stat = read("schedstat");
         let time = stat.split_whitespace().next().and_then(|n| n.parse().ok());
         if comm.starts_with(name) {
             let all: &mut u64 = worked.entry(comm.trim().to_owned()).or_default();
@@ -108,7 +109,8 @@ fn the_queues_of_the_fast_path_are_spread_over_the_workers() {
         // One peer after the other, each with an address of its own inside and outside.
         let peers = 101..=132;
         for (i, n) in peers.clone().enumerate() {
-            let (inside, outside) = (format!("10.1.0.{n}"), format!("192.0.2.{n}"));
+            let inside = format!("10.1.0.{n}");
+            let outside = format!("192.0.2.{n}");
             pair.a.host.address(&format!("{inside}/32"), "lo");
             pair.a.host.address(&format!("{outside}/24"), "wire");
             let spi = 0x1000 + 2 * u32::try_from(i).unwrap();

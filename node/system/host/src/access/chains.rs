@@ -79,7 +79,8 @@ pub(super) fn add_frame(all: &mut Transaction, table: &str) {
         all.add_chain(Inet, table, WAYS[way], (hook, priority), &[]);
         all.add_chain(Inet, table, POLICE[way], (hook, priority + 1), &[]);
         for (i, (family, key)) in FAMILIES.into_iter().enumerate() {
-            let (family, own) = (E::NfProto(family), ends(way, i).0);
+            let family = E::NfProto(family);
+            let own = ends(way, i).0;
             let is_client = within(i, own, CLIENTS[i], false);
             let rule = [tunnelled, family, is_client, E::Jump(CHECK[way][i])];
             all.add_rule(Inet, table, WAYS[way], &rule);
@@ -98,7 +99,8 @@ fn deny(conditions: &[E<'static>]) -> Rule {
 
 /// The rules for every packet of a client.
 fn check(way: usize, i: usize) -> Vec<Rule> {
-    let (later, tcp) = (E::LaterFragment(FAMILIES[i].1), E::L4Proto(TCP));
+    let later = E::LaterFragment(FAMILIES[i].1);
+    let tcp = E::L4Proto(TCP);
     let overlap = (i == 0).then(|| deny(&[later, tcp, E::EarlyFragment]));
     let rules = [
         vec![later, E::Jump(LATER[way][i])],
@@ -113,7 +115,8 @@ fn check(way: usize, i: usize) -> Vec<Rule> {
 
 /// The rules for a packet that has its transport header.
 fn whole(way: usize, i: usize) -> Vec<Rule> {
-    let (opening, answering) = (E::Jump(BY_DESTINATION[way][i]), E::Jump(BY_SOURCE[way][i]));
+    let opening = E::Jump(BY_DESTINATION[way][i]);
+    let answering = E::Jump(BY_SOURCE[way][i]);
     let tcp = E::L4Proto(TCP);
     let mut rules = vec![vec![tcp, E::Syn, opening], deny(&[tcp, E::Syn])];
     if way == 0 {
@@ -129,7 +132,8 @@ fn whole(way: usize, i: usize) -> Vec<Rule> {
     }
     if i == 0 {
         // The member answers DHCPINFORM from any address that the client's selectors admit.
-        let (from, to) = (DHCP_SERVER_PORT, DHCP_SERVER_PORT + 1);
+        let from = DHCP_SERVER_PORT;
+        let to = DHCP_SERVER_PORT + 1;
         let answer = [E::L4Proto(UDP), E::SourcePort(from), E::DestinationPort(to)];
         rules.push([&answer[..], &[E::FromHost, E::Accept]].concat());
     }
@@ -160,7 +164,8 @@ fn add_lookups(
     port: Option<u32>,
     set: &str,
 ) {
-    let ((own, other), key) = (ends(way, i), FAMILIES[i].1);
+    let (own, other) = ends(way, i);
+    let key = FAMILIES[i].1;
     let maps = Vec::from_iter((0..POSITIONS).map(|position| lists_at(position, i)));
     let rules = maps.iter().map(|map| {
         let lookup = [

@@ -187,7 +187,8 @@ struct Installed {
 
 impl Installed {
     fn change(&mut self, all: &mut Transaction, table: &str, at: IpAddr, to: Option<&Arc<Rights>>) {
-        let (i, key) = (usize::from(at.is_ipv6()), octets(at));
+        let i = usize::from(at.is_ipv6());
+        let key = octets(at);
         let before = self.clients.remove(&at);
         if let Some(before) = &before {
             for position in 0..before.lists.len() {
@@ -238,7 +239,11 @@ impl Installed {
                 elements(id, i, list).for_each(|(set, range)| all.remove_range(table, set, &range));
             }
         }
-        if let Some(id) = (client.policer.as_ref()).and_then(|p| self.policers.release(p)) {
+        if let Some(id) = client
+            .policer
+            .as_ref()
+            .and_then(|p| self.policers.release(p))
+        {
             (0..2).for_each(|way| all.remove_policer(table, &policer_name(id, way)));
         }
     }

@@ -141,7 +141,8 @@ pub(super) struct LinkSocket {
 impl LinkSocket {
     /// See [`ConflictSocket::open`].
     pub(super) fn open(place: &AssignedAddress, filter: &[SockFilter]) -> io::Result<Option<Self>> {
-        let (net, device) = (place.address, place.device);
+        let net = place.address;
+        let device = place.device;
         let query = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
         let resolves = sys::link_flags(query.as_fd(), device)? & libc::IFF_NOARP == 0;
         let is_on_link = resolves && net.prefix_len() < net.max_prefix_len();

@@ -297,7 +297,9 @@ impl Addresses {
 }
 
 fn parse(message: &AddressMessage) -> Option<ListedAddress> {
-    let (mut local, mut address, mut origin) = (None, None, None);
+    let mut local = None;
+    let mut address = None;
+    let mut origin = None;
     for attribute in &message.attributes {
         match attribute {
             AddressAttribute::Local(a) => local = Some(*a),

@@ -45,9 +45,13 @@ fn icmp(protocol: u8) -> Option<usize> {
 /// Reads an entry. Returns `None` for those that cannot be copied: of ICMP other than echo, or with
 /// a zone for one direction.
 pub(super) fn decode(attributes: &[Attribute]) -> Option<(FlowKey, FlowState)> {
-    let (mut original, mut reply, mut zone) = (None, None, 0);
-    let (mut status, mut protocol) = (Status::empty(), ProtocolState::Unknown);
-    let (mut mark, mut timeout) = (0, 0);
+    let mut original = None;
+    let mut reply = None;
+    let mut zone = 0;
+    let mut status = Status::empty();
+    let mut protocol = ProtocolState::Unknown;
+    let mut mark = 0;
+    let mut timeout = 0;
     for attribute in attributes {
         match attribute {
             Attribute::CtaTupleOrig(parts) => original = decode_tuple(parts, Direction::Original),
@@ -103,7 +107,9 @@ pub(super) fn decode_counts(attributes: &[Attribute]) -> [Option<FlowCount>; 2] 
 }
 
 fn decode_tuple(parts: &[Tuple], direction: Direction) -> Option<(FlowTuple, u8)> {
-    let (mut source, mut destination, mut transport) = (None, None, None);
+    let mut source = None;
+    let mut destination = None;
+    let mut transport = None;
     for part in parts {
         match part {
             Tuple::Ip(addresses) => {
@@ -129,7 +135,8 @@ fn decode_tuple(parts: &[Tuple], direction: Direction) -> Option<(FlowTuple, u8)
 
 /// Returns the protocol, with the source and the destination port.
 fn decode_ports(fields: &[ProtoTuple], direction: Direction) -> Option<(u8, [u16; 2])> {
-    let (mut protocol, mut ports) = (None, [0; 2]);
+    let mut protocol = None;
+    let mut ports = [0; 2];
     for field in fields {
         match field {
             ProtoTuple::Protocol(number) => protocol = Some(u8::from(*number)),
@@ -206,7 +213,8 @@ fn in_zone(key: &FlowKey, tuple: Attribute) -> Vec<Attribute> {
 /// A translated reply tuple alone would be listed as translated, but no packet would be. So the
 /// tuple is given as it would be without translation, and the kernel is asked to translate.
 pub(super) fn creation(key: &FlowKey, state: &FlowState, timeout: u32) -> Vec<Attribute> {
-    let (plain, mut attributes) = (key.original.reversed(), by_original(key));
+    let plain = key.original.reversed();
+    let mut attributes = by_original(key);
     // The kernel has set this flag before it reads the others, and refuses to change it.
     let mut status = Status::Confirmed;
     status.set(Status::SeenReply, state.is_answered);
@@ -281,7 +289,8 @@ fn encode_tuple(tuple: FlowTuple, protocol: u8, direction: Direction) -> Vec<Tup
             ProtoTuple::DestinationPort(ports[1]),
         ],
         Some(version) => {
-            let (id, side) = (ICMP_ID[version], direction as usize);
+            let id = ICMP_ID[version];
+            let side = direction as usize;
             vec![
                 number,
                 ProtoTuple::Other(raw(id, ports[side].to_be_bytes())),

@@ -75,7 +75,8 @@ impl Conntrack {
         let again = taken.into_iter().flat_map(|index| {
             let (key, state, _) = &flows[index];
             let remove = |name| (*key, ConntrackMessage::Delete(name), 0);
-            let (original, reply) = (codec::by_original(key), codec::by_reply(key, state));
+            let original = codec::by_original(key);
+            let reply = codec::by_reply(key, state);
             [remove(original), remove(reply), create(&flows[index])]
         });
         outcome.and(self.request(again, Errno::ENOENT).1)
@@ -115,8 +116,10 @@ impl Conntrack {
         expected: Errno,
     ) -> (Vec<usize>, io::Result<()>) {
         let mut requests = (0..).zip(requests).peekable();
-        let (mut indices, mut result) = (Vec::new(), Ok(()));
-        let (mut datagram, mut answer) = (Vec::new(), [0; 1024]);
+        let mut indices = Vec::new();
+        let mut result = Ok(());
+        let mut datagram = Vec::new();
+        let mut answer = [0; 1024];
         while requests.peek().is_some() {
             datagram.clear();
             for (index, (key, message, flags)) in requests.by_ref().take(AT_ONCE) {

@@ -171,7 +171,8 @@ impl FlowDump {
     /// # Errors
     /// If the kernel has no netfilter sockets.
     pub fn begin() -> io::Result<Self> {
-        let (socket, mut request) = (rtnl::open(NETLINK_NETFILTER)?, Vec::new());
+        let socket = rtnl::open(NETLINK_NETFILTER)?;
+        let mut request = Vec::new();
         let all = ConntrackMessage::Get(Vec::new());
         put(
             &mut request,

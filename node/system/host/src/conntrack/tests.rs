@@ -55,7 +55,8 @@ fn track() {
 
 /// All entries in order, with their timeouts apart.
 fn listed() -> Vec<TimedFlow> {
-    let (mut dump, mut all) = (FlowDump::begin().unwrap(), Vec::new());
+    let mut dump = FlowDump::begin().unwrap();
+    let mut all = Vec::new();
     while !dump.read(&mut all).unwrap() {}
     all.sort_by_key(|(key, _)| *key);
     let split = |(key, state): FlowChange| {
@@ -152,7 +153,9 @@ fn an_entry_displaces_one_that_has_its_translated_port() {
 fn a_written_entry_translates_packets_and_its_end_is_reported() {
     in_namespace(|| {
         track();
-        let (client, server, translated) = ("127.0.0.2:2", "127.0.0.3:3", "127.0.0.9:9");
+        let client = "127.0.0.2:2";
+        let server = "127.0.0.3:3";
+        let translated = "127.0.0.9:9";
         let written = flow(17, [client, server], [server, translated]);
         let mut kernel = Conntrack::open().unwrap();
         let mut events = FlowEvents::open(kernel.port()).unwrap();

@@ -141,8 +141,9 @@ impl DeadMan {
     /// # Errors
     /// If the kernel refuses. The previous deadlines then still apply.
     pub fn refresh(&mut self, live: &[(IpAddr, Duration)]) -> Result<(), HostError> {
-        let (mut transaction, before, now) =
-            (Transaction::default(), self.live.clone(), boot_time());
+        let mut transaction = Transaction::default();
+        let before = self.live.clone();
+        let now = boot_time();
         for (address, lease) in live {
             let bytes = octets(*address);
             let set = LIVE[kind(*address)];
@@ -208,7 +209,8 @@ impl DeadMan {
         if addresses.is_empty() {
             return Ok(());
         }
-        let (mut transaction, before) = (Transaction::default(), self.guarded.clone());
+        let mut transaction = Transaction::default();
+        let before = self.guarded.clone();
         self.add_guarded(&mut transaction, addresses);
         self.guarded.extend(addresses);
         self.commit(transaction).map_err(|e| {
@@ -225,7 +227,8 @@ impl DeadMan {
         let mut transaction = Transaction::default();
         for address in addresses {
             for &family in families_of(&self.families, *address) {
-                let (set, table) = (GUARDED[kind(*address)], &self.config.table);
+                let set = GUARDED[kind(*address)];
+                let table = &self.config.table;
                 transaction.remove_element(family, table, set, &octets(*address));
             }
         }
@@ -296,7 +299,8 @@ impl DeadMan {
                 continue;
             };
             for &family in families_of(&self.families, *address) {
-                let (set, bytes) = (LIVE[kind(*address)], octets(*address));
+                let set = LIVE[kind(*address)];
+                let bytes = octets(*address);
                 transaction.add_element(family, table, set, &bytes, Some(left));
             }
         }
@@ -306,7 +310,8 @@ impl DeadMan {
     fn add_guarded(&self, transaction: &mut Transaction, addresses: &[IpAddr]) {
         for address in addresses {
             for &family in families_of(&self.families, *address) {
-                let (set, table) = (GUARDED[kind(*address)], &self.config.table);
+                let set = GUARDED[kind(*address)];
+                let table = &self.config.table;
                 transaction.add_element(family, table, set, &octets(*address), None);
             }
         }

@@ -68,7 +68,8 @@ pub(super) struct GuardTable<'a> {
 impl GuardTable<'_> {
     /// Replaces the table. If it is `owned`, only the committing socket can change it.
     pub(super) fn transaction(&self, owned: bool, so_far: GuardDrops) -> Transaction {
-        let (family, table) = (NftFamily::Inet, self.name);
+        let family = NftFamily::Inet;
+        let table = self.name;
         let mut all = Transaction::default();
         all.replace_table(family, table, owned);
         all.add_counter(family, table, MEMBER_PORT, so_far.member_port);
@@ -111,12 +112,14 @@ impl GuardTable<'_> {
 
     /// Adds all sets, and returns the names of those of each port.
     fn add_sets(&self, all: &mut Transaction) -> Vec<[String; 2]> {
-        let (table, rules) = (self.name, self.rules);
+        let table = self.name;
+        let rules = self.rules;
         add_sets(all, table, CLOSED, &closed_networks().collect::<Vec<_>>());
         add_sets(all, table, ALLOWED, &rules.link_local);
         add_sets(all, table, NAME_SERVERS, &rules.name_servers);
         add_sets(all, table, MANAGERS, &rules.management_from);
-        let (mut members, mut names) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut names = Vec::new();
         for (n, guarded) in rules.ports.iter().enumerate() {
             let hosts: Vec<IpNet> = guarded.addresses.iter().map(|a| IpNet::from(*a)).collect();
             let sets = [4, 6].map(|version| format!("port{n}_{version}"));
@@ -143,7 +146,8 @@ impl GuardTable<'_> {
     /// The rules that pick out guarded ports. This host's own ports come first, since this host's
     /// settings apply to them, even at an address that any member may have.
     fn ports<'a>(&self, port_sets: &'a [[String; 2]]) -> Vec<Rule<'a>> {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
         for (guarded, sets) in self.rules.ports.iter().zip(port_sets) {
             let to_port = [E::L4Proto(TCP), E::DestinationPort(guarded.port)];
             for (i, set) in sets.iter().enumerate() {

@@ -70,7 +70,8 @@ impl ExclusiveFilter {
     }
 
     fn transaction(&self, wanted: &[InterfaceSpec], owned: bool) -> Transaction {
-        let (family, table) = (NftFamily::Inet, self.table.as_str());
+        let family = NftFamily::Inet;
+        let table = self.table.as_str();
         let mut transaction = Transaction::default();
         transaction.replace_table(family, table, owned);
         let exclusive = wanted.iter().filter(|spec| spec.exclusive);

@@ -135,7 +135,8 @@ pub(super) fn set_host(
     is_peer: bool,
 ) {
     let sets = sets_of(gateway, HOSTS);
-    let (set, key) = (&sets[usize::from(host.is_ipv6())], octets(host));
+    let set = &sets[usize::from(host.is_ipv6())];
+    let key = octets(host);
     match is_peer {
         true => all.add_element(Inet, table, set, &key, None),
         false => all.remove_element(Inet, table, set, &key),
@@ -158,7 +159,8 @@ fn gateway_rules(addresses: &[GatewaySource], ports: PortRange) -> Vec<Vec<E<'_>
     ] {
         let fits = |a: &&GatewaySource| a.side == side && (a.device == LOOPBACK) == is_routed;
         for source in addresses.iter().filter(fits) {
-            let (address, i) = (source.address, usize::from(source.address.is_ipv6()));
+            let address = source.address;
+            let i = usize::from(source.address.is_ipv6());
             let mut condition = vec![E::NfProto(FAMILIES[i].0)];
             condition.extend((!is_routed).then_some(E::To(&source.device)));
             if let Some((sets, inverted)) = destinations {

@@ -88,7 +88,8 @@ fn a_flow_gets_an_address_of_the_gateway_only_while_that_is_served() {
 #[test]
 fn each_peer_gets_the_address_of_its_own_gateway() {
     in_namespace(|| {
-        let (one, two) = (GatewayId(1), GatewayId(2));
+        let one = GatewayId(1);
+        let two = GatewayId(2);
         let host = |n: u8| format!("10.9.0.{n}/32").parse::<IpNet>().unwrap();
         let mut masquerade = two_gateways();
         masquerade.set_served([one, two].into());

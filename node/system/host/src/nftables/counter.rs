@@ -26,7 +26,8 @@ impl Nftables {
     /// # Errors
     /// If the kernel returns an error, as for a counter that does not exist.
     pub(crate) fn count(&mut self, family: NftFamily, table: &str, name: &str) -> io::Result<u64> {
-        let (kind, named) = (SUBSYSTEM << 8 | GET_OBJECT, counter(table, name).0);
+        let kind = SUBSYSTEM << 8 | GET_OBJECT;
+        let named = counter(table, name).0;
         let mut question = Vec::new();
         self.put(&mut question, kind, REQUEST | ACK, family as u8, 0, &named);
         self.socket.send(&question, 0)?;

@@ -595,7 +595,8 @@ fn masked(list: Attributes, bits: &[u8]) -> Attributes {
 }
 
 fn set_mark(list: Attributes, value: u32, mask: u32) -> Attributes {
-    let (kept, set) = ((!mask).to_ne_bytes(), value.to_ne_bytes());
+    let kept = (!mask).to_ne_bytes();
+    let set = value.to_ne_bytes();
     let store = Attributes::default()
         .number(2, META_MARK)
         .number(3, REGISTER);

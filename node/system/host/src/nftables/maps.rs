@@ -54,7 +54,9 @@ impl Transaction {
             (PROTOCOL_TYPE, 1),
             (PORT_TYPE, 2),
         ];
-        let (mut fields, mut kind, mut size) = (Attributes::default(), 0, 0);
+        let mut fields = Attributes::default();
+        let mut kind = 0;
+        let mut size = 0;
         for (own, len) in all.into_iter().take(if has_ports { 4 } else { 2 }) {
             fields = fields.nested(1, Attributes::default().number(1, len));
             (kind, size) = ((kind << 6) | own, size + len.next_multiple_of(4));
@@ -125,7 +127,8 @@ impl Transaction {
     /// Adds a token bucket that matches the packets above `rate` bytes per second. It holds the
     /// bytes of one second, and `burst` more.
     pub(crate) fn add_policer(&mut self, table: &str, name: &str, rate: u64, burst: u32) {
-        let (in_bytes, inverted) = (1, 1);
+        let in_bytes = 1;
+        let inverted = 1;
         let limit = Attributes::default()
             .bytes(1, &rate.to_be_bytes())
             .bytes(2, &1u64.to_be_bytes())

@@ -13,7 +13,8 @@ impl Nftables {
     /// # Errors
     /// If the kernel returns an error.
     pub(crate) fn tables(&mut self, family: NftFamily) -> io::Result<Vec<String>> {
-        let (kind, flags) = (SUBSYSTEM << 8 | GET_TABLE, REQUEST | NLM_F_DUMP);
+        let kind = SUBSYSTEM << 8 | GET_TABLE;
+        let flags = REQUEST | NLM_F_DUMP;
         let mut question = Vec::new();
         self.put(&mut question, kind, flags, family as u8, 0, &[]);
         self.socket.send(&question, 0)?;

@@ -201,7 +201,8 @@ impl Packet {
 
 impl fmt::Display for Packet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (from, to) = (self.source.ip(), self.destination);
+        let from = self.source.ip();
+        let to = self.destination;
         match self.protocol {
             TCP => write!(f, "TCP from {from} to {to}"),
             UDP => write!(f, "UDP from {from} to {to}"),

@@ -55,7 +55,8 @@ fn nothing_is_said_for_a_peer_while_the_gateway_is_silenced() {
 fn a_group_is_left_with_the_last_address_that_needs_it() {
     in_namespace(|| {
         make_link();
-        let (device, mut groups) = (if_nametoindex("lan0").unwrap(), SolicitedGroups::default());
+        let device = if_nametoindex("lan0").unwrap();
+        let mut groups = SolicitedGroups::default();
         let address = |network, host| Ipv6Addr::new(0xfd01, 0, 0, 0, network, 0, 0xab, host);
         let joined = || {
             ip("-6 maddr show dev lan0")
@@ -76,7 +77,8 @@ fn a_group_is_left_with_the_last_address_that_needs_it() {
 
 #[test]
 fn only_whole_queries_from_the_link_are_understood() {
-    let (asker, target) = (Ipv4Addr::new(10, 1, 0, 9), Ipv4Addr::new(10, 1, 0, 200));
+    let asker = Ipv4Addr::new(10, 1, 0, 9);
+    let target = Ipv4Addr::new(10, 1, 0, 200);
     let request = arp(Operation::Request, ([2; 6], asker), ([0; 6], target));
     assert_eq!(arp_request(&request), Some((asker.into(), target.into())));
     assert_eq!(
@@ -87,7 +89,8 @@ fn only_whole_queries_from_the_link_are_understood() {
         arp_request(&gratuitous_arp(Operation::Request, target, [2; 6])),
         None
     );
-    let (from, wanted) = ("fe80::9".parse().unwrap(), "fd01::200".parse().unwrap());
+    let from = "fe80::9".parse().unwrap();
+    let wanted = "fd01::200".parse().unwrap();
     let mut packet = advertisement_for((wanted, [2; 6]), (from, ALL_NODES), 0);
     assert_eq!(solicitation(&packet), None);
     packet[40] = SOLICITATION;

@@ -92,11 +92,10 @@ fn source_comes_from_policy_before_hints_and_fits_the_family() {
 #[test]
 fn hints_go_when_the_last_who_wanted_them_does() {
     let mut hints = Hints::default();
-    let (wide, odd) = (
-        range("10.0.0.0", "10.255.255.255"),
-        range("10.2.0.9", "10.2.0.20"),
-    );
-    let (a, b) = (ip("192.0.2.1"), ip("192.0.2.2"));
+    let wide = range("10.0.0.0", "10.255.255.255");
+    let odd = range("10.2.0.9", "10.2.0.20");
+    let a = ip("192.0.2.1");
+    let b = ip("192.0.2.2");
     assert_eq!(
         hints.add(&wide, a),
         ["10.0.0.0/8".parse::<IpNet>().unwrap()]

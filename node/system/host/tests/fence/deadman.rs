@@ -195,7 +195,8 @@ fn all_falls_silent_by_itself() {
         let (link, mut switch) = guarded();
         let _speaker = Speaker::on(&link.members[0]);
         let capture = link.neighbour.capture("wire");
-        let (nothing, everything) = (BTreeSet::new(), BTreeSet::from(EVERYTHING));
+        let nothing = BTreeSet::new();
+        let everything = BTreeSet::from(EVERYTHING);
         assert_eq!(heard(&capture, LEASE), nothing, "before any lease");
         for _ in 0..2 {
             let fresh = link.neighbour.capture("wire");

@@ -42,7 +42,8 @@ fn describe(status: &Status, id: &str) -> (StatusCode, Value) {
     }
     let (code, http) = names(status.code());
     let violations = status.get_details_bad_request().into_iter();
-    let fields: Vec<_> = (violations.flat_map(|bad| bad.field_violations))
+    let fields: Vec<_> = violations
+        .flat_map(|bad| bad.field_violations)
         .map(|wrong| json!({ "field": wrong.field, "description": wrong.description }))
         .collect();
     let message = status.message();

@@ -195,7 +195,9 @@ impl Translator {
         body: Body,
         client: &OnBehalf,
     ) -> Result<(Vec<u8>, Option<SemaphorePermit<'_>>), Status> {
-        let (mut chunks, mut text, mut permit) = (body.into_data_stream(), Vec::new(), None);
+        let mut chunks = body.into_data_stream();
+        let mut text = Vec::new();
+        let mut permit = None;
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk
                 .map_err(|e| Status::invalid_argument(format!("cannot read the request: {e}")))?;

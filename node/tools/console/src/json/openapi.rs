@@ -12,7 +12,8 @@ const INTRODUCTION: &str = "The admin API of an Evergate cluster, in the JSON ma
 /// Describes these calls and the types that they use.
 pub(super) fn describe(methods: &[MethodDescriptor]) -> Value {
     let mut schemas = Schemas(Map::from_iter([("HttpError".to_owned(), error_schema())]));
-    let paths: Map<_, _> = (methods.iter())
+    let paths: Map<_, _> = methods
+        .iter()
         .map(|method| (format!("{PREFIX}{}", method.name()), schemas.path(method)))
         .collect();
     json!({
@@ -64,7 +65,8 @@ struct Schemas(Map<String, Value>);
 impl Schemas {
     /// The Path Item Object of a call.
     fn path(&mut self, method: &MethodDescriptor) -> Value {
-        let (name, input) = (method.name(), method.input());
+        let name = method.name();
+        let input = method.input();
         let (media, meaning) = match method.is_server_streaming() {
             true => (NDJSON, "A stream with one such object in each line."),
             false => (JSON, "The call has succeeded."),
@@ -122,7 +124,8 @@ impl Schemas {
             Kind::Message(message) => return self.message(&message),
             Kind::Enum(values) => {
                 let file = values.parent_file();
-                let (mut names, mut text) = (Vec::new(), comment(&file, values.path()) + "\n");
+                let mut names = Vec::new();
+                let mut text = comment(&file, values.path()) + "\n";
                 for value in values.values() {
                     let meaning = comment(&file, value.path());
                     text = format!("{text}\n- `{}` {meaning}", value.name());
@@ -154,7 +157,8 @@ impl Schemas {
         if !self.0.contains_key(name) {
             // A message may contain itself.
             self.0.insert(name.to_owned(), Value::Null);
-            let properties: Map<_, _> = (message.fields())
+            let properties: Map<_, _> = message
+                .fields()
                 .map(|field| (field.json_name().to_owned(), self.field(&field)))
                 .collect();
             let text = comment(&message.parent_file(), message.path());

@@ -103,12 +103,11 @@ async fn listed(visit: &Visit, form: &Fields, problems: Problems) -> Page {
 
 /// Creates a sign-in link for a person, or a token for a program.
 async fn grant(Submitted(visit, form): Submitted) -> Page {
-    let (name, is_link) = (form.get("name").to_owned(), !form.has("token"));
+    let name = form.get("name").to_owned();
+    let is_link = !form.has("token");
     let role = Role::from_str_name(&format!("ROLE_{}", form.get("role").to_uppercase()));
-    let (role, title) = (
-        role.unwrap_or_default().into(),
-        format!("Access for {name}"),
-    );
+    let role = role.unwrap_or_default().into();
+    let title = format!("Access for {name}");
     let granted = if is_link {
         let request = CreateSignInCodeRequest {
             name,
@@ -148,7 +147,8 @@ async fn grant(Submitted(visit, form): Submitted) -> Page {
 
 fn ask(visit: &Visit, question: String, effect: &str) -> Page {
     visit.needs(Role::Administrator)?;
-    let (effect, back) = (effect.to_owned(), SESSIONS.to_owned());
+    let effect = effect.to_owned();
+    let back = SESSIONS.to_owned();
     Confirmation {
         visit,
         question,

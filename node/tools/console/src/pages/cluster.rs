@@ -143,10 +143,8 @@ async fn remove(Path(name): Path<String>, Submitted(visit, _): Submitted) -> Pag
 }
 
 async fn move_gateway(Submitted(visit, form): Submitted) -> Page {
-    let (gateway, member) = (
-        form.get("gateway").to_owned(),
-        form.get("member").to_owned(),
-    );
+    let gateway = form.get("gateway").to_owned();
+    let member = form.get("member").to_owned();
     let notice = format!("{member} serves {gateway} now.");
     visit
         .api()

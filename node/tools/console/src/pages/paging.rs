@@ -39,10 +39,8 @@ impl<T> Paged<T> {
             query.extend_pairs(kept.iter().map(|position| ("from", position)));
             format!("{}?{}", visit.path, query.finish())
         };
-        let (here, trail) = (
-            visit.query.get("after"),
-            Vec::from_iter(visit.query.all("from")),
-        );
+        let here = visit.query.get("after");
+        let trail = Vec::from_iter(visit.query.all("from"));
         let next = rows.last().filter(|_| has_next);
         Self {
             first: (!here.is_empty()).then(|| link("", &[])),

@@ -69,11 +69,13 @@ fn libreswan(conn: &mut Conn) {
     let common = &mut conn.common;
     let has_pfs = common.take_as("pfs", values::boolean) == Some(true);
     let esn = common.take("esn").map(|s| s.value).unwrap_or_default();
-    let (ike, esp) = (common.take("ike"), common.take("esp"));
+    let ike = common.take("ike");
+    let esp = common.take("esp");
     let origin = &common.origin;
     let ike = ike.unwrap_or_else(|| Setting::new("ike (default)", CIPHERS, origin.clone()));
     let esp = esp.unwrap_or_else(|| Setting::new("esp (default)", CIPHERS, origin.clone()));
-    let (mut proposals, mut ike_groups) = (Vec::new(), Vec::new());
+    let mut proposals = Vec::new();
+    let mut ike_groups = Vec::new();
     for text in ike.items() {
         let mut proposal = Proposal::read(text);
         if proposal.groups.is_empty() {

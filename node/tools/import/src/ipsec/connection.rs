@@ -369,7 +369,8 @@ impl Conn {
     }
 
     fn libreswan_extensions(&mut self) {
-        let (common, connection) = (&mut self.common, &mut self.connection);
+        let common = &mut self.common;
+        let connection = &mut self.connection;
         if let Some(setting) = common.take("encapsulation") {
             match values::is_off(&setting.value) {
                 true => common.note(&setting, Changed, "ESP is in UDP whenever there is a NAT"),

@@ -9,7 +9,8 @@ use crate::{
 /// The dialect of a file, if its keywords belong to just one. If they belong to neither, it decides
 /// whether the file `has_settings` in a strongswan.conf.
 pub(super) fn recognise(source: &Source, has_settings: bool) -> Result<Format, ImportError> {
-    let (mut strongswan, mut libreswan) = (false, false);
+    let mut strongswan = false;
+    let mut libreswan = false;
     for ((kind, _), section) in &source.sections {
         strongswan |= *kind == "ca";
         for setting in &section.settings {

@@ -32,7 +32,8 @@ impl Schedule {
 }
 
 pub(super) fn reword(conn: &mut Conn) {
-    let (common, is_libreswan) = (&mut conn.common, conn.is_libreswan);
+    let common = &mut conn.common;
+    let is_libreswan = conn.is_libreswan;
     // The table of keywords has added the defaults, so only a malformed value is missing.
     let mut time = |key| common.take_as(key, values::seconds).unwrap_or_default();
     let ike_life = time("ikelifetime");
@@ -79,7 +80,9 @@ pub(super) fn reword(conn: &mut Conn) {
 fn volumes(common: &mut Section, child: &mut Section, fuzz: u64) {
     for unit in ["bytes", "packets"] {
         let mut amount = |prefix| common.take_as(&format!("{prefix}{unit}"), values::amount);
-        let (life, margin, max) = (amount("life"), amount("margin"), amount("ipsec-max-"));
+        let life = amount("life");
+        let margin = amount("margin");
+        let max = amount("ipsec-max-");
         if let Some(life) = life {
             Schedule::new(life, margin.unwrap_or(life), fuzz).write(child, unit);
         } else if let Some(max) = max {

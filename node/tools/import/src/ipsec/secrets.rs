@@ -57,7 +57,8 @@ fn parse(
 
 /// Splits a line; `None` if a quote is not closed.
 fn tokens(line: &str) -> Option<Vec<Token<'_>>> {
-    let (mut tokens, mut rest) = (Vec::new(), line.trim_start());
+    let mut tokens = Vec::new();
+    let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next().filter(|c| *c != '#') {
         let is_quoted = first == '"' || first == '\'';
         let (text, after) = match is_quoted {

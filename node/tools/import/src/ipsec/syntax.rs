@@ -45,7 +45,8 @@ pub(super) fn read(files: &Files, file: &Path, format: Format) -> Result<Source,
 impl Source {
     fn parse(&mut self, files: &Files, file: &Path, depth: usize) -> Result<(), ImportError> {
         let text = files.read(file)?;
-        let (mut rest, mut at) = (text.as_str(), SourceLocation::new(file, 1));
+        let mut rest = text.as_str();
+        let mut at = SourceLocation::new(file, 1);
         while let Some(line) = rest.split_inclusive('\n').next() {
             let code = without_comment(line);
             let mut length = line.len();

@@ -37,14 +37,16 @@ pub(super) fn translate(
     table: &mut Table,
     context: &Context<'_>,
 ) -> Identities {
-    let (mut ours, mut peer) = (Vec::new(), None);
+    let mut ours = Vec::new();
+    let mut peer = None;
     for side in ["local", "remote"] {
         let rounds = rounds(connection, side);
         let several = rounds.len() > 1;
         for mut round in rounds {
             table.begin(side, several);
-            let logs_in =
-                (round.value("auth")).is_some_and(|a| eap::is_supported(a) || a == radius::PLUGIN);
+            let logs_in = round
+                .value("auth")
+                .is_some_and(|a| eap::is_supported(a) || a == radius::PLUGIN);
             let signs = method(&mut round, table, side, context);
             if signs {
                 default_to_key_id(&mut round, context.store);

@@ -88,7 +88,8 @@ pub(super) fn translate(mut section: Section, connection: &str, can_initiate: bo
 /// meant: for any source, or within one network.
 fn shunt(section: &mut Section, table: &mut Table) {
     let mut take = |key| section.take(key).map(|s| s.value).unwrap_or_default();
-    let (mode, action) = (take("mode"), take("start_action"));
+    let mode = take("mode");
+    let action = take("start_action");
     let [sources, destinations] = ["local_ts", "remote_ts"].map(|key| {
         let list = take(key);
         Vec::from_iter(list.split(',').map(|item| item.trim().to_owned()))
@@ -170,7 +171,9 @@ fn traps_hosts(child: &Section) -> bool {
     let is_fixed = |ts: &str| matches!(ts.trim().parse(), Ok(SelectorTemplate::Fixed(_)));
     child.value("start_action") == Some("trap")
         && child.value("mode") == Some("transport")
-        && (child.value("remote_ts")).is_some_and(|list| list.split(',').all(is_fixed))
+        && child
+            .value("remote_ts")
+            .is_some_and(|list| list.split(',').all(is_fixed))
 }
 
 /// Only traffic tells which host to initiate to, so the trap is the only action.

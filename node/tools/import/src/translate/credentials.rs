@@ -36,7 +36,9 @@ pub(super) fn secrets(
     store: &CredentialStore<'_>,
     ours: &[Identity],
 ) -> Vec<Table> {
-    let (mut tables, mut names, mut keys) = (Vec::new(), Names::default(), store.keys.clone());
+    let mut tables = Vec::new();
+    let mut names = Names::default();
+    let mut keys = store.keys.clone();
     let mut seen = BTreeSet::new();
     let mut sections = root.take_group("secrets");
     // Of keys that fit equally well Libreswan uses the first, and we use the last.
@@ -209,7 +211,8 @@ pub(super) fn authorities(
         ));
         files.push(file);
     }
-    let (mut tables, mut names) = (Vec::new(), Names::default());
+    let mut tables = Vec::new();
+    let mut names = Names::default();
     let mut crls = store.crls.clone();
     for (file, mut section) in files.iter().zip(sections) {
         let mut table = Table::new("authorities", &names.like(&section.name), &section.origin);

@@ -73,7 +73,8 @@ fn take(section: &mut Section, key: &str) -> Setting {
 }
 
 fn supported(section: &mut Section, setting: &Setting, protocol: &Protocol) -> Vec<String> {
-    let (mut kept, mut lacking) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut lacking = Vec::new();
     for proposal in setting.items() {
         match reduce(proposal, protocol) {
             _ if proposal == "default" => kept.extend(protocol.default.map(str::to_owned)),

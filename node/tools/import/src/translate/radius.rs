@@ -41,10 +41,8 @@ pub(super) fn translate(root: &mut Section) -> Option<Group> {
     let mut plugin = root.take_sections(PLUGIN).pop()?;
     let servers = servers(&mut plugin);
     let first = servers.first()?;
-    let (nas, shared_secret) = (
-        first.value("nas_identifier")?,
-        first.value("secret")?.to_owned(),
-    );
+    let nas = first.value("nas_identifier")?;
+    let shared_secret = first.value("secret")?.to_owned();
     let mut table = Table::new("radius", PLUGIN, &plugin.origin);
     table.text("nas_identifier", nas);
     if servers
@@ -139,7 +137,9 @@ fn servers(plugin: &mut Section) -> Vec<Section> {
 /// The notes of a server that is asked.
 fn finish_server(mut server: Section) -> Vec<Note> {
     let is_shared = |key: &str| SHARED.iter().any(|(shared, _)| *shared == key);
-    (server.settings).retain(|s| s.key != "preference" && s.key != "address" && !is_shared(&s.key));
+    server
+        .settings
+        .retain(|s| s.key != "preference" && s.key != "address" && !is_shared(&s.key));
     server.finish_or(&[], OTHERWISE)
 }
 

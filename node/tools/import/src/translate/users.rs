@@ -28,7 +28,9 @@ pub(super) fn translate(
     }
     let group = root.sections.iter_mut().find(|s| s.name == "secrets");
     let sections = group.map(|group| ["eap", "xauth"].map(|kind| group.take_sections(kind)));
-    let (mut tables, mut passwords, mut files) = (Vec::new(), Passwords::new(), Names::default());
+    let mut tables = Vec::new();
+    let mut passwords = Passwords::new();
+    let mut files = Names::default();
     for mut section in sections.into_iter().flatten().flatten() {
         let names = owners(&mut section, &gateways, &passwords);
         let Some(file) = password(&mut section, &names, &mut files) else {
@@ -54,7 +56,12 @@ pub(super) fn name(id: &str) -> Option<String> {
 
 /// The identities of the end that users log in to: ours, unless we are the user.
 fn gateways_of(connection: &Section, store: &CredentialStore<'_>) -> Vec<Identity> {
-    let rounds = |side| (connection.sections.iter()).filter(move |s| s.name.starts_with(side));
+    let rounds = |side| {
+        connection
+            .sections
+            .iter()
+            .filter(move |s| s.name.starts_with(side))
+    };
     let logs_in = |round: &Section| round.value("auth").is_some_and(|a| a.starts_with("eap"));
     let is_client = rounds("local").any(logs_in) && !rounds("remote").any(logs_in);
     let side = if is_client { "remote" } else { "local" };

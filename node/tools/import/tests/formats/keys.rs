@@ -48,7 +48,8 @@ fn every_key_is_imported_or_listed() {
         );
         host.import(&text).policy
     };
-    let (plain, connection) = (policy("", ""), PolicyTable::Connections.entry_shape());
+    let plain = policy("", "");
+    let connection = PolicyTable::Connections.entry_shape();
     let child = connection
         .below("children")
         .and_then(|all| all.below("n"))

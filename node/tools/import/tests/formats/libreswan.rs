@@ -35,10 +35,8 @@ fn with(lines: &str) -> Outcome {
 #[test]
 fn the_first_definition_counts_and_its_defaults_are_spelt_out() {
     let done = Host::new(None).import(SITE);
-    let (a, c) = (
-        done.connection("branch"),
-        &done.connection("branch").children[0],
-    );
+    let a = done.connection("branch");
+    let c = &done.connection("branch").children[0];
     assert_eq!(
         [a.rekey_time, a.reauth_time, c.life_time],
         [231, 0, 120].map(minutes)

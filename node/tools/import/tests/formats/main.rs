@@ -105,7 +105,8 @@ impl Outcome {
 
     /// The pre-shared key for two identities.
     fn key(&self, local: &str, remote: &str) -> Option<&[u8]> {
-        let (local, remote) = (local.parse().unwrap(), remote.parse().unwrap());
+        let local = local.parse().unwrap();
+        let remote = remote.parse().unwrap();
         self.policy.secret(&local, &remote).map(|key| key.expose())
     }
 }

@@ -28,7 +28,8 @@ fn servers_become_a_group() {
     let servers: Vec<_> = servers
         .map(|s| (&s.host[..], s.secret.as_ref().unwrap().expose()))
         .collect();
-    let (shared, own) = (&b"0xhunter2"[..], &b"hunter3"[..]);
+    let shared = &b"0xhunter2"[..];
+    let own = &b"hunter3"[..];
     assert_eq!(
         servers,
         [

@@ -65,10 +65,8 @@ fn a_conn_inherits_and_is_oriented() {
 #[test]
 fn its_defaults_are_spelt_out() {
     let done = host().import(SITE);
-    let (a, c) = (
-        done.connection("branch"),
-        &done.connection("branch").children[0],
-    );
+    let a = done.connection("branch");
+    let c = &done.connection("branch").children[0];
     assert_eq!(
         [a.rekey_time, a.reauth_time, a.over_time],
         [0, 171, 9].map(minutes)

@@ -309,7 +309,8 @@ fn a_bypass_is_kept_only_where_it_is_no_wider_than_meant() {
              remote_ts = {remote}\n start_action = {action} }} }} }} }}"
         ));
         assert_eq!(done.children(), kept, "{}", done.import.policy);
-        let (us, peer) = ([192, 0, 2, 2].into(), [192, 0, 2, 1].into());
+        let us = [192, 0, 2, 2].into();
+        let peer = [192, 0, 2, 1].into();
         assert!(!done.policy.connections.iter().any(|c| c.covers(us, peer)));
     }
 }

@@ -94,7 +94,9 @@ impl Files {
     }
 
     fn read(&self) -> Result<Loaded, ServerError> {
-        let (cert, key, stamp) = (self.cert.as_path(), self.key.as_path(), self.stamp());
+        let cert = self.cert.as_path();
+        let key = self.key.as_path();
+        let stamp = self.stamp();
         let text = |path: &Path| fs::read(path).map_err(|e| unusable(path, e));
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text(cert)?).collect();
         let chain = chain.unwrap_or_default();
@@ -201,7 +203,8 @@ impl Certificates {
         {
             return shared;
         }
-        let (mut loaded, stamp) = (self.loaded.lock(), self.files.stamp());
+        let mut loaded = self.loaded.lock();
+        let stamp = self.files.stamp();
         if loaded.stamp != stamp || loaded.is_due() {
             match self.files.load() {
                 Ok(new) => *loaded = new,

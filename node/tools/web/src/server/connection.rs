@@ -130,17 +130,22 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let mut builder = Builder::new(TokioExecutor::new());
-    (builder.http1().timer(TokioTimer::new()))
+    builder
+        .http1()
+        .timer(TokioTimer::new())
         .header_read_timeout(HEADER_TIME)
         .max_buf_size(MAX_HEADERS.into());
-    (builder.http2().timer(TokioTimer::new()))
+    builder
+        .http2()
+        .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
         .max_header_list_size(MAX_HEADERS.into());
     let (activity, in_progress) = watch::channel(0);
     let server = Arc::clone(server);
     let service = service_fn(move |request: Request<Incoming>| {
         let busy = Busy::new(activity.clone());
-        let (server, slot) = (Arc::clone(&server), Arc::clone(&slot));
+        let server = Arc::clone(&server);
+        let slot = Arc::clone(&slot);
         let response = request::answer(request, routes.clone(), server, slot, busy);
         response.map(Ok::<_, Infallible>).boxed()
     });

@@ -102,7 +102,8 @@ fn secured(service: &Service, mut response: Response) -> Response {
 }
 
 fn too_many(service: &Service, head: &Parts, refusal: &Refusal) -> Response {
-    let (reason, seconds) = (refusal.reason, refusal.retry_after.as_secs() + 1);
+    let reason = refusal.reason;
+    let seconds = refusal.retry_after.as_secs() + 1;
     let text = format!("{reason} from this address: try again in {seconds} s");
     let mut response = (service.too_many)(head, text);
     let headers = response.headers_mut();
@@ -172,6 +173,8 @@ impl hyper::body::Body for TimedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        (self.body.as_ref()).map_or(SizeHint::with_exact(0), Incoming::size_hint)
+        self.body
+            .as_ref()
+            .map_or(SizeHint::with_exact(0), Incoming::size_hint)
     }
 }

@@ -163,7 +163,8 @@ impl ConnectionSlot {
 
     /// Counts a new request. An attempt is a request that presents a token or a sign-in code.
     pub(super) fn request(self: &Arc<Self>, is_attempt: bool) -> Result<RequestSlot, Refusal> {
-        let (limits, now) = (&self.sources.limits, Instant::now());
+        let limits = &self.sources.limits;
+        let now = Instant::now();
         let because = |reason: &'static str| {
             move |retry_after| Refusal {
                 reason,

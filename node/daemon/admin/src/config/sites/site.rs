@@ -68,7 +68,8 @@ impl Site {
     /// Refuses a site that would get in the way of an existing one, or that no peer could be.
     pub(super) fn read(policy: &Policy, request: &AddSiteRequest) -> Result<Self, Vec<FieldError>> {
         let mut wrong = Violations::default();
-        let (name, peer) = (&request.name, &request.peer);
+        let name = &request.name;
+        let peer = &request.peer;
         let vendor = wrong.check("vendor", Vendor::find(&request.vendor));
         let cloud = vendor.and_then(|vendor| vendor.cloud_address);
         wrong.check("name", check_name(policy, name, cloud.is_some()));
@@ -202,7 +203,8 @@ impl Site {
     }
 
     fn connection(&self, present: &Policy) -> Table {
-        let (own_id, peer_id) = (self.address.to_string(), &self.peer_id[..]);
+        let own_id = self.address.to_string();
+        let peer_id = &self.peer_id[..];
         let is_cloud = self.vendor.cloud_address.is_some();
         let (local, remote) = match is_cloud {
             true => (vec!["0.0.0.0/0".to_owned()], vec!["0.0.0.0/0".to_owned()]),

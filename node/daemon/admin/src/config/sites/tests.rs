@@ -55,7 +55,8 @@ fn the_settings_for_another_evergate_mirror_ours() {
     request.remote_networks.push("2001:db8:1::/64".into());
     let (edited, response) = added(&parsed(""), &request).unwrap();
     let other = parsed(&response.peer_settings.unwrap().text);
-    let (ours, theirs) = (&edited.policy.connections[0], &other.connections[0]);
+    let ours = &edited.policy.connections[0];
+    let theirs = &other.connections[0];
     assert_eq!(ours.proposals, theirs.proposals);
     assert_eq!(ours.children[0].local_ts, theirs.children[0].remote_ts);
     assert_eq!(ours.children[0].remote_ts, theirs.children[0].local_ts);

@@ -86,7 +86,9 @@ impl World {
             replaces,
             ..child(name, self.fresh())
         };
-        let (name, spi_in, spi_out) = (new.name.clone(), new.spi_in, new.spi_out);
+        let name = new.name.clone();
+        let spi_in = new.spi_in;
+        let spi_out = new.spi_out;
         self.children(sa).push(new);
         let event = sa::IkeEvent::ChildEstablished {
             name,
@@ -141,7 +143,8 @@ impl World {
                 let old = &mut self.children(sa)[at];
                 if old.state == ChildState::Live {
                     old.state = ChildState::Replaced;
-                    let (name, spi) = (old.name.clone(), old.spi_in);
+                    let name = old.name.clone();
+                    let spi = old.spi_in;
                     self.establish(sa, &name, Some(spi));
                 }
             }
@@ -199,7 +202,9 @@ impl Believed {
 
 #[test]
 fn a_rekey_is_no_news_and_an_end_has_its_reason() {
-    let (policy, mut world, mut ledger) = (policy(), World::new(1), Ledger::new("m"));
+    let policy = policy();
+    let mut world = World::new(1);
+    let mut ledger = Ledger::new("m");
     let sa = SaId(1);
     world.sas.insert(sa, established(1, vec![child("a", 1000)]));
     world.change_hands(GatewayId(0));
@@ -227,7 +232,9 @@ fn a_rekey_is_no_news_and_an_end_has_its_reason() {
 /// A worker of a gateway that was just lost may still publish events.
 #[test]
 fn what_comes_after_the_end_of_an_epoch_is_not_heard() {
-    let (policy, mut world, mut ledger) = (policy(), World::new(1), Ledger::new("m"));
+    let policy = policy();
+    let mut world = World::new(1);
+    let mut ledger = Ledger::new("m");
     let sa = SaId(1);
     world.sas.insert(sa, established(1, Vec::new()));
     world.served.insert(GatewayId(0), 1);
@@ -240,7 +247,8 @@ fn what_came_goes_and_what_is_up_is_known_whatever_was_missed() {
     let policy = policy();
     let mut missed = 0;
     for seed in 0..500 {
-        let (mut world, mut ledger) = (World::new(seed), Ledger::new("m"));
+        let mut world = World::new(seed);
+        let mut ledger = Ledger::new("m");
         let mut believed = Believed::default();
         for _ in 0..120 {
             world.step();
@@ -282,7 +290,9 @@ fn what_came_goes_and_what_is_up_is_known_whatever_was_missed() {
 
 #[test]
 fn the_children_of_a_dropped_sa_go_down() {
-    let (policy, mut world, mut ledger) = (policy(), World::new(1), Ledger::new("m"));
+    let policy = policy();
+    let mut world = World::new(1);
+    let mut ledger = Ledger::new("m");
     world
         .sas
         .insert(SaId(1), established(1, vec![child("a", 1000)]));

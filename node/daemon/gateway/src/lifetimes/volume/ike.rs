@@ -123,7 +123,8 @@ impl LimitedIke {
     fn due(&self, carried: IkeSaUsage, late: bool) -> Option<VolumeAction> {
         // The upper half of an SPI for IKE is random.
         let random = u32::try_from(self.sa.0 >> 32).unwrap_or(u32::MAX);
-        let (all, present) = (carried.all, carried.since_rekey());
+        let all = carried.all;
+        let present = carried.since_rekey();
         // The SA gets time to be replaced, whatever its rate. Only its initiator can replace an SA
         // that the peer refuses to rekey; otherwise that is left to the peer.
         let due = |volume: IkeVolume, all, present| {
@@ -131,13 +132,11 @@ impl LimitedIke {
                 let over = if may_go { volume.over } else { u64::MAX };
                 of_volume(IkeVolume { over, ..volume }, random, all, present)
             };
-            let (rekeyed, authenticated) = (
-                IkeVolume {
-                    reauth: 0,
-                    ..volume
-                },
-                IkeVolume { rekey: 0, ..volume },
-            );
+            let rekeyed = IkeVolume {
+                reauth: 0,
+                ..volume
+            };
+            let authenticated = IkeVolume { rekey: 0, ..volume };
             of(rekeyed, late && self.initiated).max(of(authenticated, late))
         };
         let by_bytes = due(self.bytes, all.bytes, present.bytes);

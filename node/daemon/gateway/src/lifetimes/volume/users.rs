@@ -50,7 +50,9 @@ pub(crate) fn watch(service: &GatewayService, spi_in: u32, so_far: Traffic) {
         Some(Arc::new(MeteredUser { principal, granted }))
     });
     if let Some(user) = user {
-        (service.volumes).watch((user, Traffic::default()), spi_in, so_far);
+        service
+            .volumes
+            .watch((user, Traffic::default()), spi_in, so_far);
     }
 }
 
@@ -80,7 +82,8 @@ pub(crate) struct VolumeReporter {
 impl VolumeReporter {
     /// Reads the meter, and reports what is due. Returns whether there is anything to watch.
     pub(crate) async fn finish(&mut self, service: &GatewayService) -> bool {
-        let (log, now) = (&service.parts.log, service.parts.local.clock.now());
+        let log = &service.parts.log;
+        let now = service.parts.local.clock.now();
         let has_limit = log.read(|state| {
             let mut quotas = state.policy().access.quotas.iter();
             quotas.any(|quota| quota.monthly_volume.is_some())
@@ -188,7 +191,8 @@ mod tests {
 
     #[test]
     fn traffic_is_reported_at_intervals_and_at_once_near_a_limit() {
-        let (mut reporter, bucket) = (VolumeReporter::default(), Bucket::User("alice".into()));
+        let mut reporter = VolumeReporter::default();
+        let bucket = Bucket::User("alice".into());
         let mut round = |second: u64, bytes, reported: u64| {
             if bytes > 0 {
                 reporter.add(bucket.clone(), bytes, Some(16_000));

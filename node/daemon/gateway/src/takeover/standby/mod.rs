@@ -73,7 +73,9 @@ impl WarmStandby {
         }
         for &gateway in gateways.difference(&known) {
             self.gateways.insert(gateway, Preinstalled::none());
-            (self.parts.log).read(|state| self.waiting.extend(ids(state, gateway)));
+            self.parts
+                .log
+                .read(|state| self.waiting.extend(ids(state, gateway)));
         }
         self.catch_up();
         let mut count = self.count();

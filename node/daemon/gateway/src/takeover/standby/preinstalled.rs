@@ -43,7 +43,8 @@ impl Preinstalled {
         gateway: GatewayId,
         epoch: u32,
     ) -> Arc<GatewayService> {
-        let (gate, activity) = (Arc::clone(&self.gate), Arc::clone(&self.activity));
+        let gate = Arc::clone(&self.gate);
+        let activity = Arc::clone(&self.activity);
         GatewayService::new(parts, gateway, epoch, gate, activity)
     }
 

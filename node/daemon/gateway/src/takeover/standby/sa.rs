@@ -32,9 +32,13 @@ pub(super) struct StandbySa(Vec<StandbyChild>);
 impl StandbySa {
     /// `policies` are those of [`ChildSettings::of`].
     pub(super) fn new(record: &Record, policies: (&Policy, &Policy)) -> Self {
-        let (path, is_client) = (record.children_path(), !record.peer_vips().is_empty());
+        let path = record.children_path();
+        let is_client = !record.peer_vips().is_empty();
         let mut children = Vec::with_capacity(record.children().len());
-        let live = (record.children().iter()).filter(|child| child.state == ChildState::Live);
+        let live = record
+            .children()
+            .iter()
+            .filter(|child| child.state == ChildState::Live);
         children.extend(live.map(|child| StandbyChild {
             record: child.clone(),
             settings: ChildSettings::of(policies, child, &path, &record.connection, is_client),
@@ -62,7 +66,10 @@ impl StandbySa {
         &mut self,
         preinstall: impl FnOnce(&ChildRecord, ChildSettings) -> bool,
     ) -> Option<bool> {
-        let child = (self.0.iter_mut()).find(|child| child.progress == Progress::Waiting)?;
+        let child = self
+            .0
+            .iter_mut()
+            .find(|child| child.progress == Progress::Waiting)?;
         let is_done = preinstall(&child.record, child.settings);
         child.progress = match is_done {
             true => Progress::Preinstalled,
@@ -84,6 +91,7 @@ impl StandbySa {
 
     /// Removes the IKE SA's preinstalled Child SAs from the data plane.
     pub(super) fn discard(self, plane: &dyn StandbyPlane) {
-        (self.preinstalled()).for_each(|child| plane.discard(child.spi_in));
+        self.preinstalled()
+            .for_each(|child| plane.discard(child.spi_in));
     }
 }

@@ -82,7 +82,8 @@ async fn liveness_checks_are_answered_while_a_request_of_ours_awaits_its_commit(
     command(&a, SaCommand::ConfirmChild).await;
     until_answered(&net, ExchangeType::INFORMATIONAL).await;
     // The first transmission is lost, as it is if the commit returns before the lease.
-    let (sent, is_rekey) = (net.sent_by(B).len(), ExchangeType::CREATE_CHILD_SA);
+    let sent = net.sent_by(B).len();
+    let is_rekey = ExchangeType::CREATE_CHILD_SA;
     net.lose(move |header| header.exchange == is_rekey);
     b.set_majority(true);
     until("the request is sent", || net.sent_by(B).len() > sent).await;

@@ -119,7 +119,8 @@ impl Disk {
     /// Assigns the gateway to a new process of a member and returns its epoch.
     pub(super) fn take(&self, member: &str) -> u32 {
         let epoch = self.0.state.read().epoch(GATEWAY);
-        let (member, incarnation) = (member.to_owned(), u128::from(epoch) + 1);
+        let member = member.to_owned();
+        let incarnation = u128::from(epoch) + 1;
         let commands = [
             Command::RegisterMember {
                 member: member.clone(),
@@ -331,7 +332,8 @@ pub(super) struct Spare {
 impl Spare {
     fn new(net: &Arc<Net>, address: &'static str, text: &str, disk: Disk, limit: usize) -> Self {
         let config = parse(text, std::path::Path::new(".")).unwrap();
-        let (log, policy) = (ReplicatedLog::new(disk.clone()), Arc::new(config.policy));
+        let log = ReplicatedLog::new(disk.clone());
+        let policy = Arc::new(config.policy);
         let plane = Arc::new(Plane {
             net: Arc::clone(net),
             ..Plane::default()
@@ -423,7 +425,8 @@ impl Spare {
         let preinstalled = self.standby.take(gateway);
         let service = preinstalled.new_service(&self.parts, gateway, epoch);
         service.gate.open_until(Duration::MAX);
-        let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
         prepare(&service, preinstalled).run(&stop, &tasks);
         Host {
             service,

@@ -78,7 +78,8 @@ async fn terminate(host: &Host, sa: SaKey) {
 async fn down(host: &Host) -> usize {
     let all = host.established();
     for record in &all {
-        let (sa, service) = (record.id, &host.service);
+        let sa = record.id;
+        let service = &host.service;
         service.workers.command(sa, sa::SaCommand::Delete).await;
         let is_closed = |r: &Arc<Record>| matches!(r.phase, Phase::Closed(_));
         let is_gone = || {
@@ -103,7 +104,8 @@ async fn tunnel() -> (Arc<Net>, Host, Host) {
 /// Waits until both ends send on the same single pair of SPIs.
 async fn agree(a: &Host, b: &Host) {
     until("both ends send on the same Child SA", || {
-        let (of_a, of_b) = (a.sending(), b.sending());
+        let of_a = a.sending();
+        let of_b = b.sending();
         let turned: Vec<(u32, u32)> = of_b.iter().map(|(i, o)| (*o, *i)).collect();
         of_a.len() == 1 && of_a == turned && a.plane.children.lock().len() == 1
     })
@@ -129,8 +131,10 @@ async fn a_child_is_up_when_initiate_says_so() {
     let made = up(&a).await.unwrap();
     assert_eq!(a.only(), made);
     agree(&a, &b).await;
-    let (of_a, of_b) = (a.plane.children.lock(), b.plane.children.lock());
-    let (of_a, of_b) = (of_a.values().next().unwrap(), of_b.values().next().unwrap());
+    let of_a = a.plane.children.lock();
+    let of_b = b.plane.children.lock();
+    let of_a = of_a.values().next().unwrap();
+    let of_b = of_b.values().next().unwrap();
     assert_eq!((&of_a.key_in, &of_a.key_out), (&of_b.key_out, &of_b.key_in));
 }
 
@@ -195,7 +199,8 @@ async fn nothing_leaves_before_it_is_committed() {
     // A slow machine may retransmit identical bytes.
     let seen = Arc::new(Mutex::new(BTreeSet::new()));
     for (address, host) in [(A, &a), (B, &b)] {
-        let (log, seen) = (host.service.parts.log.clone(), Arc::clone(&seen));
+        let log = host.service.parts.log.clone();
+        let seen = Arc::clone(&seen);
         net.check(address, move |message| {
             let header = Header::parse(message).unwrap();
             let ours = match (header.from_initiator, header.responder_spi) {
@@ -246,7 +251,8 @@ fn sa_id(spi: u64) -> SaId {
 #[tokio::test]
 async fn a_killed_member_goes_on_with_the_same_sas_and_other_sequence_numbers() {
     let (net, a, b) = tunnel().await;
-    let (before, old) = (b.only(), b.plane.reservations.lock()[0].clone());
+    let before = b.only();
+    let old = b.plane.reservations.lock()[0].clone();
     let b = b.killed_and_started(&net).await;
     assert_eq!(b.only(), before);
     agree(&a, &b).await;
@@ -342,7 +348,8 @@ async fn a_member_whose_disk_fails_becomes_passive() {
 #[tokio::test]
 async fn a_request_that_overtakes_the_response_which_makes_its_sa_is_answered() {
     let (net, a, b) = tunnel().await;
-    let (old, of_b) = (a.only().0, b.only().0);
+    let old = a.only().0;
+    let of_b = b.only().0;
     net.swap_next(B);
     let ours = renew(&a.service, old, RekeyKind::Rekey);
     let theirs = async {

@@ -62,7 +62,8 @@ async fn interrupt(net: &Arc<Net>, client: Host) -> Host {
         reason: CloseReason::PeerSilent,
         expires_at: UnixMillis(0),
     }));
-    let (epoch, records) = (client.service.epoch, vec![Arc::new(record)]);
+    let epoch = client.service.epoch;
+    let records = vec![Arc::new(record)];
     commit(&client, Command::PutSas { epoch, records }).await;
     client.killed_and_started(net).await
 }
@@ -132,7 +133,8 @@ async fn a_ticket_for_somebody_else_is_counted() {
         // An identity with the same secret, or the client would not present the ticket.
         ticket.session.local_id = "b.test".parse().unwrap();
     }
-    let (epoch, records) = (a.service.epoch, vec![Arc::new(record)]);
+    let epoch = a.service.epoch;
+    let records = vec![Arc::new(record)];
     commit(&a, Command::PutSas { epoch, records }).await;
     let a = reconnect(&net, a).await;
     assert!(!is_resumed(&a) && counted_once(&b, "ticket_mismatch"));

@@ -6,10 +6,13 @@ use evergate_state::{Command, Counters};
 #[tokio::test]
 async fn a_takeover_activates_with_the_numbers_and_the_edge_of_its_own_epoch() {
     let (net, a, b) = tunnel().await;
-    let ((_, spi), mut spare) = (b.only(), b.spare(&net, 10));
+    let (_, spi) = b.only();
+    let mut spare = b.spare(&net, 10);
     assert_eq!(spare.follow(), [spi]);
     assert!(spare.plane.preinstalled.lock()[&spi].reservation.is_empty());
-    let (gateway, epoch, edges) = (b.service.gateway, b.service.epoch, vec![(spi, 77)]);
+    let gateway = b.service.gateway;
+    let epoch = b.service.epoch;
+    let edges = vec![(spi, 77)];
     let report = Command::ReportReplayEdges {
         gateway,
         epoch,
@@ -48,7 +51,8 @@ async fn a_takeover_activates_with_the_numbers_and_the_edge_of_its_own_epoch() {
 #[tokio::test]
 async fn it_follows_rekeys_and_deletions_and_redoes_nothing_else() {
     let (net, a, b) = tunnel().await;
-    let ((_, first), mut spare) = (b.only(), b.spare(&net, 10));
+    let (_, first) = b.only();
+    let mut spare = b.spare(&net, 10);
     spare.follow();
     let second = rekey_child(&b, first).await.unwrap();
     until("only the new one is left", || {
@@ -91,7 +95,8 @@ async fn what_changed_since_its_last_look_is_installed_anew() {
 #[tokio::test]
 async fn a_new_policy_reaches_what_is_preinstalled() {
     let (net, _a, b) = tunnel().await;
-    let ((_, spi), mut spare) = (b.only(), b.spare(&net, 10));
+    let (_, spi) = b.only();
+    let mut spare = b.spare(&net, 10);
     spare.follow();
     let text = config(B, A, "").replace("local_ts", "replay_window = 64\nlocal_ts");
     let config = evergate_config::parse(&text, std::path::Path::new(".")).unwrap();

@@ -30,7 +30,9 @@ async fn a_successor_carries_out_what_its_predecessor_never_heard_of() {
     let (sa, _) = b.only();
     a.kill(&net).await;
     b.kill(&net).await;
-    (b.disk.commit(Command::Terminate(vec![SaKey::Ike(sa)]))).unwrap();
+    b.disk
+        .commit(Command::Terminate(vec![SaKey::Ike(sa)]))
+        .unwrap();
     let deadline = b
         .service
         .parts

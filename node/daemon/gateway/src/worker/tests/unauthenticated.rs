@@ -78,7 +78,8 @@ async fn a_repeated_first_message_gets_the_same_bytes_and_no_second_sa() {
         net.sent_by(B).len() + dropped() == 3 + 20
     })
     .await;
-    let (answered, before) = (net.sent_by(B).len(), dropped());
+    let answered = net.sent_by(B).len();
+    let before = dropped();
     assert!(before > 10, "{before}");
     // The same SPI with different content is not a retransmission.
     let mut other = message.clone();
@@ -354,10 +355,8 @@ async fn a_first_message_that_comes_twice_gets_the_same_cookie() {
 async fn strays_are_counted_and_answered_sparingly() {
     let (net, a, b) = tunnel().await;
     let before = net.sent_by(B).len();
-    let (from, to) = (
-        SocketAddr::new(A.parse().unwrap(), 500),
-        SocketAddr::new(B.parse().unwrap(), 500),
-    );
+    let from = SocketAddr::new(A.parse().unwrap(), 500);
+    let to = SocketAddr::new(B.parse().unwrap(), 500);
     let mut stray = net.sent_by(A).last().unwrap().clone();
     stray[8..16].copy_from_slice(&[9; 8]);
     for _ in 0..20 {
@@ -387,10 +386,8 @@ async fn strays_are_counted_and_answered_sparingly() {
 #[tokio::test]
 async fn another_version_is_answered_with_ours() {
     let (net, _a, b) = tunnel().await;
-    let (from, to) = (
-        SocketAddr::new(A.parse().unwrap(), 500),
-        SocketAddr::new(B.parse().unwrap(), 500),
-    );
+    let from = SocketAddr::new(A.parse().unwrap(), 500);
+    let to = SocketAddr::new(B.parse().unwrap(), 500);
     let before = net.sent_by(B).len();
     let mut future = net.sent_by(A)[0].clone();
     future[17] = 0x30;

@@ -18,8 +18,10 @@ const CONFIRMATIONS: usize = 5;
 
 /// Checks the measurements after commits, until the log fails.
 pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> anyhow::Result<()> {
-    let (timing, leases) = (context.coordinator.timing, &context.coordinator.leases);
-    let (mut current, mut applied) = (timing.grant, context.replica.applied());
+    let timing = context.coordinator.timing;
+    let leases = &context.coordinator.leases;
+    let mut current = timing.grant;
+    let mut applied = context.replica.applied();
     loop {
         sleep(DWELL).await;
         let mut wanted = suitable(&context);
@@ -50,17 +52,21 @@ pub(in crate::cluster) async fn follow_measurements(context: MemberContext) -> a
 }
 
 fn suitable(context: &MemberContext) -> Duration {
-    let (coordinator, policy) = (&context.coordinator, context.gateways.parts.policy.load());
+    let coordinator = &context.coordinator;
+    let policy = context.gateways.parts.policy.load();
     let holds_over = policy
         .gateways
         .iter()
         .all(|g| coordinator.watches_for_successor(g));
     let measured = coordinator.cluster.measured();
-    (coordinator.timing).suitable_grant(measured.round_trip, measured.usual_write, holds_over)
+    coordinator
+        .timing
+        .suitable_grant(measured.round_trip, measured.usual_write, holds_over)
 }
 
 async fn declare(context: &MemberContext, grant: Duration) -> anyhow::Result<()> {
-    let (me, configured) = (&context.coordinator.me, context.coordinator.timing.terms());
+    let me = &context.coordinator.me;
+    let configured = context.coordinator.timing.terms();
     let declaration = Command::DeclareLeaseTerms {
         member: me.member.clone(),
         incarnation: me.incarnation,

@@ -79,7 +79,8 @@ pub(in crate::cluster) fn spawn(
     stop: &CancellationToken,
     ended: &CancellationToken,
 ) -> anyhow::Result<()> {
-    let (timing, leases) = (context.coordinator.timing, &context.coordinator.leases);
+    let timing = context.coordinator.timing;
+    let leases = &context.coordinator.leases;
     let keeper = LeaseKeeper {
         holdovers: Holdovers::new(timing, leases.holdover, detector),
         coordinator: Arc::clone(&context.coordinator),
@@ -118,7 +119,8 @@ fn on_own_thread(
         .enable_all()
         .build()
         .with_context(|| format!("cannot create the runtime for {name}"))?;
-    let (realtime, ended) = (context.coordinator.realtime.clone(), Arc::clone(ended));
+    let realtime = context.coordinator.realtime.clone();
+    let ended = Arc::clone(ended);
     Task::essential(name)
         .spawn_thread(move || {
             realtime.raise_thread();
@@ -290,7 +292,8 @@ impl LeaseKeeper {
         let coordinator = &self.coordinator;
         let leader = coordinator.cluster.leader().borrow().clone()?;
         let (asked_for, ask) = prepare(coordinator, &leader.address)?;
-        let (cluster, deadline) = (coordinator.cluster.clone(), coordinator.timing.grant);
+        let cluster = coordinator.cluster.clone();
+        let deadline = coordinator.timing.grant;
         let leave = coordinator
             .is_leaving()
             .then(|| LeaderRequest::Leave(coordinator.me.clone()));
@@ -313,7 +316,8 @@ impl LeaseKeeper {
     /// Asks the voters for promises if a grant is overdue, and a gateway could not detect a
     /// successor. The deadline bounds the number of these requests.
     fn ask_for_promises(&self) -> Option<PendingPromise> {
-        let (coordinator, policy) = (&self.coordinator, self.gateways.parts.policy.load());
+        let coordinator = &self.coordinator;
+        let policy = self.gateways.parts.policy.load();
         let overdue = coordinator.timing.renew * 3 / 2;
         let is_overdue = self.answered.is_some_and(|(_, at)| at.elapsed() > overdue);
         if !is_overdue || !coordinator.holds_over() {
@@ -327,7 +331,8 @@ impl LeaseKeeper {
         if !(self.gateways.all().iter().any(is_routed) || self.holdovers.is_any_unwatchable()) {
             return None;
         }
-        let (cluster, asked) = (coordinator.cluster.clone(), now());
+        let cluster = coordinator.cluster.clone();
+        let asked = now();
         let deadline = coordinator.timing.grant + cluster.measured().round_trip;
         Some(async move { (asked, cluster.gather_promises(deadline).await) }.boxed())
     }
@@ -392,7 +397,8 @@ impl LeaseKeeper {
         // started waiting.
         let waiting = self.coordinator.leases.mailbox.take();
         let services = self.gateways.all();
-        let (mut live, mut opening) = (BTreeMap::new(), Vec::new());
+        let mut live = BTreeMap::new();
+        let mut opening = Vec::new();
         let mut permitted: Vec<(IpAddr, BootTime)> = Vec::new();
         self.holdovers.retain(&services);
         for service in &services {
@@ -485,11 +491,10 @@ impl LeaseKeeper {
         live: &BTreeMap<GatewayId, Vec<IpAddr>>,
     ) {
         for service in services {
-            let (gateway, epoch) = (service.gateway, service.epoch);
-            let (was, is) = (
-                self.live.contains_key(&gateway),
-                live.contains_key(&gateway),
-            );
+            let gateway = service.gateway;
+            let epoch = service.epoch;
+            let was = self.live.contains_key(&gateway);
+            let is = live.contains_key(&gateway);
             let has_lease = || !self.coordinator.lease_left(gateway, epoch).is_zero();
             if was && !is && !service.passive.is_cancelled() && !has_lease() {
                 self.silent.insert(gateway);
@@ -520,7 +525,8 @@ impl LeaseKeeper {
         policy: &evergate_ike::policy::Policy,
         permitted: Vec<(IpAddr, BootTime)>,
     ) -> bool {
-        let (at, lasts) = (now(), self.coordinator.timing.renew * 2);
+        let at = now();
+        let lasts = self.coordinator.timing.renew * 2;
         let kept = self.refreshed.take();
         let kept = kept.filter(|(set, since)| *set == permitted && at < since.after(lasts));
         let changes = match kept {

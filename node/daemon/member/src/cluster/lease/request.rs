@@ -85,7 +85,10 @@ impl CarriedRequests {
         let request = move |leader: &RaftNode, term: u64, interval: Duration| {
             weak.upgrade()?.request(leader, term, interval)
         };
-        (context.coordinator.cluster).on_lease_heartbeat(Arc::new(request));
+        context
+            .coordinator
+            .cluster
+            .on_lease_heartbeat(Arc::new(request));
         Self { source, grants }
     }
 
@@ -107,9 +110,13 @@ impl Source {
         term: u64,
         interval: Duration,
     ) -> Option<(Bytes, GrantHandler)> {
-        let (coordinator, sent) = (&self.coordinator, Instant::now());
+        let coordinator = &self.coordinator;
+        let sent = Instant::now();
         let intervals = (interval, coordinator.timing.renew);
-        let is_due = (self.schedule.lock()).take((leader.name.as_str(), term), intervals, sent);
+        let is_due = self
+            .schedule
+            .lock()
+            .take((leader.name.as_str(), term), intervals, sent);
         // The keeper announces a shutdown before each request.
         if !is_due || self.health.has_failed() || coordinator.is_leaving() {
             return None;
@@ -150,7 +157,9 @@ impl Schedule {
         let permit = self.permit.as_ref();
         let is_due = permit.is_some_and(|(name, term)| (name.as_str(), *term) == leader)
             && heartbeat <= renew
-            && (self.last).is_none_or(|last| now + heartbeat * 3 / 4 >= last + renew);
+            && self
+                .last
+                .is_none_or(|last| now + heartbeat * 3 / 4 >= last + renew);
         if is_due {
             (self.permit, self.last) = (None, Some(now));
         }
@@ -168,7 +177,8 @@ mod tests {
 
     /// Returns the times of the requests in 120 ms, with a keeper that permits each.
     fn requests(heartbeat: u64, renew: u64) -> Vec<u64> {
-        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        let mut schedule = Schedule::default();
+        let start = Instant::now();
         let beats = (0..=120 / heartbeat).map(|n| n * heartbeat);
         let carries = |at: &u64| {
             schedule.permit = Some(("m1".to_owned(), 7));
@@ -187,7 +197,8 @@ mod tests {
 
     #[test]
     fn a_permit_is_for_one_request_to_one_leader() {
-        let (mut schedule, start) = (Schedule::default(), Instant::now());
+        let mut schedule = Schedule::default();
+        let start = Instant::now();
         let intervals = (ms(20), ms(40));
         schedule.permit = Some(("m1".to_owned(), 7));
         assert!(!schedule.take(("m2", 7), intervals, start));

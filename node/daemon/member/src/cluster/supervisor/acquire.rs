@@ -41,7 +41,8 @@ impl GatewaySupervisor {
         let streamed = self.streams.acquire(gateway, epoch).shared();
         let preinstalled = self.standby.take(gateway);
         let service = preinstalled.new_service(&self.gateways.parts, gateway, epoch);
-        let (passive, ended) = (service.passive.clone(), Arc::clone(&self.ended));
+        let passive = service.passive.clone();
+        let ended = Arc::clone(&self.ended);
         Task::essential("takeover").spawn(async move {
             passive.cancelled().await;
             ended.notify_one();
@@ -179,7 +180,8 @@ impl GatewaySupervisor {
             assignment.held.resume(&assignment.service);
             self.streams.serve(*gateway);
             let epoch = assignment.service.epoch;
-            let (timeline, of) = (&self.coordinator.timeline, (*gateway, epoch));
+            let timeline = &self.coordinator.timeline;
+            let of = (*gateway, epoch);
             timeline.phase(of, TakeoverPhase::Announce, started..Instant::now());
             timeline.phase(of, TakeoverPhase::Lease, assignment.installed..started);
             let name = policy.gateway_name(*gateway);

@@ -152,7 +152,8 @@ pub(super) async fn run(
     };
     let ended = Arc::clone(&supervisor.ended);
     let health = supervisor.health.clone();
-    let (mut is_busy, mut has_failed) = (true, false);
+    let mut is_busy = true;
+    let mut has_failed = false;
     loop {
         let deadline = supervisor.deadline().map(Into::into);
         tokio::select! {
@@ -365,7 +366,8 @@ impl GatewaySupervisor {
             prepared.run(&assignment.stop, &assignment.tasks);
         }
         assignment.tasks.close();
-        let (tasks, ended) = (assignment.tasks.clone(), Arc::clone(&self.ended));
+        let tasks = assignment.tasks.clone();
+        let ended = Arc::clone(&self.ended);
         Task::essential("supervisor-step").spawn(async move {
             tasks.wait().await;
             ended.notify_one();

@@ -112,7 +112,8 @@ impl GatewaySupervisor {
         }
         let is_committed = self.end_epoch(&service, last).await;
         if let Some(to) = successor.filter(|_| is_committed) {
-            let (timeline, of) = (&self.coordinator.timeline, (gateway, service.epoch + 1));
+            let timeline = &self.coordinator.timeline;
+            let of = (gateway, service.epoch + 1);
             timeline.phase(of, TakeoverPhase::Drain, began..drained);
             timeline.phase(of, TakeoverPhase::Release, drained..Instant::now());
             let from = Some(self.coordinator.me.member.as_str());
@@ -142,7 +143,8 @@ impl GatewaySupervisor {
     /// Lets a gateway's workers finish. Later IKE messages wait in the returned queue.
     async fn drain(&mut self, gateway: GatewayId) -> Option<(Arc<GatewayService>, HeldGateway)> {
         let assignment = self.assigned.get(&gateway)?;
-        let (service, tasks) = (Arc::clone(&assignment.service), assignment.tasks.clone());
+        let service = Arc::clone(&assignment.service);
+        let tasks = assignment.tasks.clone();
         let held = HeldGateway::begin(&service, &self.gateways.relays);
         assignment.stop.cancel();
         tasks.close();
@@ -166,7 +168,8 @@ impl GatewaySupervisor {
     /// Commits the end of a service's epoch, and forgets the gateway even if that fails. Returns
     /// whether it was committed.
     async fn end_epoch(&mut self, service: &GatewayService, last: Command) -> bool {
-        let (gateway, replica) = (service.gateway, self.replica.clone());
+        let gateway = service.gateway;
+        let replica = self.replica.clone();
         let ended = commit_end(&replica, service, last);
         let done = self.while_leased(service, ended).await;
         if done.is_none() {
@@ -215,7 +218,8 @@ impl GatewaySupervisor {
             }
             // A worker may be waiting for the rules.
             self.translate();
-            let (gateway, epoch) = (service.gateway, service.epoch);
+            let gateway = service.gateway;
+            let epoch = service.epoch;
             let leased = !self.coordinator.lease_left(gateway, epoch).is_zero();
             if leased || self.leased.is_none() {
                 self.leased = Some(Instant::now());

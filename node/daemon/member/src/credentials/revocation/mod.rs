@@ -168,7 +168,8 @@ impl CrlCache {
                     .map_or(until, |next| until.min(next.max(now + BACK_OFF)));
                 if cached.hash != hash {
                     log!(CrlLoaded, uri, "loaded a CRL");
-                    let (earlier, new) = (cached.lists(), Arc::clone(&crl));
+                    let earlier = cached.lists();
+                    let new = Arc::clone(&crl);
                     let proven = move || earlier.into_iter().rfind(|old| old.outlasts(&new));
                     cached.proven = Task::contained("crl")
                         .spawn_blocking(proven)
@@ -264,7 +265,8 @@ async fn load(
     } else {
         return Err(CrlLoadError::Scheme);
     };
-    let (known, known_hash) = (cached.crl.clone(), cached.hash.clone());
+    let known = cached.crl.clone();
+    let known_hash = cached.hash.clone();
     let parse = move || {
         let hash = digest::digest(&digest::SHA256, &bytes).as_ref().to_vec();
         match known.filter(|_| hash == known_hash) {

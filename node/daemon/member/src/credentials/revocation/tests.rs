@@ -97,7 +97,8 @@ async fn a_failure_is_not_repeated_at_once_and_keeps_what_there_was() {
 #[tokio::test]
 async fn a_list_is_over_when_there_is_no_newer_one() {
     let (uri, _) = server(ok(&list())).await;
-    let (revocations, uris) = (CrlCache::new(MAX_CRL), [uri]);
+    let revocations = CrlCache::new(MAX_CRL);
+    let uris = [uri];
     // The CRL expires at the end of the year.
     let end = NOW.0 + 365 * 86_400_000;
     let failures = |at: u64| revocations.failures(UnixMillis(at)).len();
@@ -183,7 +184,8 @@ async fn the_number_of_lists_is_bounded() {
 
 #[tokio::test]
 async fn an_older_or_forged_list_does_not_displace_a_verified_one() {
-    let (authority, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    let authority = CertificateParams::default();
+    let key = KeyPair::generate().unwrap();
     let of_year = |year| {
         let crl = CertificateRevocationListParams {
             this_update: date_time_ymd(year, 1, 1),
@@ -196,7 +198,8 @@ async fn an_older_or_forged_list_does_not_displace_a_verified_one() {
         let issuer = Issuer::from_params(&authority, &key);
         crl.signed_by(&issuer).unwrap().der().to_vec()
     };
-    let (dir, cache) = (tempfile::tempdir().unwrap(), CrlCache::new(MAX_CRL));
+    let dir = tempfile::tempdir().unwrap();
+    let cache = CrlCache::new(MAX_CRL);
     let path = dir.path().join("ca.crl");
     let uris = [format!("file:{}", path.display())];
     let fetch = async |bytes: Vec<u8>| {

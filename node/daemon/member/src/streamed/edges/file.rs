@@ -147,7 +147,8 @@ impl Slots {
 
 impl Shared {
     fn keep_written(&self, path: &Path) {
-        let (mut file, mut sync_at) = (None, None);
+        let mut file = None;
+        let mut sync_at = None;
         while let Some((first, bytes)) = self.next_write(sync_at) {
             let written = file.take().map_or_else(|| create(path), Ok);
             let written = written.and_then(|file| {

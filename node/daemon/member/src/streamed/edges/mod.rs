@@ -94,7 +94,8 @@ impl RecentEdges {
         if self.file.count() >= self.prune_at.load(Ordering::Relaxed) {
             for portion in self.file.list().chunks(PORTION) {
                 let mut needless = portion.to_vec();
-                (self.log).read(|state| needless.retain(|edge| !is_needed(state, *edge)));
+                self.log
+                    .read(|state| needless.retain(|edge| !is_needed(state, *edge)));
                 self.file.forget(&needless);
             }
             let next = PORTION.max(2 * self.file.count());
@@ -182,7 +183,8 @@ mod tests {
 
     #[test]
     fn frozen_samples_are_compatible() {
-        let (created, number) = (UnixMillis(5), 6);
+        let created = UnixMillis(5);
+        let number = 6;
         let changes = vec![(256_u32, Some(RecentEdge { created, number })), (257, None)];
         let sample: Sample = ("changes", encode(&changes).unwrap(), |bytes| {
             decode::<Vec<Change<u32, RecentEdge>>>(bytes).is_ok()

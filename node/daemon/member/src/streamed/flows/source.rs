@@ -101,7 +101,8 @@ impl Source {
         now: Instant,
     ) -> Vec<(FlowKey, FlowState)> {
         let moved = self.tunnels.take_moved();
-        let (mut leaving, mut arrived) = (Vec::new(), Vec::new());
+        let mut leaving = Vec::new();
+        let mut arrived = Vec::new();
         if moved.is_empty() || self.shares.capacity == 0 {
             return arrived;
         }
@@ -398,7 +399,8 @@ mod tests {
             mark: 0,
             timeout: 300,
         };
-        let (protocol, timeout) = (ProtocolState::Unknown, 240);
+        let protocol = ProtocolState::Unknown;
+        let timeout = 240;
         assert_eq!(
             updated(
                 known,

@@ -185,7 +185,8 @@ impl Routes {
     fn read_kernel(&mut self, tables: &RouteTables) {
         let begun = Instant::now();
         self.find_tunnels();
-        let (tunnels, mut survey) = (&self.tunnels, Survey::default());
+        let tunnels = &self.tunnels;
+        let mut survey = Survey::default();
         let known = &self.survey.copies;
         let read = match tunnels.is_empty() && known.is_empty() {
             true => Ok(()),
@@ -228,7 +229,8 @@ impl Routes {
 
     /// Adds copies before it removes any, so that there is no gap. Goes on after an error.
     fn install(&mut self, wanted: &Copies, keep_others: bool) -> io::Result<()> {
-        let (there, mut outcome) = (&mut self.survey.copies, Ok(()));
+        let there = &mut self.survey.copies;
+        let mut outcome = Ok(());
         for (key @ (to, metric), hops) in wanted {
             let present = there.get(key);
             if present != Some(hops) {

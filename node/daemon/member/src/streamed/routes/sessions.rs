@@ -136,7 +136,8 @@ impl Sessions {
             let Some(tunnel) = tunnels.with_address(socket.local.ip()) else {
                 continue;
             };
-            let (interface, neighbour) = (tunnel.name.as_str(), socket.remote.ip());
+            let interface = tunnel.name.as_str();
+            let neighbour = socket.remote.ip();
             if !moved.contains_key(&tunnel.gateway) {
                 let sessions = found.entry(tunnel.gateway).or_default();
                 sessions.insert((socket.local, socket.remote));

@@ -32,7 +32,8 @@ fn route(network: &str, metric: u32, devices: &[u32]) -> TableRoute {
 }
 
 fn survey_of(routes: impl IntoIterator<Item = TableRoute>) -> Survey {
-    let (tunnels, mut survey) = (tunnels(), Survey::default());
+    let tunnels = tunnels();
+    let mut survey = Survey::default();
     for route in routes {
         survey.add(route, &tunnels, true);
     }
@@ -67,10 +68,8 @@ fn a_learnt_default_route_wins_on_the_successor_and_not_on_a_standby() {
     let own = || route("0.0.0.0/0", 100, &[UPLINK]);
     let multipath = |metric| route("fd07::/64", metric, &[1, 2]);
     let default = |metric| route("0.0.0.0/0", metric, &[1]);
-    let (owner, here) = (
-        survey_of([own(), default(32), multipath(32)]),
-        survey_of([own()]),
-    );
+    let owner = survey_of([own(), default(32), multipath(32)]);
+    let here = survey_of([own()]);
 
     let standby = planned(&copy_of(&owner), &Inheritances::new(), &here);
     assert_eq!(
@@ -118,7 +117,8 @@ fn a_copy_ends_soon_if_its_route_was_withdrawn_or_another_tunnel_covers_it() {
     let [withdrawn, covered, kept] = [("10.8.0.0/16", 1), ("10.7.6.0/24", 2), ("10.9.0.0/16", 2)]
         .map(|(network, device)| route(network, 32, &[device]));
     let mut inheritance = inherited(&survey_of([withdrawn, covered, kept]), FIRST);
-    let (since, here) = (Instant::now(), survey_of([route("10.7.0.0/16", 32, &[1])]));
+    let since = Instant::now();
+    let here = survey_of([route("10.7.0.0/16", 32, &[1])]);
     assert!(inheritance.is_unattended(since + SETTLE));
     for age in [Duration::ZERO, SETTLE] {
         inheritance.expire(since + age, FIRST, &here);

@@ -252,7 +252,8 @@ impl OcspQuery {
             return false;
         };
         let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
-        let (anchors, usage) = ([anchor], OcspSigning);
+        let anchors = [anchor];
+        let usage = OcspSigning;
         // The responder's own revocation status is not checked: issuers keep such certificates
         // short-lived (RFC 6960 §4.2.2.2.1).
         responder.may_sign

@@ -125,7 +125,8 @@ fn an_authority_that_the_connection_names_can_be_revoked() {
     }
     let verified = case.question().run(&case.policy, case.now, None).unwrap();
     let kept = verified.signer.chain().unwrap().clone();
-    let (connection, paths) = ("c".to_owned(), vec![(0, kept)]);
+    let connection = "c".to_owned();
+    let paths = vec![(0, kept)];
     let later = Revalidation { connection, paths }.prepare(&case.policy);
     let list = root.crl(&[&between.certificate().serial], 2027);
     let known = RevocationData {
@@ -150,7 +151,8 @@ fn lists_that_tell_nothing_are_described() {
     let (_, between, case) = revocable(RevocationPolicy::Relaxed, true);
     let verified = case.question().run(&case.policy, case.now, None).unwrap();
     let said = |crls: &[&Crl]| RevocationData { crls, answers: &[] }.useless_lists(&verified, NOW);
-    let (old, forged) = (between.crl(&[], 2025), root("between").crl(&[], 2027));
+    let old = between.crl(&[], 2025);
+    let forged = root("between").crl(&[], 2027);
     assert_eq!(
         said(&[&old, &forged]),
         [
@@ -184,7 +186,8 @@ fn each_list_counts_by_itself() {
     use RevocationPolicy::{IfUri, Relaxed, Strict};
     for policy in [Strict, IfUri, Relaxed] {
         let (root, between, mut case) = revocable(policy, true);
-        let (false_root, false_between) = (testing::root("root"), testing::root("between"));
+        let false_root = testing::root("root");
+        let false_between = testing::root("between");
         let serial = between.certificate().serial;
         let forged = || {
             [
@@ -217,7 +220,8 @@ fn each_list_counts_by_itself() {
 #[test]
 fn the_newest_list_of_an_issuer_counts() {
     let (_, between, mut case) = revocable(RevocationPolicy::Relaxed, true);
-    let (older, newer) = (2024, 2025);
+    let older = 2024;
+    let newer = 2025;
     for (first, second, expected) in [
         (older, newer, Some(CertificateError::Revoked)),
         (newer, older, None),
@@ -239,7 +243,8 @@ fn the_newest_list_of_an_issuer_counts() {
 /// revocation sources are consulted.
 #[test]
 fn another_chain_holds_where_one_was_revoked() {
-    let (first, second) = (root("first"), root("second"));
+    let first = root("first");
+    let second = root("second");
     let named = |place: &str| rcgen::CrlDistributionPoint {
         uris: vec![format!("http://crl.test/{place}")],
     };
@@ -298,7 +303,8 @@ fn responders_are_asked_about_each_certificate_that_has_some() {
 #[test]
 fn what_responders_say_counts_as_the_policy_says() {
     use RevocationPolicy::{IfUri, Relaxed, Strict};
-    let (now, past) = (NOW, UnixMillis(NOW.0 - 1));
+    let now = NOW;
+    let past = UnixMillis(NOW.0 - 1);
     for policy in [Strict, IfUri, Relaxed] {
         let (root, between, mut case) = revocable(policy, true);
         case.crls = Some(vec![]);

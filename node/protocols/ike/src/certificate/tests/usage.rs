@@ -24,10 +24,8 @@ fn objections(purposes: &[ExtendedKeyUsagePurpose], strict: bool) -> [Option<Cer
 #[test]
 fn any_purpose_of_authentication_will_do_unless_the_connection_is_strict() {
     let ike = || Other(vec![1, 3, 6, 1, 5, 5, 7, 3, 17]);
-    let (not_ike, other) = (
-        Some(CertificateError::NotForIke),
-        Some(CertificateError::ExtendedKeyUsage),
-    );
+    let not_ike = Some(CertificateError::NotForIke);
+    let other = Some(CertificateError::ExtendedKeyUsage);
     for (purposes, usually, strictly) in [
         (vec![], &None, &None),
         (vec![ike()], &None, &None),

@@ -363,7 +363,8 @@ fn bad_public_values_are_refused() {
         let rng = &mut Scripted(vec![], 0);
         let pair = KeyPair::generate(group, rng);
         let bad = Err(BadPublicValue(group));
-        let (asked, answered) = (group.public_len(), group.answer_len());
+        let asked = group.public_len();
+        let answered = group.answer_len();
         for len in [0, 1, answered - 1, answered + 1, 4 * answered] {
             assert_eq!(pair.agree(&vec![9; len]), bad, "{group:?} {len}");
         }

@@ -41,7 +41,8 @@ pub(super) fn encode(payloads: &[Payload], ours_follow: bool) -> Result<(u8, Vec
         if let Payload::CertReq { encoding, data } = payload
             && let Some(left) = room.checked_sub(REQUEST_HEADER)
         {
-            let (encoding, data) = (*encoding, data[..data.len().min(left)].to_vec());
+            let encoding = *encoding;
+            let data = data[..data.len().min(left)].to_vec();
             room = left - data.len();
             kept.push(Payload::CertReq { encoding, data });
         }

@@ -106,7 +106,8 @@ impl<'t, 'e> StepContext<'t, 'e> {
                 ..of_rounds.clone()
             },
         };
-        let (local, remote) = (self.record.path.local.ip(), self.record.path.remote.ip());
+        let local = self.record.path.local.ip();
+        let remote = self.record.path.remote.ip();
         let counts = self.record.role == Role::Responder || connection.covers(local, remote);
         proof.ends = counts.then_some((local, remote));
         proof.suite = Some(negotiated.suite);
@@ -284,7 +285,8 @@ impl<'e> EstablishedContext<'_, 'e> {
                 .enqueue(SaCommand::CreateChild(child.name));
             return;
         }
-        let (spi_in, name) = (child.spi_in, child.name.clone());
+        let spi_in = child.spi_in;
+        let name = child.name.clone();
         if let Err(failure) = self.complete_child(child, payloads, nonce_r, true) {
             let refused = matches!(failure, Failure::PeerRefused(_));
             self.cannot_take_over(&name);
@@ -313,9 +315,12 @@ impl<'e> EstablishedContext<'_, 'e> {
         let missing = match leased {
             Some(Assignment { addresses, dhcp }) => {
                 self.established().has_dhcp_lease = dhcp.is_some();
-                let (dns, routes) = (dhcp.unwrap_or_default(), self.routes());
+                let dns = dhcp.unwrap_or_default();
+                let routes = self.routes();
                 let client = PoolClient::of(self.env.policy, &self.record);
-                let reply = (client.zip(request).filter(|_| !addresses.is_empty()))
+                let reply = client
+                    .zip(request)
+                    .filter(|_| !addresses.is_empty())
                     .map(|(client, request)| {
                         configuration::reply(&client, request, &addresses, &dns, routes.as_deref())
                     })
@@ -341,7 +346,8 @@ impl<'e> EstablishedContext<'_, 'e> {
         connection: &'e Connection,
         request: &AuthRequest,
     ) -> Result<Vec<Payload>, Refused> {
-        let (payloads, negotiated) = (request.first(), &request.ppk_keys.negotiated);
+        let payloads = request.first();
+        let negotiated = &request.ppk_keys.negotiated;
         match (is_childless(payloads), connection.childless) {
             (true, Childless::Never) => Err(Refused::syntax("no SA payload")),
             (true, _) => Ok(Vec::new()),

@@ -21,7 +21,8 @@ evergate_catalog::limits! {
 pub(in crate::sa) fn announcement<'a>(
     connections: impl Iterator<Item = &'a Connection>,
 ) -> Option<Payload> {
-    let (mut constraints, mut psk) = (Vec::new(), false);
+    let mut constraints = Vec::new();
+    let mut psk = false;
     let announcing = connections.filter(|c| c.auth.send_supported_auth_methods);
     for remote in announcing.flat_map(Connection::remote_auths) {
         match remote {

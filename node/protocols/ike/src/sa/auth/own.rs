@@ -119,7 +119,8 @@ impl StepContext<'_, '_> {
             return Ok(OwnAuth::Ready(Vec::new()));
         }
         let denied = |failure| Refused::new(NotifyType::AUTHENTICATION_FAILED, failure);
-        let (negotiated, local_id) = (&request.ppk_keys.negotiated, &peer.local_id);
+        let negotiated = &request.ppk_keys.negotiated;
+        let local_id = &peer.local_id;
         let octets = octets_of_responder(negotiated, &request.spelling_of(local_id).to_wire());
         match connection.local_auth(request.rounds.current()) {
             LocalAuth::Psk => {

@@ -21,7 +21,8 @@ pub(in crate::sa) fn certificate_requests<'a>(
     connections: impl Iterator<Item = &'a Connection>,
 ) -> impl Iterator<Item = Payload> {
     let mut names: Vec<[u8; KEY_HASH_LEN]> = Vec::new();
-    let (mut certificates, mut raw_keys) = (false, false);
+    let mut certificates = false;
+    let mut raw_keys = false;
     let asking = connections.filter(|c| c.auth.send_certreq);
     for remote in asking.flat_map(Connection::remote_auths) {
         certificates |= remote.takes_certificates(policy);

@@ -297,7 +297,8 @@ impl StepContext<'_, '_> {
             0 => self.own_identity_for(connection, &request.payloads),
             round => connection.own_identity(round, request.local.ip()),
         };
-        let (round, ids) = (request.rounds.current(), (&local_id, &claimed));
+        let round = request.rounds.current();
+        let ids = (&local_id, &claimed);
         request.rounds.proof.note_signature(round, ids, &verified);
         Ok(AuthenticatedPeer {
             connection: verified.connection,

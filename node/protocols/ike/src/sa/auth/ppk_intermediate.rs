@@ -149,7 +149,8 @@ impl<'e> StepContext<'_, 'e> {
         if find_notify(request, kind).is_none() {
             return Ok(None);
         }
-        let (policy, path) = (self.env.policy, self.record.path);
+        let policy = self.env.policy;
+        let path = self.record.path;
         let offers = request.iter().filter_map(|payload| match payload {
             Payload::Notify(n) if n.kind == kind => Some(&n.data),
             _ => None,

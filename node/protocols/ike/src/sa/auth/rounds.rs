@@ -125,9 +125,11 @@ impl<'e> StepContext<'_, 'e> {
         auth: Option<&Auth>,
     ) -> Result<Identified, Refused> {
         let denied = |failure| Refused::new(NotifyType::AUTHENTICATION_FAILED, failure);
-        let (rounds, negotiated) = (&half.rounds, &half.negotiated);
+        let rounds = &half.rounds;
+        let negotiated = &half.negotiated;
         let connection = self.connection_named(&self.record.connection)?;
-        let (round, local) = (rounds.current(), self.record.path.local.ip());
+        let round = rounds.current();
+        let local = self.record.path.local.ip();
         let local_id = connection.own_identity(round, local);
         let peer = |remote_id: Identity| AuthenticatedPeer {
             connection: connection.name.clone(),

@@ -69,7 +69,8 @@ fn asked(client: &PoolClient<'_>) -> Option<(String, AddressTerms)> {
 
 #[test]
 fn pools_are_chosen_by_gateway_identity_group_and_radius() {
-    let (policy, carol) = (policy(), "carol.test".parse().unwrap());
+    let policy = policy();
+    let carol = "carol.test".parse().unwrap();
     let pools = |client: PoolClient<'_>| asked(&client).map(|(pools, _)| pools);
     let mut plain = client(&policy, &carol, None);
     assert_eq!(pools(plain).unwrap(), "east v6");
@@ -96,12 +97,14 @@ fn pools_are_chosen_by_gateway_identity_group_and_radius() {
 
 #[test]
 fn own_addresses_need_no_pool_but_must_be_routed_to_this_gateway() {
-    let (mut policy, dave) = (policy(), "dave.test".parse().unwrap());
+    let mut policy = policy();
+    let dave = "dave.test".parse().unwrap();
     let grant = Entitlements {
         addresses: vec![ip("10.9.2.5"), ip("10.7.0.1")],
         ..Entitlements::default()
     };
-    let (local, remote) = (login(false, grant.clone()), login(true, grant));
+    let local = login(false, grant.clone());
+    let remote = login(true, grant);
     let (_, terms) = asked(&client(&policy, &dave, Some(&local))).unwrap();
     assert_eq!(terms.fixed, [ip("10.7.0.1"), ip("10.8.0.1")]);
     assert_eq!(terms.device, Some(local.device));
@@ -129,7 +132,8 @@ fn answered(client: &PoolClient<'_>, kinds: &[u16], addresses: &[&str]) -> Vec<(
 fn each_client_gets_the_settings_of_the_pools_that_its_addresses_are_from() {
     const WINDOWS: &[u16] = &[1, 3, 4, 23456, 8, 10, 23457];
     const APPLE: &[u16] = &[1, 2, 6, 3, 8, 12, 10, 25];
-    let (mut policy, carol) = (policy(), "carol.test".parse().unwrap());
+    let mut policy = policy();
+    let carol = "carol.test".parse().unwrap();
     let east = &mut policy.pools[0];
     east.domains = vec!["corp.test".into()];
     east.nbns = vec![[10, 1, 0, 7].into()];
@@ -161,7 +165,8 @@ fn each_client_gets_the_settings_of_the_pools_that_its_addresses_are_from() {
 
 #[test]
 fn a_domain_needs_a_server_and_those_from_radius_come_instead() {
-    let (mut policy, carol) = (policy(), "carol.test".parse().unwrap());
+    let mut policy = policy();
+    let carol = "carol.test".parse().unwrap();
     policy.pools[0].domains = vec!["corp.test".into()];
     let grant = Entitlements {
         dns: vec![ip("10.2.0.53")],
@@ -212,7 +217,8 @@ fn only_well_formed_servers_and_domains_are_taken_from_a_reply() {
 
 #[test]
 fn encrypted_dns_is_for_clients_that_ask_in_its_family_and_is_enough_for_a_domain() {
-    let (mut policy, carol) = (policy(), "carol.test".parse().unwrap());
+    let mut policy = policy();
+    let carol = "carol.test".parse().unwrap();
     let east = &mut policy.pools[0];
     (east.dns, east.domains) = (Vec::new(), vec!["corp.test".into()]);
     east.encrypted_dns = vec![EncryptedResolver {
@@ -233,7 +239,8 @@ fn encrypted_dns_is_for_clients_that_ask_in_its_family_and_is_enough_for_a_domai
         ..Entitlements::default()
     };
     assert_eq!(kinds(Some(&login(true, grant)), &[27]), [1, 3]);
-    let (carol, ours) = (client(&policy, &carol, None), request(&[ip("0.0.0.0")]));
+    let carol = client(&policy, &carol, None);
+    let ours = request(&[ip("0.0.0.0")]);
     let taken = dns(&reply(&carol, &ours, &[ip("10.9.1.1")], &[], None)).unwrap();
     assert_eq!(taken.encrypted, policy.pools[0].encrypted_dns);
 }

@@ -101,7 +101,8 @@ impl EstablishedContext<'_, '_> {
             return Err((NotifyType::UNACCEPTABLE_ADDRESSES, failure));
         }
         let before = self.record.path;
-        let (mut nat_local, mut nat_remote) = (before.nat_local, before.nat_remote);
+        let mut nat_local = before.nat_local;
+        let mut nat_remote = before.nat_remote;
         if nat::supported(payloads) {
             let header = header(&self.record, ExchangeType::INFORMATIONAL, false, 0);
             (nat_local, nat_remote) = nat::detect(&header, payloads, local, remote);
@@ -204,7 +205,11 @@ impl EstablishedContext<'_, '_> {
     /// changes to port 4500 without a second update.
     fn owes_port_change(&self, remote: SocketAddr) -> bool {
         let path = self.record.path;
-        (self.record.phase.mobike.as_ref()).is_some_and(|m| !m.initiator)
+        self.record
+            .phase
+            .mobike
+            .as_ref()
+            .is_some_and(|m| !m.initiator)
             && path.encapsulated()
             && path.local.port() == 500
             && path.remote.ip() == remote.ip()

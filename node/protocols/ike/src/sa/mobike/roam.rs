@@ -167,7 +167,10 @@ impl Roaming {
         let is_fresh = |path: &&CandidatePath| **path != current && !self.tried.contains(path);
         let fresh = all.iter().find(is_fresh).filter(|_| may_explore);
         let first = self.tried.first();
-        let origin = (self.search.map(|s| s.origin)).or(first.map(|path| path.remote));
+        let origin = self
+            .search
+            .map(|s| s.origin)
+            .or(first.map(|path| path.remote));
         let to_origin = all.iter().filter(|path| Some(path.remote) == origin);
         let rank = |path: &&CandidatePath| {
             let is_first = first.is_some_and(|first| first.local == path.local);
@@ -229,7 +232,9 @@ impl EstablishedContext<'_, '_> {
             let all = notifies::others(&candidates.own, nobody, connection);
             self.runtime.roaming().others = Some(all);
         }
-        (candidates.pairs).retain(|(_, remote)| self.may_move_to(*remote));
+        candidates
+            .pairs
+            .retain(|(_, remote)| self.may_move_to(*remote));
         let now = self.env.now;
         let roaming = self.runtime.roaming();
         // The first pair has the source that the host's routes prefer.
@@ -329,7 +334,8 @@ impl EstablishedContext<'_, '_> {
             return;
         }
         let candidate = CandidatePath::of(&self.record.path);
-        let (now, limit) = (self.env.now, self.env.policy.retransmit.total());
+        let now = self.env.now;
+        let limit = self.env.policy.retransmit.total();
         let roaming = self.runtime.roaming();
         roaming.search.get_or_insert(Search {
             origin: candidate.remote,

@@ -87,7 +87,8 @@ impl<P: AnyPhase> Record<P> {
 impl StepContext<'_, '_> {
     /// Whether a peer that has authenticated for this connection may still have to be redirected.
     pub(in crate::sa) fn may_belong_elsewhere(&self, connection: &Connection) -> bool {
-        let (policy, ends) = (self.env.policy, self.record.path.ends());
+        let policy = self.env.policy;
+        let ends = self.record.path.ends();
         let redirects = connection.redirect != RedirectPolicy::No;
         // A gateway may be drained, regardless of the connection's redirect policy.
         self.record.redirect.support == RedirectSupport::Announced

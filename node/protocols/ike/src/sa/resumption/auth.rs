@@ -129,7 +129,8 @@ impl StepContext<'_, '_> {
         request: &AuthRequest,
         session: &mut SavedSession,
     ) -> Result<Auth, Failure> {
-        let (negotiated, payloads) = (&request.ppk_keys.negotiated, &request.payloads);
+        let negotiated = &request.ppk_keys.negotiated;
+        let payloads = &request.payloads;
         let form = session.verify(negotiated, Role::Initiator, payloads)?;
         let wanted = at_most_one!(payloads, IdR).map_err(Failure::Invalid)?;
         if wanted.is_some_and(|id| !Identity::from_wire(id).is_equivalent(&session.local_id)) {
@@ -193,7 +194,8 @@ impl StepContext<'_, '_> {
             return;
         };
         let status = status.map_err(|error| not_accepted(&session.remote_id, error));
-        let (asked, remote_id) = (Box::new(sent.clone()), session.remote_id.clone());
+        let asked = Box::new(sent.clone());
+        let remote_id = session.remote_id.clone();
         match status.and_then(|()| Ok(session.connection(self.env)?)) {
             Ok(_) if self.redirected_in_auth(&payloads) => {}
             Ok(connection) => {

@@ -104,7 +104,8 @@ impl StepContext<'_, '_> {
     /// Starts over with another first exchange. That takes a new IKE SA, because the gateway may
     /// have state for our SPI, and so a new TCP connection (RFC 9329 §6.1).
     fn reopen(&mut self, config: &Connection, opening: Opening, is_silent: bool) -> Option<SaId> {
-        let (mut path, gateway) = (self.record.path, self.record.gateway);
+        let mut path = self.record.path;
+        let gateway = self.record.gateway;
         let mut pairs = vec![(path.local.ip(), path.remote.ip())];
         let wanted = match &self.record.phase {
             Phase::InitSent(sent) => {
@@ -173,7 +174,8 @@ impl EstablishedContext<'_, '_> {
         if !(1..=MAX_HELD_TICKET).contains(&opaque.len()) {
             return None;
         }
-        let (mut session, now) = (self.save_session()?, self.env.now);
+        let mut session = self.save_session()?;
+        let now = self.env.now;
         let offered = Duration::from_secs(u32::from_be_bytes(*seconds).into());
         let lifetime = offered.min(session.expires_at.since(now));
         session.expires_at = now + lifetime;

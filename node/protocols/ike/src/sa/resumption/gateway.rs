@@ -59,7 +59,8 @@ fn would_take_peer(other: &Connection, issuer: &Connection, session: &SavedSessi
     }
     let last = issuer.rounds().1 - 1;
     let pattern = other.remote_id_in(last);
-    let (wanted, proved) = (other.remote_auth(last), issuer.remote_auth(last));
+    let wanted = other.remote_auth(last);
+    let proved = issuer.remote_auth(last);
     let is_named = matches!(pattern, IdPattern::Exact(_));
     pattern.matches(&session.remote_id)
         && (wanted == proved || (is_named && discriminant(wanted) == discriminant(proved)))

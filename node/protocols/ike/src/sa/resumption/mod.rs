@@ -82,7 +82,8 @@ impl SavedSession {
         };
         // For a ticket that we issued, the proof is stored in the replicated state instead of the
         // ticket.
-        let (login, issued) = (self.login.as_deref(), env.tickets.issued(self.sa));
+        let login = self.login.as_deref();
+        let issued = env.tickets.issued(self.sa);
         let proof = issued.as_ref().unwrap_or(&self.proof);
         let admitted = env.check_user(&self.remote_id, login, proof);
         if admitted.is_err() || login.is_some_and(has_changed) {
@@ -172,7 +173,8 @@ impl EstablishedContext<'_, '_> {
     /// The session as a ticket would resume it. It expires no later than the IKE SA, the
     /// authentication or the peer's certificates (RFC 5723 §6.2).
     fn save_session(&self) -> Option<SavedSession> {
-        let (e, path) = (&self.record.phase, self.record.path);
+        let e = &self.record.phase;
+        let path = self.record.path;
         let basis = e.resumable()?.basis.clone();
         let addresses = if e.initiated {
             &e.our_vips
@@ -198,7 +200,8 @@ impl EstablishedContext<'_, '_> {
     }
 
     fn session_deadline(&self, basis: &AuthBasis) -> Option<UnixMillis> {
-        let (e, now) = (&self.record.phase, self.env.now);
+        let e = &self.record.phase;
+        let now = self.env.now;
         let connection = self.env.policy.connection(&self.record.connection)?;
         let reauth_time = Some(connection.reauth_time).filter(|time| !time.is_zero());
         let not_after = basis.not_after;

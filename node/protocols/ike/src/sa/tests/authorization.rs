@@ -50,7 +50,10 @@ fn with(peer: impl Fn(&mut Connection), gateway: impl Fn(&mut Connection)) -> Pa
 
 /// The addresses whose packets the gateway sends to `a`.
 fn receives(pair: &Pair) -> Vec<IpAddr> {
-    let mut all: Vec<IpAddr> = (pair.b.plane.values())
+    let mut all: Vec<IpAddr> = pair
+        .b
+        .plane
+        .values()
         .flat_map(|c| c.remote_ts.iter().map(|ts| ts.start))
         .collect();
     all.sort_unstable();
@@ -295,7 +298,8 @@ fn addresses_and_dns_servers_are_taken_only_by_who_asks_for_them() {
             pair.a.policy.connections[0].vips.clear();
         }
         let id = *pair.b.sas.keys().next().unwrap();
-        let (now, leased) = (pair.now, Input::Addresses(Ok(vec![address].into())));
+        let now = pair.now;
+        let leased = Input::Addresses(Ok(vec![address].into()));
         for bytes in pair.b.step(id, leased, now) {
             pair.transmit(true, bytes);
         }

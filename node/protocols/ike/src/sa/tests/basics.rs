@@ -161,7 +161,8 @@ fn either_end_rekeys_the_ike_sa() {
     for b in [false, true] {
         let mut pair = Pair::new();
         pair.connect();
-        let (old, child) = (pair.a.established().id, pair.a.children()[0].spi_in);
+        let old = pair.a.established().id;
+        let child = pair.a.children()[0].spi_in;
         pair.command(b, SaCommand::RekeyIke);
         pair.settle();
         pair.check_agreement();
@@ -473,7 +474,8 @@ fn a_cookie_is_good_for_one_address_only() {
         previous: secret(),
     };
     let from = |address: &str| SocketAddr::new(address.parse().unwrap(), 500);
-    let (now, nonce) = (UnixMillis(1_000), [b'0'; 16]);
+    let now = UnixMillis(1_000);
+    let nonce = [b'0'; 16];
     let cookie = CookieSecrets::cookie(&secret(), now, from("192.0.2.66"), 7, &nonce);
     let made = |from, spi, nonce: &[u8]| cookies.made(&cookie, from, spi, nonce);
     assert_eq!(made(from("192.0.2.66"), 7, &nonce), Some(now));

@@ -232,7 +232,8 @@ impl Pair {
 
     /// Two ends whose policies were changed.
     pub(super) fn with(a: impl FnOnce(&mut Connection), b: impl FnOnce(&mut Connection)) -> Self {
-        let (mut at_a, mut at_b) = (policy("a.test", "b.test", 1), policy("b.test", "a.test", 2));
+        let mut at_a = policy("a.test", "b.test", 1);
+        let mut at_b = policy("b.test", "a.test", 2);
         a(&mut at_a.connections[0]);
         b(&mut at_b.connections[0]);
         Self {
@@ -503,7 +504,8 @@ impl Pair {
 
     /// Both ends have the same Child SAs with the same keys, on the same IKE SA.
     pub(super) fn check_agreement(&self) {
-        let (a, b) = (self.a.established(), self.b.established());
+        let a = self.a.established();
+        let b = self.b.established();
         assert_eq!((a.id.0, a.remote_spi), (b.remote_spi, b.id.0));
         let mut ours: Vec<_> = a
             .children()

@@ -359,7 +359,8 @@ fn rekeys_that_refuse_each_other_both_succeed_soon() {
     for round_trip in [100, 1000, 2000].map(Duration::from_millis) {
         let mut pair = Pair::new();
         pair.connect();
-        let (ike, child) = (pair.a.established().id, pair.a.children()[0].spi_in);
+        let ike = pair.a.established().id;
+        let child = pair.a.children()[0].spi_in;
         pair.command(true, SaCommand::RekeyIke);
         pair.command(false, SaCommand::RekeyChild(child));
         let end = pair.now + Duration::from_secs(30);

@@ -114,7 +114,8 @@ fn a_rekeyed_sa_leaves_the_answer_to_its_successor() {
             .established()
             .is_some_and(|e| e.replaced_by.is_none())
     });
-    let (now, command) = (pair.now, crate::sa::Input::Command(SaCommand::ProveAlive));
+    let now = pair.now;
+    let command = crate::sa::Input::Command(SaCommand::ProveAlive);
     for bytes in pair.b.step(old, command, now) {
         pair.transmit(true, bytes);
     }

@@ -85,7 +85,8 @@ fn attacked(setting: DowngradePrevention, strips_announcements: [bool; 2]) -> Pa
         strip(&mut pair, announcement);
     }
     let broken = half_open(&pair.b);
-    let (cipher, key) = (broken.suite.cipher(), &broken.keys.ei);
+    let cipher = broken.suite.cipher();
+    let key = &broken.keys.ei;
     let stolen = pair.a.policy.secret(&id("a.test"), &id("b.test")).unwrap();
     let octets = octets_of_initiator(&broken, &id("a.test").to_wire());
     let forged = crypto::psk_auth(broken.suite.prf, stolen, &octets);

@@ -71,7 +71,8 @@ fn carol(pair: &mut Pair) -> &mut User {
 
 /// A gateway that offers both methods, MSCHAPv2 first, and a client that has this one.
 pub(super) fn pair(method: EapMethod) -> Pair {
-    let (root, mut pair) = (root("root"), Pair::new());
+    let root = root("root");
+    let mut pair = Pair::new();
     for (at_b, names) in [(false, ["a.test", "carol"]), (true, ["b.test", "aaa.test"])] {
         let between = root.intermediate("between", |_| {});
         equip(
@@ -124,10 +125,8 @@ pub(super) fn second_round(method: EapMethod) -> Pair {
         auth: eap,
     }];
     let auth = &mut pair.b.policy.connections[0].auth;
-    let (id, eap) = (
-        IdPattern::Any,
-        std::mem::replace(&mut auth.remote, pubkey()),
-    );
+    let id = IdPattern::Any;
+    let eap = std::mem::replace(&mut auth.remote, pubkey());
     auth.more_remote = vec![RemoteRound { id, auth: eap }];
     pair
 }
@@ -165,7 +164,9 @@ fn refusal(pair: &mut Pair, at_b: bool) -> LoginFailure {
 }
 
 fn exchanges(pair: &Pair) -> usize {
-    let mut ids: Vec<u32> = (pair.sent.iter())
+    let mut ids: Vec<u32> = pair
+        .sent
+        .iter()
         .filter(|p| p.exchange() == ExchangeType::IKE_AUTH)
         .map(Packet::message_id)
         .collect();
@@ -423,7 +424,8 @@ fn auth_counts_only_after_success_and_only_with_the_msk() {
             method: AuthMethod::PSK,
             data: data.expose().to_vec(),
         });
-        let (cipher, key) = (n.suite.cipher(), n.keys.ei.clone());
+        let cipher = n.suite.cipher();
+        let key = n.keys.ei.clone();
         let mut id = requests;
         if requests == 4 {
             let last = pair.sent.last().unwrap().clone();

@@ -135,7 +135,8 @@ fn refusing_rekeys_does_not_prolong_a_life_time_that_is_set() {
             child.is_life_time_strict = is_strict;
         });
         pair.a.grants = Grants::Nothing;
-        let (began, spi) = (pair.now, pair.b.children()[0].spi_in);
+        let began = pair.now;
+        let spi = pair.b.children()[0].spi_in;
         while pair.b.plane.contains_key(&spi) && pair.now.since(began) < seconds(30 * 3600) {
             pair.pass(seconds(60));
         }

@@ -61,7 +61,8 @@ fn the_first_child_sa_has_the_packet_that_asked_for_it() {
     for (to, expected) in [("10.2.1.9", "10.2.1.0/24"), ("10.2.2.9", "10.2.2.0/24")] {
         let mut pair = narrowing();
         pair.start();
-        let (id, now) = (*pair.a.sas.keys().next().unwrap(), pair.now);
+        let id = *pair.a.sas.keys().next().unwrap();
+        let now = pair.now;
         let because = SaCommand::CreateChildFor("net".into(), flow(to));
         let sent = pair.a.step(id, Input::Command(because), now);
         assert!(sent.is_empty(), "it is being set up");

@@ -90,7 +90,8 @@ fn a_late_response_to_our_former_address_is_ignored() {
         |a| a.local_addrs.clear(),
         |b| b.remote_addrs = vec!["192.0.2.0/24".parse().unwrap()],
     );
-    let (second, theirs) = (ip("192.0.2.11"), ip("192.0.2.2"));
+    let second = ip("192.0.2.11");
+    let theirs = ip("192.0.2.2");
     pair.a.addresses = vec![second];
     pair.start_with(&[(ip("192.0.2.1"), theirs), (second, theirs)]);
     let request = pair.wire.pop_front().unwrap();

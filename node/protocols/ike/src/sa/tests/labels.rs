@@ -40,7 +40,8 @@ fn settle_with_label(pair: &mut Pair, to_b: bool, label: &[u8]) {
 
 #[test]
 fn a_request_with_a_label_is_refused_and_the_ike_sa_stays() {
-    let (long, shown) = ([b'x'; 300], "x".repeat(100));
+    let long = [b'x'; 300];
+    let shown = "x".repeat(100);
     for (mut pair, label, shown) in [
         (Pair::new(), &b"u:r:t:s0\0"[..], "u:r:t:s0"),
         (Pair::new(), &long[..], &shown[..]),

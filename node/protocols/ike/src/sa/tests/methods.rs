@@ -21,9 +21,11 @@ const POST_QUANTUM: KeyKind = KeyKind::MlDsa(MlDsa::P44);
 
 /// Two ends that each have keys of these kinds, all from one CA, and announce what they accept.
 fn pair(kinds: &[KeyKind], accepted: &str) -> Pair {
-    let (root, mut pair) = (root("root"), Pair::new());
+    let root = root("root");
+    let mut pair = Pair::new();
     for (at_b, name) in [(false, "a.test"), (true, "b.test")] {
-        let (end, mut all) = (pair.end(at_b), Vec::new());
+        let end = pair.end(at_b);
+        let mut all = Vec::new();
         for kind in kinds {
             let own = root.issue(*kind, &[name]);
             all.push(own.credential(&kind.to_string(), &[]));
@@ -149,7 +151,8 @@ fn an_initiators_list_in_ike_intermediate_is_kept() {
 
 #[test]
 fn a_cert_link_counts_the_authorities_of_all_requests() {
-    let (first, second) = (root("first"), root("second"));
+    let first = root("first");
+    let second = root("second");
     let own = second.issue(KeyKind::P256, &["a.test"]);
     let own = own.credential("key", &[&second]);
     let requests = [first, second].map(|authority| Payload::CertReq {

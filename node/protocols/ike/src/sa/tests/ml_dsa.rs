@@ -106,7 +106,8 @@ fn raw_keys_authenticate_both_ends() {
 
 #[test]
 fn a_user_logs_in_with_it_by_tls() {
-    let (kind, mut pair) = (KeyKind::MlDsa(MlDsa::P87), eap::pair(EapMethod::Tls));
+    let kind = KeyKind::MlDsa(MlDsa::P87);
+    let mut pair = eap::pair(EapMethod::Tls);
     let root = root_of(kind, "root", |_| {});
     let between = root.intermediate("between", |_| {});
     for (end, name) in [(&mut pair.a, "carol"), (&mut pair.b, "b.test")] {

@@ -77,7 +77,8 @@ fn who_requires_it_goes_without_it_nowhere() {
         let mut pair = pair(a_requires, b, b_knows);
         pair.start();
         pair.settle();
-        let (a, b) = (failures(&pair.a.events), failures(&pair.b.events));
+        let a = failures(&pair.a.events);
+        let b = failures(&pair.b.events);
         assert!(
             a.contains(&&Failure::UnknownPpk) || b.contains(&&Failure::UnknownPpk),
             "{a:?} {b:?}"

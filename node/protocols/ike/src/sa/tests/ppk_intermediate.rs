@@ -64,7 +64,8 @@ pub(super) fn inject(pair: &mut Pair, payloads: &[Payload]) -> Vec<Payload> {
         message_id: record.inbound.next,
         ..Header::parse(&negotiated.init_request).unwrap()
     };
-    let (cipher, keys) = (negotiated.suite.cipher(), &negotiated.keys);
+    let cipher = negotiated.suite.cipher();
+    let keys = &negotiated.keys;
     let bytes = crypto::seal(cipher, &keys.ei, [0xee; 8], &header, payloads);
     pair.wire.clear();
     pair.deliver(&Packet { to_b: true, bytes });

@@ -55,7 +55,8 @@ pub(super) fn loss_is_detected(pair: &mut Pair, at_b: bool) -> bool {
     let bytes = answer(pair, at_b, &request);
     pair.deliver(&Packet { to_b: !at_b, bytes });
     assert!(pair.wire.is_empty());
-    let (taker, reason) = (pair.end(!at_b), CloseReason::PeerLostState);
+    let taker = pair.end(!at_b);
+    let reason = CloseReason::PeerLostState;
     taker.plane.is_empty() && taker.events.contains(&IkeEvent::IkeClosed { reason })
 }
 

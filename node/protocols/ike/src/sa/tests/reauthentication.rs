@@ -71,7 +71,8 @@ fn begin(pair: &mut Pair) {
 fn by_time_with_a_new_sa_before_the_old_one_goes() {
     let mut pair = Pair::with(|a| a.reauth_time = secs(100), |_| {});
     pair.connect();
-    let (old, spi) = (pair.a.established().id, pair.a.children()[0].spi_in);
+    let old = pair.a.established().id;
+    let spi = pair.a.children()[0].spi_in;
     pair.pass(secs(99));
     assert_eq!(pair.a.established().id, old);
     let now = pair.now + secs(1);
@@ -199,7 +200,8 @@ fn a_responder_asks_for_it_and_does_not_begin_it() {
     let mut pair = Pair::new();
     pair.connect();
     for round in 1..=2 {
-        let (old, of_b) = (pair.a.established().id, pair.b.established().id);
+        let old = pair.a.established().id;
+        let of_b = pair.b.established().id;
         pair.command(true, SaCommand::Reauthenticate);
         pair.settle();
         assert_eq!(pair.b.established().id, of_b, "it begins nothing itself");

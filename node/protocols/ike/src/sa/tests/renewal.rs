@@ -209,7 +209,8 @@ fn a_peer_without_key_exchanges_has_them_with_the_ike_sa() {
             pair.check_agreement();
             all.insert(pair.a.established().id);
             let child = &pair.a.children()[0];
-            let (spi, group) = (child.spi_in, child.suite.group);
+            let spi = child.spi_in;
+            let group = child.suite.group;
             assert_eq!(group, None);
             // No further rekeys follow.
             pair.pass(secs(100));
@@ -468,7 +469,8 @@ fn what_is_due_by_volume_is_rekeyed() {
     for b in [false, true] {
         let mut pair = Pair::new();
         pair.connect();
-        let (spi, ike) = (pair.a.children()[0].spi_in, pair.a.established().id);
+        let spi = pair.a.children()[0].spi_in;
+        let ike = pair.a.established().id;
         let ours = pair.end(b).children()[0].spi_in;
         pair.command(b, SaCommand::VolumeLimit(Some(ours)));
         pair.settle();

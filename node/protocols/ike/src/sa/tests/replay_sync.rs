@@ -32,7 +32,8 @@ fn connected(change: impl Fn(&mut Connection)) -> Pair {
 
 /// A successor takes over. The other end has sent 100 packets, and one after each jump.
 fn fail_over(pair: &mut Pair, b: bool) {
-    let (now, number) = (pair.now, counter(pair.end(!b)));
+    let now = pair.now;
+    let number = counter(pair.end(!b));
     pair.end(b).take_over(now);
     let spi_in = pair.end(b).children()[0].spi_in;
     pair.command(

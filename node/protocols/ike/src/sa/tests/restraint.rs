@@ -56,14 +56,16 @@ fn a_cookie_of_more_than_64_bytes_is_not_repeated() {
 fn a_command_that_reaches_a_rekeyed_sa_follows_the_earlier_ones() {
     let mut pair = Pair::new();
     pair.connect();
-    let (old, spi) = (pair.a.established().id, pair.a.children()[0].spi_in);
+    let old = pair.a.established().id;
+    let spi = pair.a.children()[0].spi_in;
     pair.command(false, SaCommand::RekeyIke);
     pair.command(false, SaCommand::CreateChild("net".into()));
     for _ in ["request", "response"] {
         let packet = pair.wire.pop_front().unwrap();
         pair.deliver(&packet);
     }
-    let (late, now) = (Input::Command(SaCommand::DeleteChild(spi)), pair.now);
+    let late = Input::Command(SaCommand::DeleteChild(spi));
+    let now = pair.now;
     pair.a.events.clear();
     assert!(pair.a.step(old, late, now).is_empty());
     pair.settle();
@@ -85,7 +87,8 @@ fn a_child_that_is_asked_for_during_setup_comes_in_the_same_ike_sa() {
     let mut pair = Pair::with(second, second);
     pair.start();
     pair.wire.clear();
-    let (id, now) = (*pair.a.sas.keys().next().unwrap(), pair.now);
+    let id = *pair.a.sas.keys().next().unwrap();
+    let now = pair.now;
     for name in ["net", "second"] {
         let command = SaCommand::CreateChild(name.into());
         pair.a.step(id, Input::Command(command), now);

@@ -365,7 +365,8 @@ fn a_ticket_ends_with_the_certificate() {
 #[test]
 fn either_end_notices_a_revoked_certificate() {
     for checker in [false, true] {
-        let (root, mut pair) = (root("root"), Pair::new());
+        let root = root("root");
+        let mut pair = Pair::new();
         for (at_b, name) in [(false, "a.test"), (true, "b.test")] {
             let serial = |p: &mut rcgen::CertificateParams| p.serial_number = Some(7.into());
             equip(
@@ -545,7 +546,8 @@ fn a_ticket_stands_for_all_rounds_whatever_the_client_announces() {
         deliver(&mut pair, 2);
         let half_open = pair.b.committed.values().next().unwrap();
         let (suite, keys) = half_open.phase.protection().unwrap();
-        let (cipher, key) = (suite.cipher(), &keys.ei);
+        let cipher = suite.cipher();
+        let key = &keys.ei;
         let request = Message::parse(&pair.wire[0].bytes).unwrap();
         let mut payloads = crypto::open(cipher, key, &request.protected.unwrap()).unwrap();
         payloads.push(notify(kind, Vec::new()));

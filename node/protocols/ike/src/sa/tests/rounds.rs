@@ -38,7 +38,8 @@ pub(super) fn pair((a, b): Plan<'_>) -> Pair {
     let root = root("nobody's");
     let keys = [false, true].map(|at_b| root.issue(KeyKind::P256, &[&name(at_b, 0).to_string()]));
     for (at_b, ours, theirs) in [(false, a, b), (true, b, a)] {
-        let (own, other) = (&keys[usize::from(at_b)], &keys[usize::from(!at_b)]);
+        let own = &keys[usize::from(at_b)];
+        let other = &keys[usize::from(!at_b)];
         let local = |way: &AuthKind| match way {
             Key => signing(own.raw_key("key")).local,
             Psk => LocalAuth::Psk,
@@ -121,7 +122,8 @@ fn each_end_authenticates_in_all_of_its_rounds() {
         pair.connect();
         assert_eq!(exchanges(&pair), plan.0.len().max(plan.1.len()), "plan {n}");
         // Each end is known by its last identity.
-        let (a, b) = (name(false, plan.0.len() - 1), name(true, plan.1.len() - 1));
+        let a = name(false, plan.0.len() - 1);
+        let b = name(true, plan.1.len() - 1);
         let (ours, theirs) = pair.a.established().identities().unwrap();
         assert_eq!((ours, theirs), (&a, &b), "plan {n}");
         let (ours, theirs) = pair.b.established().identities().unwrap();

@@ -118,7 +118,8 @@ fn somebody_else() -> IdPattern {
 
 /// Two ends with certificates, and the root, the intermediate CA and the certificate of `a`.
 fn certified() -> (Pair, [Issued; 3]) {
-    let (root, mut pair) = (root("root"), Pair::new());
+    let root = root("root");
+    let mut pair = Pair::new();
     let between = root.intermediate("between", |_| {});
     let [a, b] = ["a.test", "b.test"].map(|name| between.issue(KeyKind::P256, &[name]));
     // The key goes to its end, so only the certificate of this one is that of `a`.
@@ -144,7 +145,8 @@ fn either_end_loses_an_sa_that_its_connection_would_refuse() {
         });
         ends(end, Withdrawal::Method, |w| w.own().auth.remote = pubkey());
         ends(end, Withdrawal::Method, |w| {
-            let (id, auth) = (IdPattern::Any, RemoteAuth::Psk);
+            let id = IdPattern::Any;
+            let auth = RemoteAuth::Psk;
             w.own().auth.more_remote.push(RemoteRound { id, auth });
         });
         ends(end, Withdrawal::Method, |w| {
@@ -265,7 +267,8 @@ fn only_a_crl_that_a_login_would_heed_ends_an_sa() {
 #[test]
 fn a_key_must_still_be_trusted() {
     let (pair, [_, between, own]) = certified();
-    let (pair, other) = (up(pair), root("other"));
+    let pair = up(pair);
+    let other = root("other");
     let refused = Withdrawal::Certificate;
     ends(&pair.b, refused(CertificateError::UnknownIssuer), |w| {
         w.policy.authorities = vec![other.authority()];

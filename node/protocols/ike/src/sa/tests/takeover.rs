@@ -146,7 +146,8 @@ fn answers_to_liveness_checks_are_not_kept() {
     let [request, response] = &pair.sent[before..] else {
         panic!("one liveness check");
     };
-    let (request, response) = (request.clone(), response.clone());
+    let request = request.clone();
+    let response = response.clone();
     assert!(response.is_response());
     let b = pair.b.established();
     assert_eq!(b.inbound.answered, []);
@@ -359,14 +360,10 @@ fn harmless_messages_are_the_same_from_anyone() {
     let before = pair.sent.len();
     pair.pass(Duration::from_secs(25));
     let said: Vec<_> = pair.sent[before..].to_vec();
-    let (request, response) = (
-        said.iter().find(|p| !p.to_b && !p.is_response()),
-        said.iter().find(|p| !p.to_b && p.is_response()),
-    );
-    let (request, response) = (
-        request.expect("b asked").clone(),
-        response.expect("b answered").clone(),
-    );
+    let request = said.iter().find(|p| !p.to_b && !p.is_response());
+    let response = said.iter().find(|p| !p.to_b && p.is_response());
+    let request = request.expect("b asked").clone();
+    let response = response.expect("b answered").clone();
     let asked = said
         .iter()
         .find(|p| p.to_b && !p.is_response())

@@ -54,7 +54,8 @@ fn an_sa_by_tcp_has_neither_udp_ports_nor_fragments_nor_keepalives() {
     }
     pair.no_udp = true;
     pair.connect();
-    let (a, b) = (path(&mut pair, false), path(&mut pair, true));
+    let a = path(&mut pair, false);
+    let b = path(&mut pair, true);
     assert_eq!((a.transport, b.transport), (ORIGINATOR, RESPONDER));
     assert_eq!((a.local, a.remote), (b.remote, b.local));
     assert_eq!(a.remote.port(), 4500);
@@ -233,7 +234,8 @@ fn a_rekey_by_the_other_end_leaves_the_originator_what_it_was() {
     pair.settle();
     pair.pass(Duration::from_secs(1));
     pair.check_agreement();
-    let (a, b) = (path(&mut pair, false), path(&mut pair, true));
+    let a = path(&mut pair, false);
+    let b = path(&mut pair, true);
     assert_eq!((a.transport, b.transport), (ORIGINATOR, RESPONDER));
 }
 
@@ -272,7 +274,8 @@ fn mobike_changes_to_tcp_where_udp_does_not_pass_and_back() {
     let asked = pair.sent.last().unwrap().bytes.clone();
     answer_for_ways(&mut pair, "198.51.100.7");
     pair.pass(Duration::from_secs(1));
-    let (a, b) = (path(&mut pair, false), path(&mut pair, true));
+    let a = path(&mut pair, false);
+    let b = path(&mut pair, true);
     assert_eq!((a.transport, b.transport), (ORIGINATOR, RESPONDER));
     assert_eq!((a.local, a.remote), (b.remote, b.local));
     let again = pair.sent.iter().filter(|p| p.bytes == asked).count();
@@ -296,7 +299,8 @@ fn mobike_changes_to_tcp_where_udp_does_not_pass_and_back() {
     roam(&mut pair, "198.51.100.8");
     pair.settle();
     pair.pass(Duration::from_secs(1));
-    let (a, b) = (path(&mut pair, false), path(&mut pair, true));
+    let a = path(&mut pair, false);
+    let b = path(&mut pair, true);
     assert_eq!((a.transport, b.transport), (Transport::Udp, Transport::Udp));
     assert_eq!((a.local.port(), a.remote.port()), (4500, 4500));
     assert_eq!(pair.a.established().id, spi);

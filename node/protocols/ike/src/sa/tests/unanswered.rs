@@ -44,11 +44,13 @@ fn a_pool_without_room() {
     let id = *pair.b.sas.keys().next().unwrap();
     // Fail each retransmission. The intervals grow beyond the usual half-open timeout.
     for seconds in [3, 4, 7, 12, 22, 40] {
-        let (now, full) = (pair.now, Input::Addresses(Err(NoAddress)));
+        let now = pair.now;
+        let full = Input::Addresses(Err(NoAddress));
         assert!(pair.b.step(id, full, now).is_empty(), "it is silent");
         pass(&mut pair, seconds);
     }
-    let (now, leased) = (pair.now, Input::Addresses(Ok(vec![address].into())));
+    let now = pair.now;
+    let leased = Input::Addresses(Ok(vec![address].into()));
     for bytes in pair.b.step(id, leased, now) {
         pair.transmit(true, bytes);
     }
@@ -80,7 +82,8 @@ fn nobody_says_what_was_revoked() {
     for _ in 0..2 {
         let (id, question) = pair.b.questions.remove(0);
         assert!(matches!(question, Question::Verify(_)));
-        let (now, unknown) = (pair.now, CertificateError::RevocationUnknown);
+        let now = pair.now;
+        let unknown = CertificateError::RevocationUnknown;
         let answer = pair.b.step(id, Input::Verified(Err(unknown)), now);
         assert!(answer.is_empty(), "it is silent");
         pass(&mut pair, 3);
@@ -113,7 +116,8 @@ fn a_selector_for_no_address_or_an_old_one_stands_for_the_leased_one() {
         pair.start();
         pair.settle();
         let id = *pair.b.sas.keys().next().unwrap();
-        let (now, leased) = (pair.now, Input::Addresses(Ok(vec![address].into())));
+        let now = pair.now;
+        let leased = Input::Addresses(Ok(vec![address].into()));
         pair.b.step(id, leased, now);
         assert_eq!(
             pair.b.children()[0].remote_ts[0].start,

@@ -395,7 +395,8 @@ fn anything_in_any_order() {
         pair.settle();
         pair.pass(Duration::from_secs(300));
         pair.check_agreement();
-        let (a, b) = (&pair.a, &pair.b);
+        let a = &pair.a;
+        let b = &pair.b;
         let context = format!("seed {seed}: {:?}\n{:?}", a.events, b.events);
         assert_eq!(a.children().len(), 3, "{context}");
         assert!(pending(a).is_empty() && pending(b).is_empty(), "{context}");

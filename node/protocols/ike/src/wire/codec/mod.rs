@@ -68,7 +68,8 @@ pub(crate) fn skim(
     let raw = RawHeader::parse_v2(datagram).ok()?;
     check_length(datagram.len(), raw.length).ok()?;
     let mut cursor = Cursor::new(&datagram[HEADER_LEN..], HEADER_LEN);
-    let (mut kind, mut nonce) = (raw.first, None);
+    let mut kind = raw.first;
+    let mut nonce = None;
     while kind != PayloadType::NONE {
         let (next, mut body) = generic(&mut cursor, kind).ok()?;
         match kind {
@@ -221,7 +222,8 @@ fn protected<'a>(
         return Err(nested(offset - GENERIC_LEN));
     }
     let fragment = if kind == PayloadType::SKF {
-        let (number, total) = (body.u16("fragment number")?, body.u16("total fragments")?);
+        let number = body.u16("fragment number")?;
+        let total = body.u16("total fragments")?;
         if number == 0 || number > total {
             return Err(ParseError::Invalid {
                 what: "fragment number",

@@ -123,7 +123,8 @@ fn parse_transform(c: &mut Cursor<'_>) -> Result<Transform, ParseError> {
     let kind = TransformType(c.u8("transform type")?);
     c.u8("reserved field of a transform")?;
     let id = c.u16("transform ID")?;
-    let (mut key_bits, mut unknown_attribute) = (None, false);
+    let mut key_bits = None;
+    let mut unknown_attribute = false;
     let mut count = 0;
     while !c.is_empty() {
         if count == MAX_TRANSFORM_ATTRIBUTES {

@@ -36,7 +36,8 @@ pub(super) fn parse(kind: PayloadType, c: &mut Cursor<'_>) -> Result<Payload, Pa
     if count == 0 {
         return invalid("number of traffic selectors", offset);
     }
-    let (mut selectors, mut labels) = (Vec::new(), Vec::new());
+    let mut selectors = Vec::new();
+    let mut labels = Vec::new();
     for _ in 0..count {
         match parse_selector(c)? {
             Entry::Range(selector) => selectors.push(selector),
@@ -79,8 +80,10 @@ fn parse_selector(c: &mut Cursor<'_>) -> Result<Entry, ParseError> {
     if address_len.is_none() {
         return Ok(Entry::Unknown);
     }
-    let (start_port, end_port) = (body.u16(WHAT)?, body.u16(WHAT)?);
-    let (start, end) = (address(&mut body, kind)?, address(&mut body, kind)?);
+    let start_port = body.u16(WHAT)?;
+    let end_port = body.u16(WHAT)?;
+    let start = address(&mut body, kind)?;
+    let end = address(&mut body, kind)?;
     let opaque = start_port == u16::MAX && end_port == 0;
     if start_port > end_port && !opaque {
         return invalid("ports of a traffic selector", offset + HEAD_LEN);

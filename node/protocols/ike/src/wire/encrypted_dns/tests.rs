@@ -20,7 +20,8 @@ fn resolver() -> EncryptedResolver {
 }
 
 fn attribute(kind: u16, parts: &[&[u8]]) -> CfgAttribute {
-    let (kind, value) = (CfgAttrType(kind), parts.concat());
+    let kind = CfgAttrType(kind);
+    let value = parts.concat();
     CfgAttribute { kind, value }
 }
 

@@ -450,14 +450,18 @@ impl MemberClients {
             purpose,
             pins: pins.to_vec(),
         };
-        let (tls, known, address) = (self.tls.clone(), self.known.clone(), address.to_owned());
-        let (interconnect, has_dialled) =
-            (Arc::clone(&self.interconnect), Arc::clone(&self.dialled));
+        let tls = self.tls.clone();
+        let known = self.known.clone();
+        let address = address.to_owned();
+        let interconnect = Arc::clone(&self.interconnect);
+        let has_dialled = Arc::clone(&self.dialled);
         let refusals = self.refusals.clone();
         let dial = service_fn(move |_| {
             has_dialled.store(true, Ordering::Relaxed);
             let dialled = interconnect.dial(address.clone());
-            let (tls, known, expected) = (tls.clone(), known.clone(), expected.clone());
+            let tls = tls.clone();
+            let known = known.clone();
+            let expected = expected.clone();
             let attempt = Attempt {
                 refusals: refusals.clone(),
                 address: address.clone(),
@@ -495,7 +499,8 @@ pub(crate) struct RemoteMember {
 impl RemoteMember {
     /// Resolves when another path is to be used.
     pub(crate) fn displaced(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (address, addresses) = (self.address.clone(), self.addresses.clone());
+        let address = self.address.clone();
+        let addresses = self.addresses.clone();
         let measurements = self.measurements.clone();
         async move { measurements.displaced(&addresses, &address).await }
     }

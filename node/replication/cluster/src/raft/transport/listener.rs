@@ -48,7 +48,8 @@ pub(crate) async fn serve(
         let addresses = nodes.iter().flat_map(|node| split(&node.address));
         addresses.map(str::to_owned).collect()
     });
-    let (services, known) = (handler.services.clone(), handler.known.clone());
+    let services = handler.services.clone();
+    let known = handler.known.clone();
     let accept = async move {
         loop {
             let (link, from) = match interconnect.accept().await {
@@ -70,7 +71,8 @@ pub(crate) async fn serve(
                 tracing::debug!(?from, "too many member connections are pending");
                 continue;
             };
-            let (trust, services) = ((tls.clone(), known.clone()), services.clone());
+            let trust = (tls.clone(), known.clone());
+            let services = services.clone();
             Task::contained("member-connection").spawn(accept_tls(
                 trust,
                 services,
@@ -154,7 +156,8 @@ async fn handshake<'a>(
     let entrance = arrivals.direct(&mut stream)?;
     // A host that is no member may ask to join, and every call checks its caller. But a stream that
     // a member has opened must end with the member's removal.
-    let (other, mut was_member) = (peer.clone(), false);
+    let other = peer.clone();
+    let mut was_member = false;
     let check_key = known.key_check(move |list: &MemberList| {
         let is_member = list.find(&other).is_some();
         was_member |= is_member;

@@ -250,8 +250,11 @@ impl RaftLink {
         let payload = Payload {
             value: encode(&request)?,
         };
-        let (mut client, message) = (self.client()?, self.addressed(payload));
-        let (peers, id, sent) = (self.peers.clone(), self.id, Instant::now());
+        let mut client = self.client()?;
+        let message = self.addressed(payload);
+        let peers = self.peers.clone();
+        let id = self.id;
+        let sent = Instant::now();
         // A heartbeat refers to the last entry that the node has acknowledged.
         let has_acknowledged = request.prev_log_id.is_some();
         let call = Task::contained("replication-call").spawn(async move {
@@ -415,7 +418,7 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
     ) -> Result<VoteResponse<TypeConfig>, RpcFailure> {
         self.may_stand()?;
         let (next_term, ..) = vote_parts(&request.vote);
-        if (self.lease_heartbeats()).is_some_and(|lease_heartbeats| {
+        if self.lease_heartbeats().is_some_and(|lease_heartbeats| {
             lease_heartbeats.is_electing(next_term.saturating_sub(1))
         }) {
             return Err(unreachable(&electing()));
@@ -433,7 +436,10 @@ impl RaftNetworkV2<TypeConfig> for RaftLink {
         // A leader whose heartbeat arrived meanwhile would be deposed by the new term.
         self.may_stand()?;
         if let Some(lease_heartbeats) = self.lease_heartbeats().filter(|_| answer.vote_granted) {
-            if (lease_heartbeats.tie_break()).should_yield(candidacy(&request), Instant::now()) {
+            if lease_heartbeats
+                .tie_break()
+                .should_yield(candidacy(&request), Instant::now())
+            {
                 return Err(unreachable(&Status::aborted(
                     "another candidate has priority in this election",
                 )));

@@ -45,7 +45,9 @@ impl MemberClients {
         let mut answers = within(deadline, client.relay(payloads)).await?.into_inner();
         // Any message or error ends the relay.
         let mut end = async move { drop(answers.message().await) }.boxed();
-        let (clients, node, address) = (self.clone(), node.clone(), address.to_owned());
+        let clients = self.clone();
+        let node = node.clone();
+        let address = address.to_owned();
         Ok(Box::pin(async move {
             tokio::select! {
                 biased;

@@ -166,7 +166,8 @@ impl RpcHandler {
 
     /// The caller's name. The caller must be a current or initial member, of any generation.
     fn known_caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        let (peer, members) = (peer(request)?, self.known.latest());
+        let peer = peer(request)?;
+        let members = self.known.latest();
         if let Some(node) = members.find(peer) {
             return Ok(node.name.clone());
         }
@@ -223,7 +224,10 @@ impl RpcHandler {
             ));
         }
         let mut blob = Plaintext(batch.sealed.to_vec());
-        let plain = (self.opener.lock()).open(BlobKind::Entry, batch.position(), &mut blob.0);
+        let plain = self
+            .opener
+            .lock()
+            .open(BlobKind::Entry, batch.position(), &mut blob.0);
         let understood = long_work::run(batch.sealed.len() >= LARGE_ENTRY, || {
             plain.map(|plain| entry::decode(plain, self.format_version).is_some())
         });
@@ -254,7 +258,8 @@ impl Member for RpcHandler {
         let has_acknowledged = rpc.prev_log_id.is_some();
         let answer = raft.append_entries(rpc).await.map_err(failed)?;
         if has_acknowledged && matches!(answer, AppendEntriesResponse::Conflict) {
-            let (log, shared) = (self.log.clone(), Arc::clone(&self.admission.shared));
+            let log = self.log.clone();
+            let shared = Arc::clone(&self.admission.shared);
             Task::essential("rollback")
                 .spawn(async move { rollback::give_up(&log, &shared.failed).await });
         }
@@ -333,7 +338,8 @@ impl Member for RpcHandler {
         request: Request<Streaming<Payload>>,
     ) -> Result<Response<PayloadStream>, Status> {
         self.addressed(&request)?;
-        let (caller, handler) = (self.caller(&request)?, self.clone());
+        let caller = self.caller(&request)?;
+        let handler = self.clone();
         let mut members = self.known.latest().nodes.into_iter();
         let leader = members.find(|node| node.name == caller).unwrap_or_default();
         let mut voter = VoterEnd::new(&self.lease_heartbeats, &self.services, leader);
@@ -349,7 +355,8 @@ impl Member for RpcHandler {
 
     async fn promise(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
         ensure_no_arbiter(&request)?;
-        let (caller, raft) = (self.caller(&request)?, self.raft()?);
+        let caller = self.caller(&request)?;
+        let raft = self.raft()?;
         ensure_addressee(&request, &raft)?;
         let own = *raft
             .server_metrics()
@@ -490,7 +497,8 @@ impl Member for RpcHandler {
             return Err(self.refuse_unknown(&request, former.err().map_or(refusal, Status::from)));
         }
         let from_arbiter = peer(&request)?.key.is_arbiter;
-        let (caller, inquiry) = (self.known_caller(&request)?, attached(request.metadata()));
+        let caller = self.known_caller(&request)?;
+        let inquiry = attached(request.metadata());
         let HelloRequest {
             key_check,
             members,
@@ -512,7 +520,8 @@ impl Member for RpcHandler {
             ));
         }
         let members = encode(&self.known.latest())?;
-        let (generation, (name, tls)) = (self.generation_guard.own.to_proto(), &self.own);
+        let generation = self.generation_guard.own.to_proto();
+        let (name, tls) = &self.own;
         let mut reply = Response::new(HelloReply {
             forming,
             members,
@@ -556,7 +565,8 @@ impl Member for RpcHandler {
         self.check_key(&key_check, from_arbiter)?;
         let token = Zeroizing::new(Vec::from(token));
         let hears_leader = self.lease_heartbeats.is_bound();
-        let decision = (self.admission)
+        let decision = self
+            .admission
             .join((&name, peer.key), id, &token, hears_leader)
             .await;
         if matches!(decision, Err(EnrolmentError::StillAnswers(_))) {

@@ -101,7 +101,8 @@ async fn flipped_and_missing_bytes_never_give_another_state() {
     let mut all = Vec::new();
     files(dir.path(), dir.path(), &mut all);
     assert!(all.len() >= 4, "{all:?}");
-    let (mut recovered, mut refused) = (0, 0);
+    let mut recovered = 0;
+    let mut refused = 0;
     for name in &all {
         let content = fs::read(dir.path().join(name)).unwrap();
         // Pick non-zero bytes, since sled's file is mostly zeros.

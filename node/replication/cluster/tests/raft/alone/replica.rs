@@ -182,7 +182,8 @@ async fn batches_are_bounded_in_bytes() {
     let secret = vec![1; 300 << 10];
     let all: Vec<_> = (0..6)
         .map(|n| {
-            let (replica, record) = (replica.clone(), sa(n, &secret));
+            let replica = replica.clone();
+            let record = sa(n, &secret);
             tokio::spawn(async move { replica.propose(vec![put(1, record)]).await })
         })
         .collect();
@@ -301,7 +302,8 @@ async fn entries_cannot_change_places() {
     disk.change(|all| other.change(|others| others.clone_from(all)));
     // Swap whole entries.
     disk.change(|all| {
-        let (second, third) = (all[&2].clone(), all[&3].clone());
+        let second = all[&2].clone();
+        let third = all[&3].clone();
         all.extend([(2, third), (3, second)]);
     });
     let error = open(config(), Storage::Memory(disk)).await.unwrap_err();
@@ -311,7 +313,8 @@ async fn entries_cannot_change_places() {
     // Swap only their sealed payloads.
     other.change(|all| {
         let entry = |n: u64| -> EntryOf<TypeConfig> { postcard::from_bytes(&all[&n]).unwrap() };
-        let (mut second, third) = (entry(2), entry(3));
+        let mut second = entry(2);
+        let third = entry(3);
         let (EntryPayload::Normal(one), EntryPayload::Normal(another)) =
             (&mut second.payload, &third.payload)
         else {

@@ -562,7 +562,8 @@ fn never_two_active_members() {
         failure_persistence: None,
         ..ProptestConfig::default()
     };
-    let (mut takeovers, mut early) = (0, 0);
+    let mut takeovers = 0;
+    let mut early = 0;
     let mut runner = TestRunner::new(config);
     let seeds = any::<u64>().no_shrink();
     let counted = std::cell::RefCell::new((&mut takeovers, &mut early));

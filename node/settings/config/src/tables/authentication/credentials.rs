@@ -151,8 +151,10 @@ fn chain(
     Vec<Vec<u8>>,
     Vec<[u8; evergate_ike::certificate::KEY_HASH_LEN]>,
 ) {
-    let (mut chain, mut issuers) = (vec![own.der.clone()], Vec::new());
-    let (mut subject, mut issuer) = (own.subject.clone(), own.issuer.clone());
+    let mut chain = vec![own.der.clone()];
+    let mut issuers = Vec::new();
+    let mut subject = own.subject.clone();
+    let mut issuer = own.issuer.clone();
     while subject != issuer && chain.len() <= evergate_ike::certificate::MAX_DEPTH {
         let known = authorities.iter().find(|a| a.subject == issuer);
         let found = beside

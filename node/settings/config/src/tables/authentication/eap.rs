@@ -89,7 +89,8 @@ impl Validator<'_> {
         local: &LocalTable,
         known: &KnownCredentials<'_>,
     ) -> LocalAuth {
-        let (inline, file) = (local.password.clone(), local.password_file.clone());
+        let inline = local.password.clone();
+        let file = local.password_file.clone();
         let nt_hash = self.password(inline, file, name.span());
         let methods = setting.methods(nt_hash.is_some(), !local.certs.is_empty());
         let problem = if setting == EapSetting::Radius {
@@ -210,8 +211,8 @@ fn contradiction(auth: &Authentication) -> Option<&'static str> {
         .chain(more_remote)
         .map(RemoteAuth::eap)
         .collect();
-    let ((ours, our_earlier), (theirs, their_earlier)) =
-        (locals.split_last()?, remotes.split_last()?);
+    let (ours, our_earlier) = locals.split_last()?;
+    let (theirs, their_earlier) = remotes.split_last()?;
     if our_earlier.iter().any(Option::is_some) || their_earlier.iter().any(Option::is_some) {
         return Some("EAP is followed by another round, expected it in the last");
     }

@@ -75,7 +75,8 @@ impl Validator<'_> {
 
 /// The DNSKEY records of a file in the format of zones (RFC 1035 §5.1), of which there must be one.
 fn anchors_in(text: &str) -> Result<Vec<TrustAnchor>, String> {
-    let (mut anchors, mut record) = (Vec::new(), String::new());
+    let mut anchors = Vec::new();
+    let mut record = String::new();
     for (number, line) in (1_usize..).zip(text.lines()) {
         record.extend([line.split(';').next().unwrap_or_default(), " "]);
         if record.contains('(') && !record.contains(')') {
@@ -112,7 +113,9 @@ fn anchor(words: &[&str]) -> Result<TrustAnchor, &'static str> {
     Ok(TrustAnchor {
         zone: zone.to_ascii_lowercase(),
         algorithm: algorithm.ok_or("the algorithm is none of 8, 10, 13, 14 and 15")?,
-        key: (key.filter(|key| !key.is_empty())).ok_or("the key is not in Base64")?,
+        key: key
+            .filter(|key| !key.is_empty())
+            .ok_or("the key is not in Base64")?,
     })
 }
 

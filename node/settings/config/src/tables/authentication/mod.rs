@@ -377,7 +377,9 @@ impl Exporter<'_> {
     }
 
     fn local(&mut self, connection: &str, LocalRound { id, auth }: LocalRound) -> LocalTable {
-        let (mut eap_id, mut aaa_id, mut nt_hash) = (None, None, None);
+        let mut eap_id = None;
+        let mut aaa_id = None;
+        let mut nt_hash = None;
         let (auth, credentials, acme) = match auth {
             LocalAuth::Psk => (AuthSetting::Psk, Vec::new(), None),
             LocalAuth::Pubkey {
@@ -401,7 +403,8 @@ impl Exporter<'_> {
                 )
             }
         };
-        let (mut certs, mut pubkeys) = (Vec::new(), Vec::new());
+        let mut certs = Vec::new();
+        let mut pubkeys = Vec::new();
         for credential in credentials {
             let files = match credential.shown {
                 PublicCredential::Chain(_) => &mut certs,

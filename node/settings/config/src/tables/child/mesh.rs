@@ -83,7 +83,8 @@ pub(super) fn unname_hosts(
     hosts: Vec<SelectorTemplate>,
     networks: &[IpNet],
 ) -> Vec<SelectorTemplate> {
-    let (mut rest, mut written) = (&hosts[..], Vec::new());
+    let mut rest = &hosts[..];
+    let mut written = Vec::new();
     while let Some((&first, others)) = rest.split_first() {
         let after = rest.strip_prefix(&within(first, networks)[..]);
         let (template, after) = match (first, after.filter(|_| is_bounded(networks))) {

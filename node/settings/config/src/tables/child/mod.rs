@@ -286,7 +286,8 @@ impl Validator<'_> {
         self.name(&name, "child");
         self.check_plane_support(&c);
         self.check_sides_differ(&c);
-        let (marks, nat) = (marks::of(&c), self.child_nat(&c));
+        let marks = marks::of(&c);
+        let nat = self.child_nat(&c);
         let mode = self.child_mode(&c);
         let [start_action, close_action, dpd_action] = self.actions(&mut c, reach);
         if start_action == StartAction::Start && !c.inactivity.value.is_zero() {
@@ -294,7 +295,8 @@ impl Validator<'_> {
             self.problem(c.inactivity.span(), Severity::Warning, what);
         }
         let esp_proposals = self.esp_proposals(&c.replay_window, c.esp_proposals);
-        let (mut local_ts, mut remote_ts) = (c.local_ts.value, c.remote_ts.value);
+        let mut local_ts = c.local_ts.value;
+        let mut remote_ts = c.remote_ts.value;
         if c.mode.value == Mode::Pass {
             let is_fixed = |t: &SelectorTemplate| matches!(t, SelectorTemplate::Fixed(_));
             if !remote_ts.iter().all(is_fixed) || start_action != StartAction::None {

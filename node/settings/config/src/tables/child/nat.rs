@@ -100,7 +100,8 @@ fn translated(c: &ChildTable, earlier: &ChildNat, real: &str, to: IpNet) -> Resu
         .map_err(|_| format!("{real:?} is not a network, expected one such as \"10.0.0.0/24\""))?;
     let is_of_family = |net: &IpNet| net.addr().is_ipv4() == real.addr().is_ipv4();
     let overlaps = |net: &&IpNet| net.contains(&to) || to.contains(*net);
-    let (local, remote) = (networks(&c.local_ts.value), networks(&c.remote_ts.value));
+    let local = networks(&c.local_ts.value);
+    let remote = networks(&c.remote_ts.value);
     Err(
         if let Some(net) = [real, to].iter().find(|net| net.trunc() != **net) {
             format!("{net} has host bits, expected {}", net.trunc())

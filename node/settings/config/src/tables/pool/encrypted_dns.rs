@@ -49,7 +49,8 @@ impl Validator<'_> {
     ) -> Vec<EncryptedResolver> {
         let mut all: Vec<EncryptedResolver> = Vec::new();
         for (place, table) in (1..u16::MAX).zip(tables) {
-            let (span, table) = (table.span(), table.into_inner());
+            let span = table.span();
+            let table = table.into_inner();
             let resolver = EncryptedResolver {
                 priority: table.priority.map_or(place, NonZeroU16::get),
                 name: table.name.0,
@@ -82,7 +83,8 @@ fn fault(
     earlier: &[EncryptedResolver],
     lacks_hashes: bool,
 ) -> Option<String> {
-    let (addresses, alpn) = (&resolver.addresses, &resolver.alpn);
+    let addresses = &resolver.addresses;
+    let alpn = &resolver.alpn;
     let is_http = alpn.iter().any(|protocol| HTTP.contains(&&protocol[..]));
     let is_path = |path: &String| EncryptedResolver::is_doh_path(path) && path.contains("dns}");
     let contradicts = |other: &EncryptedResolver| {

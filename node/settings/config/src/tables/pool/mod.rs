@@ -220,7 +220,8 @@ impl Validator<'_> {
     }
 
     fn pool_gateway(&mut self, name: &Spanned<String>, gateways: &[GatewayConfig]) -> GatewayId {
-        let (span, name) = (name.span(), name.get_ref());
+        let span = name.span();
+        let name = name.get_ref();
         if !gateways.is_empty() && gateways.iter().all(|g| g.name != *name) {
             let names: Vec<String> = gateways.iter().map(|g| format!("{:?}", g.name)).collect();
             let names = names.join(", ");
@@ -233,7 +234,8 @@ impl Validator<'_> {
     }
 
     fn prefix_len(&mut self, mask: &Spanned<Netmask>, first: IpAddr) -> u8 {
-        let (len, longest) = (mask.get_ref().0, IpNet::from(first).prefix_len());
+        let len = mask.get_ref().0;
+        let longest = IpNet::from(first).prefix_len();
         if len > longest {
             let what = format!("the netmask is longer than an address, expected up to /{longest}");
             self.error(mask.span(), what);

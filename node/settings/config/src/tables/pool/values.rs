@@ -97,7 +97,10 @@ impl Textual for Netmask {
     fn parse(text: &str) -> Result<Self, String> {
         let len = match text.strip_prefix('/') {
             Some(len) => len.parse().ok(),
-            None => (text.parse().ok()).and_then(|mask| ipnet::ip_mask_to_prefix(mask).ok()),
+            None => text
+                .parse()
+                .ok()
+                .and_then(|mask| ipnet::ip_mask_to_prefix(mask).ok()),
         };
         len.map(Self)
             .ok_or_else(|| format!("{text:?} is not a netmask"))

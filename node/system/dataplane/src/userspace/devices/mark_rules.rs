@@ -77,7 +77,8 @@ fn transaction(table: &str, diversions: &[Diversion]) -> Transaction {
     }
     let mut hooked = Vec::new();
     for diversion in diversions {
-        let (parent, from) = (&diversion.parent, FromName(&diversion.name));
+        let parent = &diversion.parent;
+        let from = FromName(&diversion.name);
         match diversion.role {
             DeviceRole::Interface(_) => {}
             DeviceRole::Marked(lane) => {

@@ -176,7 +176,8 @@ impl Assembler {
             true => from << 4 | to,
             false => to << 4 | from,
         };
-        let ([a, b], [c, d, e, f]) = (offset.to_ne_bytes(), constant.to_ne_bytes());
+        let [a, b] = offset.to_ne_bytes();
+        let [c, d, e, f] = constant.to_ne_bytes();
         self.code.push([opcode, registers, a, b, c, d, e, f]);
     }
 }

@@ -105,7 +105,8 @@ impl Forwarder {
 
     /// Sends or drops the first packets of a run, and returns their number.
     fn send(&self, shared: &PlaneContext, port: &Port, worker: usize, run: &[Waiting]) -> usize {
-        let (mut burst, mut taken) = (port.burst(worker, Side::Inner), 0);
+        let mut burst = port.burst(worker, Side::Inner);
+        let mut taken = 0;
         for waiting in run {
             let shape = (waiting.ipv4, waiting.bytes.len());
             let Some(buffer) = burst.add(waiting.hop, shape, waiting.child.gate.deadline()) else {

@@ -75,7 +75,8 @@ impl OuterHeader {
 
     /// Writes the whole packet into a buffer of [`Self::packet_len`] bytes.
     pub(crate) fn write(&self, packet: &mut [u8], esp: &[u8]) {
-        let (total, class) = (packet.len(), self.traffic_class);
+        let total = packet.len();
+        let class = self.traffic_class;
         let (headers, rest) = packet.split_at_mut(total - esp.len());
         rest.copy_from_slice(esp);
         headers.fill(0);

@@ -89,7 +89,8 @@ impl NextHops {
         if let Some(known) = known.as_deref().filter(|k| k.is_valid(self.round(), now)) {
             return known.hop;
         }
-        let (from, to) = (path.outer.local.ip(), path.outer.remote.ip());
+        let from = path.outer.local.ip();
+        let to = path.outer.remote.ip();
         let found = self.ask(to, now, |resolver| resolver.hop(from, to));
         path.next_hop.0.store(Some(Arc::new(found)));
         found.hop

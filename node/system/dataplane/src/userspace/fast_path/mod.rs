@@ -118,7 +118,8 @@ impl FastPath {
     /// Prepares the fast path in the network namespace of the calling thread, if it is configured.
     /// [`FastPathWatch`] attaches it to the interfaces.
     pub(crate) fn open(config: &PlaneConfig, workers: usize) -> io::Result<Option<Self>> {
-        let (outer, inner) = (&config.fast_path, &config.fast_path_inner);
+        let outer = &config.fast_path;
+        let inner = &config.fast_path_inner;
         let mut interfaces: Vec<Arc<Interface>> = Vec::new();
         for name in outer.iter().chain(inner) {
             if interfaces.iter().all(|other| other.name != *name) {

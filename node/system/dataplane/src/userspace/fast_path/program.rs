@@ -137,7 +137,8 @@ impl Classifier {
 
     /// Directs the packets of one side of a queue to a socket.
     pub(super) fn direct(&self, queue: u32, side: Side, to: &Receiver) -> io::Result<()> {
-        let (index, socket) = (2 * queue + side as u32, to.as_fd().as_raw_fd());
+        let index = 2 * queue + side as u32;
+        let socket = to.as_fd().as_raw_fd();
         self.sockets
             .insert(&index.to_ne_bytes(), &socket.to_ne_bytes())
     }
@@ -216,7 +217,8 @@ struct Builder {
 
 fn assemble(to: &Destinations, settings: &Map<4, 16>, sockets: &Map<4, 4>) -> Vec<[u8; 8]> {
     let mut code = Assembler::default();
-    let (pass, take) = (code.label(), code.label());
+    let pass = code.label();
+    let take = code.label();
     let mut builder = Builder { code, pass, take };
     builder.ethernet(settings);
     for family in [&IPV4, &IPV6] {

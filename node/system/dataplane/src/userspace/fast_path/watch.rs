@@ -95,7 +95,8 @@ impl FastPathWatch {
             return;
         };
         // The kernel frees the queues of a former process a moment after its end.
-        let (mut pause, mut due) = (SETTLE, Instant::now());
+        let mut pause = SETTLE;
+        let mut due = Instant::now();
         loop {
             let retries = self.should_retry && pause <= LAST_RETRY;
             let timeout = retries.then(|| due.saturating_duration_since(Instant::now()));

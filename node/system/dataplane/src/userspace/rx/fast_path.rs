@@ -74,7 +74,8 @@ impl RxWorker {
         drop(rx);
         self.writer_buffers = tun_writer.finish(shared);
         let by_kernel = |child: &UserspaceChild, packet: &[u8]| deliver(shared, child, packet);
-        (self.forwarder).flush((shared, fast_path), self.worker, by_kernel);
+        self.forwarder
+            .flush((shared, fast_path), self.worker, by_kernel);
     }
 }
 
@@ -86,7 +87,8 @@ pub(super) fn forward<'c>(
     child: &Arc<UserspaceChild>,
     content: &'c Decrypted<'_>,
 ) -> Option<&'c [u8]> {
-    let (forwarder, fast_path) = (forwarder?, shared.fast_path.as_ref()?);
+    let forwarder = forwarder?;
+    let fast_path = shared.fast_path.as_ref()?;
     let Decrypted::Inside(packet, inner) = content else {
         return None;
     };

@@ -105,7 +105,8 @@ pub(super) fn open<'p>(
     }
     let payload = &mut packet[opened.payload.clone()];
     if let Some(ends) = &child.transport {
-        let (protocol, class) = (opened.next_header, meta.traffic_class);
+        let protocol = opened.next_header;
+        let class = meta.traffic_class;
         let restored = transport::restore(payload, protocol, ends, class);
         let mut restored = restored.map_err(|_| DropReason::MalformedPayload)?;
         let inner = packet::parse(&restored).map_err(|_| DropReason::MalformedPayload)?;
@@ -168,7 +169,12 @@ pub(super) fn tunnelled<'p>(
 /// that SA (RFC 4301 §6.2). A router behind a site may have any address. A client has only its own
 /// address, by which the rules for its pool recognise it.
 fn admits(child: &UserspaceChild, packet: &[u8], inner: &InnerPacket) -> bool {
-    let is_from_peer = || (child.inbound.selectors()).match_inbound_hosts(&inner.selectors);
+    let is_from_peer = || {
+        child
+            .inbound
+            .selectors()
+            .match_inbound_hosts(&inner.selectors)
+    };
     child.inbound.admits(&inner.selectors)
         || icmp::reply_selectors(packet, inner).is_some_and(|answers| {
             child.inbound.admits(&answers) && (!child.peer_is_client || is_from_peer())
@@ -186,7 +192,9 @@ fn clamp(
 ) {
     if mss::is_syn(packet, inner) {
         let path = child.path.load();
-        let mtu = (shared.paths).mtu(&path, clock.ms, || query_path_mtu(shared, &path));
+        let mtu = shared
+            .paths
+            .mtu(&path, clock.ms, || query_path_mtu(shared, &path));
         let limit = child.max_inner(&path.outer, mtu);
         mss::clamp(packet, limit.min(shared.device_mtu(child)));
     }

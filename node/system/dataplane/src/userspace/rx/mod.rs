@@ -96,7 +96,12 @@ impl RxWorker {
         }
         // The fast path's rings are read after every wait, so its descriptor needs no bit.
         let ordinary: u64 = (1 << fds.len()) - 1;
-        fds.extend((shared.fast_path.as_ref()).map(|f| f.poll_of(self.worker, Side::Outer)));
+        fds.extend(
+            shared
+                .fast_path
+                .as_ref()
+                .map(|f| f.poll_of(self.worker, Side::Outer)),
+        );
         while let Some(ready) = shared.wait(&fds, sweep()) {
             let ready = ready & ordinary;
             self.clock = shared.clock();
@@ -118,7 +123,9 @@ impl RxWorker {
             }
             // These descriptors follow the mailbox and the inbox.
             if ready >> (sockets.len() + 2) != 0 {
-                (shared.too_big).read(&shared, &mut self.too_big_limit, self.clock.instant);
+                shared
+                    .too_big
+                    .read(&shared, &mut self.too_big_limit, self.clock.instant);
                 shared.invalidate_path_mtus(&self.clock);
             }
             if self.worker == 0 {
@@ -130,7 +137,8 @@ impl RxWorker {
 
     /// Processes injected packets, which go ahead of those in the sockets.
     fn drain_inbox(&mut self, holds: &Holds) {
-        let (shared, writer_buffers) = (&self.shared, &mut self.writer_buffers);
+        let shared = &self.shared;
+        let writer_buffers = &mut self.writer_buffers;
         let had_any = shared.outer.drain(BATCH, |mut packets| {
             let mut rx = RxContext::new(shared, &mut self.limit, &self.clock, holds);
             rx.is_fed = true;
@@ -231,7 +239,8 @@ fn look_ahead<'b>(
     socket: &OuterSocket,
     datagrams: impl Iterator<Item = &'b [u8]>,
 ) {
-    let (mut spis, mut count) = ([0; AHEAD], 0);
+    let mut spis = [0; AHEAD];
+    let mut count = 0;
     for datagram in datagrams {
         let header = match (socket.role, socket.ipv4) {
             (SocketRole::Ike | SocketRole::Wesp, _) => return,

@@ -99,7 +99,8 @@ impl TcpConnection {
             .with_interval(KEEPALIVE_INTERVAL)
             .with_retries(KEEPALIVE_PROBES);
         socket.set_tcp_keepalive(&keepalive)?;
-        let (level, name) = (libc::IPPROTO_TCP, libc::TCP_NOTSENT_LOWAT);
+        let level = libc::IPPROTO_TCP;
+        let name = libc::TCP_NOTSENT_LOWAT;
         sys::set_option(socket.as_fd(), level, name, NOT_SENT)?;
         Ok(Self {
             ends,
@@ -300,7 +301,8 @@ mod tests {
         );
         // Every accepted message arrives intact.
         other.set_nonblocking(true).unwrap();
-        let (mut stream, mut buffer) = (Deframer::new(false), vec![0; 1 << 16]);
+        let mut stream = Deframer::new(false);
+        let mut buffer = vec![0; 1 << 16];
         let mut arrived = Vec::new();
         while arrived.len() < sent + 1 {
             connection.flush();

@@ -317,7 +317,8 @@ mod tests {
     }
 
     fn dial_twice() {
-        let (mut table, ends) = (TcpTable::default(), ends());
+        let mut table = TcpTable::default();
+        let ends = ends();
         assert!(table.dial(ends));
         let now = Instant::now();
         assert_eq!(table.due(now).collect::<Vec<_>>(), [(ends, 0)]);
@@ -330,7 +331,8 @@ mod tests {
 
     #[test]
     fn what_nobody_claims_is_not_tried_again() {
-        let (mut table, ends) = (TcpTable::default(), ends());
+        let mut table = TcpTable::default();
+        let ends = ends();
         table.dial(ends);
         let now = Instant::now();
         table.dial_again(ends, 1, now);

@@ -119,7 +119,8 @@ impl TxDestination {
 /// Whether a packet is one of this path's own outer packets. If the route to the peer leads into
 /// the peer's tunnel, such a packet would loop and grow with each pass.
 pub(crate) fn is_own(shared: &PlaneContext, path: &PeerPath, packet: &InnerPacket) -> bool {
-    let (outer, packet) = (&path.outer, &packet.selectors);
+    let outer = &path.outer;
+    let packet = &packet.selectors;
     let is_ours = |(port, _)| port == outer.local.port() || port == shared.config.nat_port;
     (packet.source, packet.destination) == (outer.local.ip(), outer.remote.ip())
         && match packet.protocol {
@@ -133,7 +134,8 @@ pub(crate) fn is_own(shared: &PlaneContext, path: &PeerPath, packet: &InnerPacke
 /// Queries the kernel for the path MTU. Falls back to the standard Ethernet MTU; the next error
 /// triggers a new query.
 pub(crate) fn query_path_mtu(shared: &PlaneContext, path: &PeerPath) -> u32 {
-    let (from, to) = (path.outer.local.ip(), path.outer.remote.ip());
+    let from = path.outer.local.ip();
+    let to = path.outer.remote.ip();
     shared.sockets.path_mtu(from, to).unwrap_or_else(|error| {
         tracing::debug!(%to, %error, "path MTU is not known");
         1500

@@ -27,7 +27,8 @@ impl TxWorker {
         let mut read = 0;
         for port in fast_path.ports().iter() {
             for mut frames in port.receive(self.worker, Side::Inner) {
-                let (count, lost) = (frames.count(), frames.newly_lost());
+                let count = frames.count();
+                let lost = frames.newly_lost();
                 let mut packets: SmallVec<[&mut [u8]; RING_BATCH]> =
                     frames.each().filter_map(forwarded).collect();
                 let traffic = &shared.traffic;

@@ -19,14 +19,16 @@ pub(super) fn carries_whole(child: &UserspaceChild) -> bool {
 impl TxWorker {
     /// Whether a fragment has to wait for the others of its packet.
     pub(super) fn needs_all_fragments(&self, inner: &InnerPacket) -> bool {
-        let (tables, packet) = (&self.shared.tables, &inner.selectors);
+        let tables = &self.shared.tables;
+        let packet = &inner.selectors;
         let child = || tables.outbound(self.lane, packet);
         tables.depends_on_ports(self.lane, packet) || child().is_some_and(|c| c.transport.is_some())
     }
 
     /// Keeps a fragment, and sends the whole packet once all fragments have arrived.
     pub(super) fn collect(&mut self, bytes: &[u8], inner: &InnerPacket, holds: &Holds) {
-        let (origin, now) = (Origin::Lane(self.lane), self.clock.ms);
+        let origin = Origin::Lane(self.lane);
+        let now = self.clock.ms;
         let (outcome, given_up) = self
             .shared
             .fragments_out

@@ -125,7 +125,12 @@ impl TxWorker {
         if self.worker == 0 {
             fds.push(&shared.clear);
         }
-        fds.extend((shared.fast_path.as_ref()).map(|f| f.poll_of(self.worker, Side::Inner)));
+        fds.extend(
+            shared
+                .fast_path
+                .as_ref()
+                .map(|f| f.poll_of(self.worker, Side::Inner)),
+        );
         while let Some(ready) = shared.wait(&fds, None) {
             self.clock = shared.clock();
             // The inbox is the third descriptor.
@@ -204,7 +209,8 @@ impl TxWorker {
         lane: Option<Lane>,
         holds: &Holds,
     ) -> io::Result<usize> {
-        let (mut left, mut more) = (READS, Ok(true));
+        let mut left = READS;
+        let mut more = Ok(true);
         self.lane = lane.unwrap_or_default();
         while left > 0 && matches!(more, Ok(true)) {
             // Moved out, so that `self` can be borrowed while its packets are processed.
@@ -308,7 +314,8 @@ impl TxWorker {
         if child.as_ref().is_some_and(|child| child.peer_is_client) {
             return (child, None);
         }
-        let (installed, now) = (child.as_ref().map(|child| child.spi_in), self.clock.boot);
+        let installed = child.as_ref().map(|child| child.spi_in);
+        let now = self.clock.boot;
         let queue = directory.queue_for(self.lane, packet, installed, holds, self.is_fed, now);
         (child, queue)
     }
@@ -415,15 +422,20 @@ impl TxWorker {
             // or the SA uses transport mode or does not set DF.
             return each(0, &mut |mut packet| self.packet(&mut packet, holds));
         }
-        if let Err(reason) = (route.child).permit(Way::ToClient, (bytes, &inner), self.clock.boot) {
+        if let Err(reason) = route
+            .child
+            .permit(Way::ToClient, (bytes, &inner), self.clock.boot)
+        {
             return self.refused(&route.child, reason, segments.count(), bytes);
         }
         if let Some(iptfs) = &route.child.iptfs {
             let left = self.aggregate_segments((&route, iptfs), &segments, &inner);
             return each(left, &mut |mut packet| self.packet(&mut packet, holds));
         }
-        let (mut next, next_header) = (0, packet::next_header(bytes));
-        let (spi_in, tapped) = (route.child.spi_in, self.tapped.clone());
+        let mut next = 0;
+        let next_header = packet::next_header(bytes);
+        let spi_in = route.child.spi_in;
+        let tapped = self.tapped.clone();
         while next < segments.count() {
             let left = segments.count() - next;
             let Some(numbers) = self.numbers(&route.child, left) else {
@@ -457,7 +469,8 @@ impl TxWorker {
 
     fn no_child(&mut self, packet: &PacketSelectors, count: usize) {
         let traffic = &self.shared.traffic;
-        let (src, dst) = (packet.source, packet.destination);
+        let src = packet.source;
+        let dst = packet.destination;
         if is_housekeeping(dst) {
             return traffic.dropped_many(DropReason::Multicast, count);
         }
@@ -620,7 +633,8 @@ impl TxWorker {
 
     /// Sends the sealed packets and keeps the claims.
     fn flush(&mut self) {
-        let (tx_batch, unix_ms) = (&self.tx_batch, self.clock.unix_ms);
+        let tx_batch = &self.tx_batch;
+        let unix_ms = self.clock.unix_ms;
         transmit::transmit(&self.shared, self.worker, tx_batch, &self.tapped, unix_ms);
         self.tx_batch.clear();
     }

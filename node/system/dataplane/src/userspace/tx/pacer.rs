@@ -128,7 +128,8 @@ impl Pacer {
         iptfs: &Iptfs,
         mut due: Instant,
     ) -> Option<Instant> {
-        let (path, mtu) = (child.path.load(), self.sender.path_mtu(child));
+        let path = child.path.load();
+        let mtu = self.sender.path_mtu(child);
         let TxWorker { shared, clock, .. } = &self.sender;
         let now = clock.instant;
         let mut to = destination(shared, 0, child, &path, 0, clock)?;

@@ -163,7 +163,8 @@ impl<'t> Transmit<'t> {
     /// Sends a run through the member that can reach its peer, if there is one, and returns whether
     /// there is.
     fn by_return_path(&self, run: &GsoRun) -> bool {
-        let (remote, nat_port) = (run.to.remote, self.shared.config.nat_port);
+        let remote = run.to.remote;
+        let nat_port = self.shared.config.nat_port;
         let ends = match run.to.egress {
             Egress::Socket(_) => Endpoints::udp(SocketAddr::new(run.to.local, nat_port), remote),
             Egress::Tcp(TcpEndpoints { local, .. }, end) => Endpoints {
@@ -236,7 +237,8 @@ impl<'t> Transmit<'t> {
                 (local, kind)
             }
         };
-        let (ends, class) = ((local, run.to.remote), run.to.traffic_class);
+        let ends = (local, run.to.remote);
+        let class = run.to.traffic_class;
         for (child, packets) in self.tx_batch.children(run, packets) {
             for packet in packets.map(|i| self.tx_batch.bytes(run, i..i + 1)) {
                 self.tapped.sent(child.spi_in, ends, class, kind, packet);

@@ -84,7 +84,8 @@ impl TunReader {
         let Some(first) = selectors.next() else {
             return;
         };
-        let (mut ahead, mut count) = ([first; SLOTS], 1);
+        let mut ahead = [first; SLOTS];
+        let mut count = 1;
         for selectors in selectors {
             if ahead[count - 1] != selectors {
                 ahead[count] = selectors;

@@ -152,7 +152,8 @@ impl TxBatch {
         run: &GsoRun,
         packets: Range<usize>,
     ) -> impl Iterator<Item = (&Arc<UserspaceChild>, Range<usize>)> {
-        let (mut next, end) = (packets.start, packets.end);
+        let mut next = packets.start;
+        let end = packets.end;
         let first = run.first;
         let at = self.groups.partition_point(|g| g.end <= first + next);
         let groups = self.groups[at..].iter();
@@ -235,7 +236,8 @@ mod tests {
 
     #[test]
     fn equal_packets_of_one_way_run_together_and_a_shorter_one_is_the_last() {
-        let (mut tx_batch, [a, _]) = (TxBatch::new(), children());
+        let mut tx_batch = TxBatch::new();
+        let [a, _] = children();
         for (fill, len) in [(1, 100), (2, 100), (3, 60), (4, 60), (5, 100)] {
             add(&mut tx_batch, &a, 0, fill, len);
         }
@@ -255,7 +257,8 @@ mod tests {
 
     #[test]
     fn child_sas_of_one_gate_run_together_and_each_packet_is_of_its_own() {
-        let (mut tx_batch, [a, b]) = (TxBatch::new(), children());
+        let mut tx_batch = TxBatch::new();
+        let [a, b] = children();
         for child in [&a, &b, &b, &a, &b] {
             add(&mut tx_batch, child, 0, 0, 100);
         }
@@ -282,7 +285,8 @@ mod tests {
 
     #[test]
     fn runs_and_trains_are_bounded() {
-        let (mut tx_batch, [child, _]) = (TxBatch::new(), children());
+        let mut tx_batch = TxBatch::new();
+        let [child, _] = children();
         for _ in 0..100 {
             add(&mut tx_batch, &child, 0, 0, 100);
         }

@@ -28,10 +28,8 @@ fn policy(direction: PolicyDirection) -> XfrmPolicyId {
 #[test]
 fn policies_are_replaced_and_removed_and_those_of_others_stay() {
     in_namespace(|| {
-        let (mut ours, mut others) = (
-            XfrmSocket::open(OURS).unwrap(),
-            XfrmSocket::open(OTHERS).unwrap(),
-        );
+        let mut ours = XfrmSocket::open(OURS).unwrap();
+        let mut others = XfrmSocket::open(OTHERS).unwrap();
         let trap = XfrmRule::Trap(1);
         others
             .set_policy(policy(PolicyDirection::Out), Some(&trap))

@@ -91,7 +91,8 @@ fn a_state_cannot_reach_the_number_that_it_jumps_to() {
     for (count, counted) in [(1, 0), (1, 501), (300, 10), (900, 10)] {
         let mut numbers = SequenceRange::new(100..1100, false, Instant::now()).unwrap();
         numbers.shift_clear(count, counted);
-        let (limits, next) = (numbers.limits().unwrap(), numbers.next(counted).unwrap());
+        let limits = numbers.limits().unwrap();
+        let next = numbers.next(counted).unwrap();
         assert!(next >= 100 + counted + count);
         assert!(next >= 100 + limits.hard, "{count} after {counted}");
         assert_eq!(limits.before + limits.hard, 1099);

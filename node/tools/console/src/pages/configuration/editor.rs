@@ -176,7 +176,8 @@ impl Editor {
         present: Option<&Value>,
         form: Option<&Fields>,
     ) -> Field {
-        let (key, shape) = (dotted(&path), alternative(property, present));
+        let key = dotted(&path);
+        let shape = alternative(property, present);
         let item = shape.get("items").unwrap_or(shape);
         let control = control(shape);
         let names_files = item.get("format").and_then(Value::as_str) == Some("file-path");

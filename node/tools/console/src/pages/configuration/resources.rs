@@ -164,12 +164,14 @@ impl<'a> ResourceForm<'a> {
         form: Option<&Fields>,
     ) -> Result<Self, Failure> {
         visit.needs(Role::Administrator)?;
-        let (kind, given) = (Kind::named(kind)?, form.unwrap_or(&visit.query));
+        let kind = Kind::named(kind)?;
+        let given = form.unwrap_or(&visit.query);
         let view = ResourceView {
             version: given.number("version")?,
             ..ResourceView::default()
         };
-        let (key, name) = (kind.key.to_owned(), given.get("name").to_owned());
+        let key = kind.key.to_owned();
+        let name = given.get("name").to_owned();
         let request = GetResourceRequest {
             kind: key,
             name,
@@ -200,11 +202,14 @@ impl<'a> ResourceForm<'a> {
     }
 
     async fn call(&self, options: ChangeOptions) -> Result<ApplyConfigResponse, Status> {
-        let (kind, name) = (self.kind.key.to_owned(), self.name.clone());
+        let kind = self.kind.key.to_owned();
+        let name = self.name.clone();
         let settings = Some(Settings {
             text: Some(Text::Toml(self.editor.settings.to_string())),
         });
-        let (files, before, options) = (self.editor.files.clone(), String::new(), Some(options));
+        let files = self.editor.files.clone();
+        let before = String::new();
+        let options = Some(options);
         if self.version.is_none() {
             let request = CreateResourceRequest {
                 kind,
@@ -280,7 +285,8 @@ pub(super) async fn update(Path(kind): Path<String>, Submitted(visit, form): Sub
 }
 
 pub(super) async fn remove(Path(kind): Path<String>, Submitted(visit, form): Submitted) -> Page {
-    let (kind, name) = (Kind::named(&kind)?, form.get("name"));
+    let kind = Kind::named(&kind)?;
+    let name = form.get("name");
     let change = Change {
         visit: &visit,
         form: &form,
@@ -289,7 +295,8 @@ pub(super) async fn remove(Path(kind): Path<String>, Submitted(visit, form): Sub
         review: None,
     };
     let call = |options: ChangeOptions| {
-        let (kind, name) = (kind.key.to_owned(), name.to_owned());
+        let kind = kind.key.to_owned();
+        let name = name.to_owned();
         let request = DeleteResourceRequest {
             kind,
             name,

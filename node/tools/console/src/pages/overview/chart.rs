@@ -127,7 +127,8 @@ impl<'a> TimeAxis<'a> {
         let is_adjacent = |a: &HistorySample, b: &HistorySample| {
             a.time_ms.abs_diff(b.time_ms) < self.history.step_ms * 2
         };
-        let (mut line, mut area) = (String::new(), String::new());
+        let mut line = String::new();
+        let mut area = String::new();
         for run in self.history.samples.chunk_by(is_adjacent) {
             let mut points = String::new();
             for sample in run {

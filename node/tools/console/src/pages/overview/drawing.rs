@@ -81,7 +81,8 @@ impl Drawing {
 fn links(members: &[Member], paths: &[MemberPath]) -> Vec<Link> {
     let count = members.len();
     let pairs = (1..count).flat_map(|span| (0..count - span).map(move |left| (left, left + span)));
-    let (mut rows, mut links) = (Vec::<Vec<(usize, usize)>>::new(), Vec::new());
+    let mut rows = Vec::<Vec<(usize, usize)>>::new();
+    let mut links = Vec::new();
     for (left, right) in pairs {
         let ends = [&members[left].name, &members[right].name];
         let own = paths

@@ -238,7 +238,8 @@ impl<'e> StepContext<'_, 'e> {
         let (Ok(auth), Some(id_r)) = (only!(payloads, Auth), &state.rounds.id_r) else {
             return self.reject_responder(Failure::Invalid("no AUTH payload"));
         };
-        let (n, remote_id) = (&state.negotiated, Identity::from_wire(id_r));
+        let n = &state.negotiated;
+        let remote_id = Identity::from_wire(id_r);
         if !is_same_auth(auth, &msk_auth(n, msk, &octets_of_responder(n, id_r))) {
             return self.reject_responder(Failure::BadAuth(remote_id));
         }

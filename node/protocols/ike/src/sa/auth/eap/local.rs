@@ -203,7 +203,8 @@ impl<'e> StepContext<'_, 'e> {
     }
 
     fn begin_tls_server(&mut self) -> Result<(), LoginFailure> {
-        let (policy, candidates) = (self.env.policy, self.tls_candidates());
+        let policy = self.env.policy;
+        let candidates = self.tls_candidates();
         let (first, _) = *candidates.first().ok_or(LoginFailure::NotAdmitted)?;
         let trusted = candidates
             .iter()

@@ -367,7 +367,9 @@ mod tests {
         let check = |claimed: &str, given, may_shorten| {
             let mut relayed = asked(EapType::MSCHAPV2);
             relayed.name = claimed.to_owned();
-            (relayed.check_name(given, may_shorten)).map(|()| relayed.is_shortened)
+            relayed
+                .check_name(given, may_shorten)
+                .map(|()| relayed.is_shortened)
         };
         assert_eq!(check("MÜLLER", "müller", false), Ok(false));
         for claimed in ["alice@example.org", r"CORP\alice"] {

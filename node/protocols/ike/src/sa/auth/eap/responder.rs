@@ -247,7 +247,8 @@ impl<'e> StepContext<'_, 'e> {
     }
 
     fn continue_login(&mut self, mut exchange: LoginExchange, next: Result<Next, LoginFailure>) {
-        let (id, stage) = (exchange.id, &mut exchange.progress.stage);
+        let id = exchange.id;
+        let stage = &mut exchange.progress.stage;
         let restarts = &mut exchange.progress.restarts;
         let next = next.map_err(|why| match why {
             LoginFailure::Interrupted if *restarts == MAX_RESTARTS => LoginFailure::Endless,
@@ -307,13 +308,15 @@ impl<'e> StepContext<'_, 'e> {
 
     /// The connections that fit all that has happened before EAP.
     pub(super) fn candidates(&self) -> Vec<Candidate<'e>> {
-        let (policy, path) = (self.env.policy, self.record.path);
+        let policy = self.env.policy;
+        let path = self.record.path;
         let (Some((half, progress)), Some(first)) =
             (self.login(), policy.connection(&self.record.connection))
         else {
             return Vec::new();
         };
-        let (device, negotiated) = (Identity::from_wire(&progress.id_i), &half.negotiated);
+        let device = Identity::from_wire(&progress.id_i);
+        let negotiated = &half.negotiated;
         let round = half.rounds.current();
         let fits = |(c, _): &Candidate<'_>| {
             c.rounds().1 == round + 1

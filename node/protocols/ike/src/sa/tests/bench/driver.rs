@@ -181,9 +181,11 @@ impl End {
                 Input::Exchanged(Some(group.answer(theirs, &mut self.rng)))
             }
             Question::Eap(question) => {
-                let (users, devices) = (&self.tickets.users, &self.tickets.devices);
+                let users = &self.tickets.users;
+                let devices = &self.tickets.devices;
                 let of_device = match &**question {
-                    crate::eap::EapQuestion::Password(check) => (devices.get(&check.user))
+                    crate::eap::EapQuestion::Password(check) => devices
+                        .get(&check.user)
                         .map(|(owner, hash)| check.run_for_device(hash, owner, users.get(owner))),
                     _ => None,
                 };

@@ -125,10 +125,8 @@ fn a_method_that_is_not_listed_never_reaches_the_peer() {
         // The server insists, or changes the method halfway.
         for at in [1..=2, 2..=2] {
             let pair = relayed(|n, answer| if at.contains(&n) { unlisted() } else { answer });
-            let (said, refused) = (
-                failures(&pair.b.events),
-                LoginFailure::NotRelayed(vec![kind]),
-            );
+            let said = failures(&pair.b.events);
+            let refused = LoginFailure::NotRelayed(vec![kind]);
             assert!(matches!(said[..], [Failure::Login { why, .. }] if **why == refused));
         }
     }

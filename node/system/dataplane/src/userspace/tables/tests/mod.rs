@@ -235,7 +235,8 @@ fn packets_find_a_sender_all_the_time() {
 
 #[test]
 fn each_worker_sends_on_its_own_sa_or_on_the_fallback() {
-    let (tables, now) = (SaTables::new(3), Instant::now());
+    let tables = SaTables::new(3);
+    let now = Instant::now();
     let member = |spi_in: u32, cpu| ChildSa {
         per_cpu: Some(evergate_model::PerCpu { group: 7, cpu }),
         created_at: spi_in.into(),

@@ -13,7 +13,8 @@ fn activation(defer_for: Duration) -> Activation {
 
 #[test]
 fn a_preinstalled_one_exists_for_nobody_until_it_is_activated() {
-    let (tables, now) = (SaTables::default(), Instant::now());
+    let tables = SaTables::default();
+    let now = Instant::now();
     tables.install(&child_sa(0x1000), now).unwrap();
     let mut narrower = child_sa(0x1001);
     narrower.remote_ts = net("10.2.0.1", "10.2.0.1");
@@ -49,7 +50,9 @@ fn a_preinstalled_one_exists_for_nobody_until_it_is_activated() {
 
 #[test]
 fn nobody_defers_to_a_preinstalled_one_but_it_defers_once_activated() {
-    let (tables, now, wait) = (SaTables::default(), Instant::now(), Duration::from_secs(5));
+    let tables = SaTables::default();
+    let now = Instant::now();
+    let wait = Duration::from_secs(5);
     let newer = ChildSa {
         created_at: 9,
         ..child_sa(0x1001)
