@@ -154,7 +154,8 @@ class Session(Client):
 
     def rekey_ike(self):
         # The gateway limits IKE rekeys in real time.
-        list(self.channel.receive(self.next_ike_rekey - time.monotonic()))
+        if (pause := self.next_ike_rekey - time.monotonic()) > 0:
+            list(self.channel.receive(pause))
         self.next_ike_rekey = time.monotonic() + 2
         spi, nonce, offer = os.urandom(8), os.urandom(32), ["-".join(self.suite.values())]
         public, agree = _key_exchange(self.suite[wire.GROUP])

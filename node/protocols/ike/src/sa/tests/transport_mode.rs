@@ -240,6 +240,7 @@ fn without_mobike_nothing_shows_the_new_address_of_a_nat() {
     let spi = only(&pair.a).spi_in;
     pair.command(false, SaCommand::RekeyChild(spi));
     pair.settle();
+    pair.pass(Duration::from_secs(5));
     let remote = pair.b.established().path.remote.ip();
     assert_eq!(remote, ip("203.0.113.9"), "the IKE SA follows");
     // Source addresses can be spoofed, so the new one is not used as a selector.
