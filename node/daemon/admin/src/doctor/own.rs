@@ -177,7 +177,9 @@ fn uncovered(node: &RunningMember) -> Vec<(Severity, String)> {
             .find(|(name, last)| **name == *connection && last.text.contains(&what));
         let text = match cause {
             Some((_, last)) => format!("in connection {connection:?}, {}", last.text),
-            None => format!("in connection {connection:?}, {what}: the peer does not grant them"),
+            None => format!(
+                "in connection {connection:?}, {what}: the peer has refused or deleted them"
+            ),
         };
         (Severity::Warning, text)
     })

@@ -33,7 +33,7 @@ evergate_catalog::limits! {
 }
 
 /// Time after our request for a pair in which a Delete of another pair counts as its result.
-const DISPLACEMENT_WINDOW: Duration = Duration::from_secs(3);
+const DISPLACEMENT_WINDOW: Duration = Duration::from_secs(10);
 
 /// Displacements in a row that show a peer with one Child SA. One may be a coincidence.
 const DISPLACEMENTS: u8 = 2;
@@ -172,6 +172,8 @@ struct ChildCoverage {
     /// The requests in a row after which the peer has deleted an older Child SA.
     displacements: u8,
     paused_until: UnixMillis,
+    /// Whether the peer has kept two Child SAs for longer than a displacement takes.
+    keeps_several: bool,
 }
 
 impl Coverage {
@@ -205,6 +207,7 @@ impl Coverage {
                 is_due: false,
                 last_request: None,
                 displacements: 0,
+                keeps_several: false,
                 paused_until: UnixMillis(0),
             });
             self.0.len() - 1
@@ -241,12 +244,10 @@ impl EstablishedContext<'_, '_> {
     /// Handles the peer's Delete of a Child SA that no rekey has replaced.
     pub(super) fn pair_deleted(&mut self, gone: &ChildRecord) {
         let now = self.env.now;
-        let remaining = self
-            .record
-            .children()
-            .iter()
-            .filter(|c| c.name == gone.name)
-            .count();
+        let children = self.record.children();
+        let others = || children.iter().filter(|c| c.name == gone.name);
+        let has_coexisted =
+            others().any(|c| c.created.max(gone.created) + DISPLACEMENT_WINDOW < now);
         let mut known = self.runtime.coverage.0.iter_mut();
         let Some(child) = known.find(|c| c.name == gone.name) else {
             return;
@@ -254,9 +255,10 @@ impl EstablishedContext<'_, '_> {
         let is_displaced = child.last_request.as_ref().is_some_and(|(at, older)| {
             now <= *at + DISPLACEMENT_WINDOW && older.contains(&gone.spi_in)
         });
-        if !is_displaced {
+        child.keeps_several |= has_coexisted;
+        if !is_displaced || child.keeps_several {
             child.displacements = 0;
-        } else if remaining <= 1 {
+        } else if others().count() <= 1 {
             child.last_request = None;
             child.displacements = child.displacements.saturating_add(1);
             if child.displacements >= DISPLACEMENTS {

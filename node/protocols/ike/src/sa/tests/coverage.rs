@@ -91,11 +91,13 @@ fn what_the_peer_lacks_is_named_once_and_comes_when_asked_for_again() {
     assert_eq!(settled(&mut pair), ["1-1", "1-2", "2-1", "2-2"]);
 }
 
-#[test]
-fn a_peer_with_one_child_sa_keeps_one_pair_and_is_named() {
+/// After a quiet time, `b` keeps deleting the older of two pairs, for which `a` has packets.
+fn displacing(quiet: Duration) -> Pair {
     let mut pair = starting(&[(1, 1), (1, 2)]);
     pair.settle();
+    pair.pass(quiet);
     for _ in 0..10 {
+        pair.pass(Duration::from_secs(4));
         if let [older, _] = pair.a.children().to_vec().as_slice() {
             pair.command(true, SaCommand::DeleteChild(older.spi_out));
             pair.settle();
@@ -108,6 +110,18 @@ fn a_peer_with_one_child_sa_keeps_one_pair_and_is_named() {
             pair.settle();
         }
     }
+    pair
+}
+
+#[test]
+fn a_peer_that_has_kept_two_child_sas_gets_each_closed_pair_back() {
+    let mut pair = displacing(Duration::from_secs(15));
+    assert_eq!(settled(&mut pair).len(), 2);
+}
+
+#[test]
+fn a_peer_with_one_child_sa_keeps_one_pair_and_is_named() {
+    let mut pair = displacing(Duration::ZERO);
     assert_eq!(settled(&mut pair).len(), 1);
     assert!(failures(&pair).pop().unwrap().contains("only one Child SA"));
     pair.command(false, SaCommand::CreateChild("net".into()));
