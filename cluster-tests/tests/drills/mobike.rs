@@ -162,6 +162,11 @@ fn addresses_that_the_connection_is_not_for_are_refused() -> Result<()> {
         ))
     })?;
     assert!(remote_of(&duo.member)?.starts_with("192.0.2.1:"));
+    let said = duo
+        .member
+        .ctl(&["doctor"])
+        .unwrap_or_else(|error| format!("{error:#}"));
+    assert!(said.contains("remote_addrs"), "{said}");
     duo.finish()?;
     Ok(())
 }

@@ -49,6 +49,7 @@ pub(super) async fn findings(node: &Arc<RunningMember>, doctor: &Arc<Doctor>) ->
     add(Subject::Tunnel, without_child(node, &policy));
     add(Subject::Tunnel, without_address(node, &policy));
     add(Subject::Tunnel, refused(node, &policy));
+    add(Subject::Tunnel, refused_moves(node));
     add(Subject::Packets, dropped(node, doctor, &policy));
     add(Subject::Packets, masquerading(doctor, &policy));
     add(Subject::Relay, super::relayed::findings(node, doctor));
@@ -324,6 +325,25 @@ fn refused(node: &RunningMember, policy: &Policy) -> Vec<(Severity, String)> {
         let why = last.text;
         let text =
             format!("connection {name:?} is down, and failed with {peer} {seconds} s ago: {why}");
+        (Severity::Warning, text)
+    });
+    said.collect()
+}
+
+/// Reports SAs that still send to an address which their peer has left.
+fn refused_moves(node: &RunningMember) -> Vec<(Severity, String)> {
+    let failures = node.gateways.parts.events.failures.connections.all();
+    let lasting = failures.into_iter().filter(|(name, last)| {
+        let has_stayed = |state: &State| {
+            state
+                .sas_for(name)
+                .any(|r| r.path.remote == last.peer && !r.children().is_empty())
+        };
+        last.is_refused_move && last.at.elapsed() < RECENT_FAILURE && node.replica.read(has_stayed)
+    });
+    let said = lasting.map(|(name, last)| {
+        let seconds = last.at.elapsed().as_secs();
+        let text = format!("in connection {name:?}, {seconds} s ago {}", last.text);
         (Severity::Warning, text)
     });
     said.collect()

@@ -26,6 +26,8 @@ pub struct LastFailure {
     pub peer: SocketAddr,
     /// The class of the failure.
     pub reason: FailureReason,
+    /// Whether the peer has left that address for one that the connection does not allow.
+    pub is_refused_move: bool,
     /// A description of the failure, the values of both ends, and the advice.
     pub text: String,
 }
@@ -76,6 +78,7 @@ impl ConnectionFailures {
             at: Instant::now(),
             peer,
             reason: failure.reason(),
+            is_refused_move: matches!(failure, Failure::UnacceptableAddresses { .. }),
             text: format!("{}{diagnosis}", TruncatedText(failure)),
         };
         self.update(connection, |trouble| {
