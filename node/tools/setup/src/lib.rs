@@ -2,7 +2,7 @@
 //! expect it.
 //!
 //! Each command checks all that it can before it writes. It then notes its request
-//! ([`files::Pending`]), writes the configuration as the last file, starts the service, and deletes
+//! (`files::Pending`), writes the configuration as the last file, starts the service, and deletes
 //! the note. After an interruption at any point the same command can be run again.
 
 mod console;
