@@ -27,9 +27,9 @@ evergate_catalog::limits! {
     /// Missing pairs of networks that are requested per child. As many as an IKE SA has Child SAs.
     const MAX_MISSING: usize = 256;
 
-    /// Time in which only `ctl initiate` asks for further pairs of networks, if the peer deletes
-    /// one Child SA for each that it grants. One pair then works, instead of each now and then.
-    const DISPLACEMENT_PAUSE: Duration = Duration::from_secs(900);
+    /// First pause in asking for pairs of networks, if the peer deletes one Child SA for each that
+    /// it grants. An operator's Deletes may look the same, so the pause begins short.
+    const DISPLACEMENT_PAUSE: Duration = Duration::from_secs(30);
 }
 
 /// Time after our request for a pair in which a Delete of another pair counts as its result.
@@ -37,6 +37,9 @@ const DISPLACEMENT_WINDOW: Duration = Duration::from_secs(10);
 
 /// Displacements in a row that show a peer with one Child SA. One may be a coincidence.
 const DISPLACEMENTS: u8 = 2;
+
+/// Further displacements that double the pause.
+const MAX_DOUBLINGS: u8 = 5;
 
 /// Child SAs of an IKE SA beyond which no pair is asked for, so that rekeys find room.
 const FULL: usize = MAX_CHILDREN - 16;
@@ -224,7 +227,9 @@ impl EstablishedContext<'_, '_> {
             return self.start_child(name, None);
         };
         if !self.runtime.has_flow(name) {
-            self.runtime.coverage.of(name).paused_until = UnixMillis(0);
+            let child = self.runtime.coverage.of(name);
+            child.paused_until = UnixMillis(0);
+            child.displacements = 0;
             self.ask_for_all_pairs(name);
         } else if self.env.now < self.runtime.coverage.of(name).paused_until {
             self.runtime.forget_flow(name);
@@ -261,8 +266,8 @@ impl EstablishedContext<'_, '_> {
         } else if others().count() <= 1 {
             child.last_request = None;
             child.displacements = child.displacements.saturating_add(1);
-            if child.displacements >= DISPLACEMENTS {
-                child.paused_until = now + DISPLACEMENT_PAUSE;
+            if let Some(further) = child.displacements.checked_sub(DISPLACEMENTS) {
+                child.paused_until = now + DISPLACEMENT_PAUSE * (1 << further.min(MAX_DOUBLINGS));
                 child.is_due = true;
             }
         }

@@ -124,6 +124,17 @@ fn a_peer_with_one_child_sa_keeps_one_pair_and_is_named() {
     let mut pair = displacing(Duration::ZERO);
     assert_eq!(settled(&mut pair).len(), 1);
     assert!(failures(&pair).pop().unwrap().contains("only one Child SA"));
+    // The first pause is over. Another displacement doubles it, and the operator ends it.
+    let older = pair.b.children()[0].spi_in;
+    pair.command(false, SaCommand::CompleteChild("net".into()));
+    pair.settle();
+    assert_eq!(pair.b.children().len(), 2);
+    pair.command(true, SaCommand::DeleteChild(older));
+    pair.settle();
+    pair.pass(Duration::from_secs(45));
+    pair.command(false, SaCommand::CompleteChild("net".into()));
+    pair.settle();
+    assert_eq!(pair.b.children().len(), 1);
     pair.command(false, SaCommand::CreateChild("net".into()));
     assert_eq!(settled(&mut pair).len(), 2);
 }
