@@ -89,9 +89,16 @@ impl ConnectionFailures {
         });
     }
 
-    /// Forgets the failures of a connection that has succeeded.
+    /// Forgets the failures of a connection that has succeeded. A recent refusal of a move stays,
+    /// because the peer can rekey from its new address while our packets go to the old one.
     pub(crate) fn succeeded(&self, connection: &str) {
-        self.0.lock().remove(connection);
+        let mut all = self.0.lock();
+        let last = all
+            .get(connection)
+            .and_then(|trouble| trouble.last.as_ref());
+        if !last.is_some_and(|last| last.is_refused_move && is_recent(last.at)) {
+            all.remove(connection);
+        }
     }
 
     /// Records that we begin an attempt, and returns whether it only repeats one that has just
