@@ -136,6 +136,7 @@ fn one_line_tells_which_certificate_is_refused() -> Result<()> {
 fn the_log_level_changes_at_run_time_and_a_wrong_one_changes_nothing() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     let level = |filter: &[&str]| duo.member.ctl(&[&["log-level"], filter].concat());
+    assert!(level(&["a=debug,"]).is_err());
     let established = || -> Result<usize> {
         duo.member.initiate(C1, C1)?;
         duo.member.terminate(C1)?;

@@ -188,8 +188,11 @@ impl LogFilter {
     /// # Errors
     /// If the text is not a filter. The one in force stays.
     pub fn set(&self, text: &str) -> anyhow::Result<()> {
-        // To the parser a misspelt level is the name of a module, which would silence the log.
-        let is_known = |part: &&str| part.contains('=') || part.parse::<LevelFilter>().is_ok();
+        // To the parser a misspelt level is the name of a module, and an empty one is `error`.
+        // Both would silence the log.
+        let is_known = |part: &&str| {
+            part.contains('=') || (!part.is_empty() && part.parse::<LevelFilter>().is_ok())
+        };
         let unknown = text.split(',').find(|part| !is_known(part));
         ensure!(
             unknown.is_none(),
