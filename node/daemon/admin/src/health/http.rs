@@ -7,10 +7,11 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tonic_health::pb::health_check_response::ServingStatus;
 
-/// Whether a connection begins with `GET` or `HEAD`. HTTP/2 begins with `PRI` (RFC 9113 §3.4).
+/// Whether a connection begins with `GET`, `HEAD` or HAProxy's `OPTIONS`. HTTP/2 begins with `PRI`
+/// (RFC 9113 §3.4).
 pub(super) async fn is_http1(tcp: &TcpStream) -> bool {
     let mut first = [0];
-    tcp.peek(&mut first).await.is_ok() && matches!(first, [b'G' | b'H'])
+    tcp.peek(&mut first).await.is_ok() && matches!(first, [b'G' | b'H' | b'O'])
 }
 
 pub(super) fn handler(checks: HealthChecks) -> Handler {
@@ -34,9 +35,13 @@ mod tests {
     async fn the_status_of_a_path_is_that_of_its_service() {
         let any = "127.0.0.1:0".parse().unwrap();
         let address = HealthChecks::default().listen(any).await.unwrap();
-        for (path, status) in [("live", 200), ("gateway/east", 503), ("alive", 404)] {
+        for (line, status) in [
+            ("GET /live", 200),
+            ("OPTIONS /gateway/east", 503),
+            ("HEAD /alive", 404),
+        ] {
             let mut tcp = TcpStream::connect(address).await.unwrap();
-            let request = format!("GET /{path} HTTP/1.1\r\nHost: member\r\n\r\n");
+            let request = format!("{line} HTTP/1.1\r\nHost: member\r\n\r\n");
             tcp.write_all(request.as_bytes()).await.unwrap();
             let mut said = String::new();
             tcp.read_to_string(&mut said).await.unwrap();
