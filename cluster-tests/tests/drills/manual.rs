@@ -26,3 +26,21 @@ fn a_nested_command_has_a_page_with_its_options() -> Result<()> {
     );
     Ok(())
 }
+
+#[drill]
+fn without_its_daemon_the_program_says_so() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let script = r#"cd "$1" && cp "$0" evergate || exit
+        for damage in true 'install /dev/null evergated' 'ln -sf evergate evergated'; do
+            $damage && timeout 30 ./evergate check 2>&1 | grep 'not the daemon' || exit
+        done"#;
+    let program = std::fs::canonicalize(binary()?)?;
+    run(&[
+        "sh",
+        "-c",
+        script,
+        &program.to_string_lossy(),
+        &directory.path().to_string_lossy(),
+    ])
+    .map(drop)
+}

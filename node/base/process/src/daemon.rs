@@ -8,13 +8,16 @@ use std::{env, os::unix::process::CommandExt, path::PathBuf, process::Command};
 /// it might lead to another release.
 ///
 /// # Errors
-/// If that file is missing.
+/// If that file is missing, empty, or a link to this program.
 pub fn command() -> anyhow::Result<Command> {
     let own = env::current_exe().context("cannot find the directory of this program")?;
     let daemon = own.with_file_name("evergated");
+    // The C library would run an empty file as a script, and that would pass `evergate check`.
+    let has_content = daemon.metadata().is_ok_and(|file| file.len() > 0);
+    let is_other = daemon.canonicalize().is_ok_and(|target| target != own);
     anyhow::ensure!(
-        daemon.exists(),
-        "{} is missing: install evergate and evergated in the same directory",
+        has_content && is_other,
+        "{} is missing or not the daemon: install evergate and evergated in the same directory",
         daemon.display()
     );
     let mut command = Command::new(daemon);
