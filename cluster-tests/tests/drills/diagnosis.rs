@@ -136,7 +136,6 @@ fn one_line_tells_which_certificate_is_refused() -> Result<()> {
 fn the_log_level_changes_at_run_time_and_a_wrong_one_changes_nothing() -> Result<()> {
     let duo = Duo::start(&Setup::new(V4))?;
     let level = |filter: &[&str]| duo.member.ctl(&[&["log-level"], filter].concat());
-    assert!(level(&["a=debug,"]).is_err());
     let established = || -> Result<usize> {
         duo.member.initiate(C1, C1)?;
         duo.member.terminate(C1)?;
@@ -144,7 +143,7 @@ fn the_log_level_changes_at_run_time_and_a_wrong_one_changes_nothing() -> Result
     };
     assert_eq!(level(&["warn"])?, "warn (was info)\n");
     assert_eq!(established()?, 0);
-    for wrong in ["verbose", "evergate=loud", &"info,".repeat(1000)] {
+    for wrong in ["verbose", "evergate=loud", "a=info,", &"info,".repeat(1000)] {
         level(&[wrong]).err().context("it was taken")?;
     }
     assert_eq!(level(&[])?, "warn\n");
