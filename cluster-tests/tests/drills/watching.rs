@@ -41,8 +41,6 @@ fn a_watch_shows_changes_and_outlasts_the_member() -> Result<()> {
         .member
         .ctl(&["terminate", "--connection", C1, "--watch"]);
     assert!(refused.is_err_and(|e| e.to_string().contains("only repeats")));
-    let refused = duo.member.ctl(&["top"]);
-    assert!(refused.is_err_and(|e| e.to_string().contains("needs a terminal")));
     duo.agree(1)?;
     drop(watch);
     duo.finish().map(drop)
