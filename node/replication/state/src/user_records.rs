@@ -19,6 +19,9 @@ use evergate_model::{GatewayId, UnixMillis};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// Months whose volumes are kept beside the present one's, in case that the date is wrong.
+const OTHER_MONTHS: usize = 3;
+
 /// A change of the records about users. Needs format version 2.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordCommand {
@@ -65,9 +68,9 @@ pub(crate) struct UserRecords {
     /// The end of the month that `volumes` are for.
     month_end: UnixMillis,
     volumes: BTreeMap<Bucket, u64>,
-    /// The end and the volumes of the last other month with traffic, in case that the date is
-    /// wrong.
-    other_month: (UnixMillis, BTreeMap<Bucket, u64>),
+    /// The ends and the volumes of the other months with traffic, in the order in which they were
+    /// left.
+    other_months: Vec<(UnixMillis, BTreeMap<Bucket, u64>)>,
     /// The epoch and the number of each gateway's latest report.
     reports: BTreeMap<GatewayId, (u32, u64)>,
     pub(crate) history: AddressHistory,
@@ -80,18 +83,23 @@ impl UserRecords {
         self.last_logins.remove(user);
         let bucket = Bucket::User(user.to_owned());
         self.volumes.remove(&bucket);
-        self.other_month.1.remove(&bucket);
+        for (_, volumes) in &mut self.other_months {
+            volumes.remove(&bucket);
+        }
     }
 
     /// Begins to count for the month with this end, or resumes if a wrong date has interrupted it.
     fn change_month(&mut self, end: UnixMillis) {
         let left = (self.month_end, std::mem::take(&mut self.volumes));
         self.month_end = end;
-        if self.other_month.0 == end {
-            self.volumes = std::mem::take(&mut self.other_month.1);
+        if let Some(at) = self.other_months.iter().position(|month| month.0 == end) {
+            self.volumes = self.other_months.remove(at).1;
         }
         if !left.1.is_empty() {
-            self.other_month = left;
+            self.other_months.push(left);
+        }
+        if self.other_months.len() > OTHER_MONTHS {
+            self.other_months.remove(0);
         }
     }
 

@@ -140,6 +140,8 @@ fn a_wrong_date_costs_no_volume_of_the_real_month() {
             report(1, 70),
             wrong,
             report(2, 5),
+            calendar::set_offset(days / 2 * DAY.cast_signed(), NOW),
+            report(3, 5),
             calendar::set_offset(0, NOW),
         ] {
             apply_at(&mut state, NOW, command);
