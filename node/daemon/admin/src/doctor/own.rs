@@ -27,6 +27,10 @@ const TUNNEL_GRACE: Duration = Duration::from_secs(10);
 /// Time for which a failure is taken as a sign that a peer still tries.
 const RECENT_FAILURE: Duration = Duration::from_secs(600);
 
+/// Time for which a refused move is reported. The SA repeats its report sooner, for as long as
+/// packets come from the refused address.
+const RECENT_MOVE: Duration = Duration::from_secs(75);
+
 /// Timeout for fetching CRLs and probing RADIUS servers. Other members are waiting for this
 /// member's full report.
 const CRL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -339,7 +343,7 @@ fn refused_moves(node: &RunningMember) -> Vec<(Severity, String)> {
                 .sas_for(name)
                 .any(|r| r.path.remote == last.peer && !r.children().is_empty())
         };
-        last.is_refused_move && last.at.elapsed() < RECENT_FAILURE && node.replica.read(has_stayed)
+        last.is_refused_move && last.at.elapsed() < RECENT_MOVE && node.replica.read(has_stayed)
     });
     let said = lasting.map(|(name, last)| {
         let seconds = last.at.elapsed().as_secs();

@@ -13,7 +13,13 @@ use super::super::{
     context::{EstablishedContext, StepContext},
 };
 use crate::record::{MobikePurpose, MobikeRequest};
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+/// Time after which packets from the same refused source are reported again.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A new source of ESP that has not passed its check. It is not committed: the data plane
 /// repeats its report.
@@ -52,7 +58,10 @@ impl EstablishedContext<'_, '_> {
         let path = self.record.path;
         // The counters of both directions go on, so only a probe shows the outage.
         self.runtime.observation_due |= !super::watches_nat(&self.record.phase, &path);
-        if self.runtime.roaming().refused_source.replace(remote) != Some(remote) {
+        let now = self.env.now;
+        let reported = &mut self.runtime.roaming().refused_source;
+        if reported.is_none_or(|(source, at)| source != remote || at + REPORT_INTERVAL <= now) {
+            *reported = Some((remote, now));
             let local = path.local.ip();
             self.fail(Failure::UnacceptableAddresses { local, remote });
         }

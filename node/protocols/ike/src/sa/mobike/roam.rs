@@ -54,8 +54,8 @@ pub(in crate::sa) struct Roaming {
     /// The peer's address before the last update, and the time of that update.
     former: Option<(IpAddr, UnixMillis)>,
     pub(super) rebinding: Option<Rebinding>,
-    /// The last source outside `remote_addrs` that was reported.
-    pub(super) refused_source: Option<IpAddr>,
+    /// The last source outside `remote_addrs` that was reported, and when.
+    pub(super) refused_source: Option<(IpAddr, UnixMillis)>,
 }
 
 /// A search for a path on which the peer answers.

@@ -632,6 +632,12 @@ fn esp_is_not_followed_out_of_remote_addrs() {
             reported[..],
             [Failure::UnacceptableAddresses { .. }]
         ));
+
+        // The peer returns, and later moves to the same address again.
+        pair.a.nat = MAPPING.parse().ok();
+        pair.pass(Duration::from_secs(60));
+        esp_from(&mut pair, REBOUND);
+        assert_eq!(super::certificates::failures(&pair.b.events).len(), 2);
     }
 }
 
