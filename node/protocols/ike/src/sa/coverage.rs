@@ -170,13 +170,45 @@ struct ChildCoverage {
     asked: Vec<SelectorPair>,
     /// Whether more pairs are to be requested, or the remaining pairs reported.
     is_due: bool,
+    displacements: Displacements,
+}
+
+/// The evidence that the peer deletes one Child SA of a child for each that it grants.
+#[derive(Debug, Default)]
+struct Displacements {
     /// The time of our last request for a pair, and the inbound SPIs that the IKE SA had then.
     last_request: Option<(UnixMillis, Vec<u32>)>,
     /// The requests in a row after which the peer has deleted an older Child SA.
-    displacements: u8,
+    in_a_row: u8,
     paused_until: UnixMillis,
     /// Whether the peer has kept two Child SAs for longer than a displacement takes.
     keeps_several: bool,
+}
+
+impl Displacements {
+    /// Notes a Delete that leaves the child with `remaining` Child SAs. Returns whether a pause
+    /// begins.
+    fn note_delete(&mut self, gone: &ChildRecord, remaining: usize, now: UnixMillis) -> bool {
+        let is_displaced = self.last_request.as_ref().is_some_and(|(at, older)| {
+            now <= *at + DISPLACEMENT_WINDOW && older.contains(&gone.spi_in)
+        });
+        if !is_displaced || self.keeps_several {
+            self.in_a_row = 0;
+        } else if remaining <= 1 {
+            self.last_request = None;
+            self.in_a_row = self.in_a_row.saturating_add(1);
+            if let Some(further) = self.in_a_row.checked_sub(DISPLACEMENTS) {
+                self.paused_until = now + DISPLACEMENT_PAUSE * (1 << further.min(MAX_DOUBLINGS));
+                return true;
+            }
+        }
+        false
+    }
+
+    fn end_pause(&mut self) {
+        self.paused_until = UnixMillis(0);
+        self.in_a_row = 0;
+    }
 }
 
 impl Coverage {
@@ -208,10 +240,7 @@ impl Coverage {
                 name: name.to_owned(),
                 asked: Vec::new(),
                 is_due: false,
-                last_request: None,
-                displacements: 0,
-                keeps_several: false,
-                paused_until: UnixMillis(0),
+                displacements: Displacements::default(),
             });
             self.0.len() - 1
         });
@@ -227,11 +256,9 @@ impl EstablishedContext<'_, '_> {
             return self.start_child(name, None);
         };
         if !self.runtime.has_flow(name) {
-            let child = self.runtime.coverage.of(name);
-            child.paused_until = UnixMillis(0);
-            child.displacements = 0;
+            self.runtime.coverage.of(name).displacements.end_pause();
             self.ask_for_all_pairs(name);
-        } else if self.env.now < self.runtime.coverage.of(name).paused_until {
+        } else if self.env.now < self.runtime.coverage.of(name).displacements.paused_until {
             self.runtime.forget_flow(name);
             self.fail(Failure::SingleChildSa(Box::new(missing)));
         } else {
@@ -243,7 +270,7 @@ impl EstablishedContext<'_, '_> {
     fn note_request(&mut self, name: &str) {
         let spis = self.record.children().iter().map(|c| c.spi_in).collect();
         let child = self.runtime.coverage.of(name);
-        child.last_request = Some((self.env.now, spis));
+        child.displacements.last_request = Some((self.env.now, spis));
     }
 
     /// Handles the peer's Delete of a Child SA that no rekey has replaced.
@@ -257,20 +284,8 @@ impl EstablishedContext<'_, '_> {
         let Some(child) = known.find(|c| c.name == gone.name) else {
             return;
         };
-        let is_displaced = child.last_request.as_ref().is_some_and(|(at, older)| {
-            now <= *at + DISPLACEMENT_WINDOW && older.contains(&gone.spi_in)
-        });
-        child.keeps_several |= has_coexisted;
-        if !is_displaced || child.keeps_several {
-            child.displacements = 0;
-        } else if others().count() <= 1 {
-            child.last_request = None;
-            child.displacements = child.displacements.saturating_add(1);
-            if let Some(further) = child.displacements.checked_sub(DISPLACEMENTS) {
-                child.paused_until = now + DISPLACEMENT_PAUSE * (1 << further.min(MAX_DOUBLINGS));
-                child.is_due = true;
-            }
-        }
+        child.displacements.keeps_several |= has_coexisted;
+        child.is_due |= child.displacements.note_delete(gone, others().count(), now);
     }
 
     /// Starts to ask for the missing pairs of a child, also for those that were refused before.
@@ -297,7 +312,7 @@ impl EstablishedContext<'_, '_> {
         let has_room = self.record.children().len() < FULL;
         let child = self.runtime.coverage.of(name);
         let next = missing.as_ref().and_then(|missing| child.next(missing));
-        let is_paused = self.env.now < child.paused_until;
+        let is_paused = self.env.now < child.displacements.paused_until;
         if let Some(pair) = next.filter(|_| has_room && !is_paused) {
             child.asked.push(pair);
             self.note_request(name);
