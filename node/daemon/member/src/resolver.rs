@@ -101,6 +101,14 @@ impl ResolverStatus {
     pub fn failure(&self) -> Option<String> {
         self.0.lock().clone()
     }
+
+    /// Tells the log and the doctor of the outcome of a change.
+    fn report(&self, failure: Option<String>) {
+        if let Some(failure) = &failure {
+            log!(ResolverFailed, "{failure}");
+        }
+        *self.0.lock() = failure;
+    }
 }
 
 /// The reason why a member that is not root could not configure this host's resolver, if any.
@@ -123,6 +131,8 @@ pub(crate) struct Resolver {
     guard: Option<Child>,
     /// Whether the device may have been set to DNS over TLS.
     has_tls: bool,
+    /// Whether the resolver has taken settings that are not withdrawn yet.
+    has_settings: bool,
     status: ResolverStatus,
 }
 
@@ -141,13 +151,14 @@ impl Resolver {
             in_use: member.state_dir.join(IN_USE),
             guard: None,
             has_tls: false,
+            has_settings: member.state_dir.join(IN_USE).exists(),
             status,
         }
     }
 
     /// Keeps the resolver in line with the tunnels until cancelled.
     pub(crate) async fn keep(mut self, gateways: Arc<Gateways>, stop: CancellationToken) {
-        let mut given = (!self.in_use.exists()).then(Wanted::default);
+        let mut given = (!self.has_settings).then(Wanted::default);
         let mut applied = gateways.parts.process.applied();
         let mut changes = gateways.changes();
         while !stop.is_cancelled() {
@@ -177,37 +188,32 @@ impl Resolver {
             servers, domains, ..
         } = &wanted;
         let Some((tool, launcher)) = Tool::choose(self.kind).zip(self.launcher.clone()) else {
-            if self.kind == ResolverKind::Auto && !servers.is_empty() {
+            let is_unused = self.kind == ResolverKind::Auto && !servers.is_empty();
+            self.status.report(is_unused.then(|| {
                 let servers: Vec<_> = servers.iter().map(ToString::to_string).collect();
-                log!(
-                    ResolverFailed,
-                    "the DNS servers {} are not used: neither systemd-resolved nor resolvconf serves this network namespace",
+                format!(
+                    "the DNS servers {} are not used: neither systemd-resolved nor resolvconf \
+                     serves this network namespace",
                     servers.join(", ")
-                );
-            }
+                )
+            }));
             return Some(wanted);
         };
         let (servers, _) = wanted.servers_for(tool);
-        if servers.is_empty() && !domains.is_empty() {
-            log!(
-                ResolverFailed,
-                "peers have named only encrypted DNS servers that this host's resolver cannot use"
-            );
-        }
         let done = match servers.is_empty() {
             true => timeout(RUN_TIMEOUT, self.withdraw(&launcher, tool)).await,
             false => timeout(RUN_TIMEOUT, self.give(&launcher, tool, &wanted)).await,
         };
-        let error = done
-            .context("the resolver's program timed out")
-            .flatten()
-            .err();
-        let failure = error.map(|e| format!("cannot configure the resolver: {e:#}"));
-        self.status.0.lock().clone_from(&failure);
-        if let Some(failure) = failure {
-            log!(ResolverFailed, "{failure}");
+        if let Err(error) = done.context("the resolver's program timed out").flatten() {
+            let failure = format!("cannot configure the resolver: {error:#}");
+            self.status.report(Some(failure));
             return None;
         }
+        let is_unusable = servers.is_empty() && !domains.is_empty();
+        self.status.report(is_unusable.then(|| {
+            "peers have named only encrypted DNS servers that this host's resolver cannot use"
+                .into()
+        }));
         log!(
             ResolverChanged,
             "DNS servers from peers: [{}], for the domains [{}]",
@@ -234,6 +240,7 @@ impl Resolver {
         }
         for (command, input) in tool.commands(&self.tun, wanted) {
             run(launcher, &command, &input).await?;
+            self.has_settings = true;
         }
         Ok(())
     }
@@ -246,10 +253,11 @@ impl Resolver {
         // Waiting for the child process closes its input.
         let status = guard.wait().await?;
         ensure!(
-            status.success(),
+            status.success() || !self.has_settings,
             "{}: {status}",
             tool.withdrawal(&self.tun).join(" ")
         );
+        self.has_settings = false;
         // If the file stays, the next process withdraws once more.
         let _ = fs::remove_file(&self.in_use);
         Ok(())
